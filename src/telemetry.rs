@@ -75,6 +75,9 @@ fn count(event: &Event, times: u64) {
         Event::Job { change: JobChange::Ended(state), .. } => {
             metrics::counter!("ringfence_jobs_ended_total", "state" => state.as_str()).increment(times);
         }
+        Event::Job { change: JobChange::Unapplied(_), .. } => {
+            metrics::counter!("ringfence_jobs_unapplied_total").increment(times);
+        }
         Event::Job { change: JobChange::Stuck(_) | JobChange::Idle, .. } | Event::Withdrawn { .. } => {}
         Event::Approval { state, .. } => {
             metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(times);

@@ -12,8 +12,10 @@ use super::{
 use crate::{ids, stages::Stage};
 use ringfence_core::{Now, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
 use ringfence_protocol::{
-    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
-    api::{Approval, ApprovalState, Lease, Policies, Run, Step, StepKeys, StepStatement, WriteSetEntry},
+    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, Mode, ResourceId, Timestamp,
+    api::{
+        Actions, Approval, ApprovalState, Lease, Policies, Run, Step, StepKeys, StepStatement, WriteSetEntry,
+    },
     claims::{
         APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantRule, GrantScope,
         RUN_TYPE, RunClaims, StatementPayload,
@@ -28,6 +30,8 @@ use std::sync::Arc;
 pub(crate) struct GrantInput {
     pub(crate) granted: GrantedLease,
     pub(crate) wanted: Vec<Vec<Action>>,
+    /// A rule that precedes the policy's, because the cluster has decided about one gateway write by itself.
+    pub(crate) first_rule: Option<GrantRule>,
 }
 
 impl GrantInput {
@@ -41,7 +45,7 @@ impl GrantInput {
     /// Reads a lease and its approval requirements from the state.
     pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
         let granted = state.granted(lease, now)?;
-        Some(Self { wanted: state.required_approvals(&granted), granted })
+        Some(Self { wanted: state.required_approvals(&granted), granted, first_rule: None })
     }
 }
 
@@ -68,10 +72,43 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
     Ok(lease)
 }
 
+/// Puts a rule before the others. A grant without rules applies each `apr` to its whole entry, so those become rules.
+fn with_first_rule(
+    first: Option<&GrantRule>,
+    mut rules: Vec<GrantRule>,
+    (write_set, wanted): (&[WriteSetEntry], &[Vec<Action>]),
+) -> Vec<GrantRule> {
+    let Some(first) = first else { return rules };
+    if rules.is_empty() {
+        for (entry, actions) in write_set.iter().zip(wanted).filter(|(_, actions)| !actions.is_empty()) {
+            let actions = Actions::new(actions.clone()).unwrap_or(Actions::ANY);
+            rules.push(GrantRule::new(entry.scope.clone(), actions, true));
+        }
+    }
+    rules.insert(0, first.clone());
+    rules
+}
+
+/// Completes the grant of a held gateway write. A guard consults the rules only for an action in an entry's `apr`.
+fn require_statement(claims: &mut GrantPayload, rule: &GrantRule) {
+    claims.denials = true;
+    for entry in claims.base.scopes.iter_mut().filter(|entry| entry.s.overlaps(&rule.s)) {
+        let missing = rule.a.list().into_iter().flatten().filter(|action| !entry.apr.contains(action));
+        entry.apr.extend(missing.cloned().collect::<Vec<_>>());
+    }
+
+    // A guard confirms a lookup only for a grant with an exclusive scope, so this one gets a private scope, like a job's.
+    if claims.base.scopes.iter().all(|entry| entry.m != Mode::Exclusive)
+        && let Ok(s) = format!("ringfence-job/{}", claims.base.lease).parse()
+    {
+        claims.base.scopes.push(GrantScope { s, m: Mode::Exclusive, a: rule.a.clone(), apr: Vec::new() });
+    }
+}
+
 /// Signs the grant for a lease.
 pub(crate) fn sign_grant(
     Issuer { app, cluster, entry, compact }: &Issuer,
-    GrantInput { granted, wanted }: &GrantInput,
+    GrantInput { granted, wanted, first_rule }: &GrantInput,
 ) -> Result<String, ApiError> {
     let received = entry.received;
     let GrantedLease { lease, tenant, principal, authority } = granted;
@@ -99,13 +136,18 @@ pub(crate) fn sign_grant(
     let mut claims = GrantPayload::from(claims);
     claims.denials = !wanted.is_empty();
     let rules = |select: fn(&Policies, &[WriteSetEntry]) -> Vec<GrantRule>| {
-        app.consensus.read(|state, _| state.policies(tenant).map(|it| select(it, &lease.write_set)))
+        let rules =
+            app.consensus.read(|state, _| state.policies(tenant).map(|it| select(it, &lease.write_set)));
+        with_first_rule(first_rule.as_ref(), rules.unwrap_or_default(), (&lease.write_set, wanted))
     };
-    claims.rules = rules(grant_rules).unwrap_or_default();
+    claims.rules = rules(grant_rules);
+    if let Some(rule) = first_rule.as_ref().filter(|rule| rule.apr) {
+        require_statement(&mut claims, rule);
+    }
     let mut token = sign(app, GRANT_TYPE, &claims)?;
     // A long policy must not make every grant of its tenant too large for a proxy.
     if token.len() > MAX_PORTABLE_GRANT_BYTES && !claims.rules.is_empty() {
-        let leased = rules(leased_grant_rules).unwrap_or_default();
+        let leased = rules(leased_grant_rules);
         if leased != claims.rules {
             entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
             claims.rules = leased;
@@ -122,6 +164,17 @@ pub(crate) fn sign_grant(
     Ok(token)
 }
 
+fn add_extent(claims: &mut StatementPayload, operation: &ringfence_protocol::api::Operation) {
+    claims.further_actions.clone_from(&operation.further_actions);
+    claims.covers.clone_from(&operation.covers);
+    claims.read_positions.clone_from(&operation.read_positions);
+
+    if let Some(summary) = &operation.summary {
+        let (claim, fingerprint) = summary.bind(claims.base.fingerprint);
+        (claims.summary, claims.base.fingerprint) = (Some(claim), fingerprint);
+    }
+}
+
 /// Adds the signed statements, if the approval can still be used by the caller.
 pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, ApiError> {
     let given = matches!(approval.state, ApprovalState::Approved | ApprovalState::Consumed);
@@ -134,9 +187,9 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
         return Ok(approval);
     }
     let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        Ok((state.signable(approval.id, subject.run, now.log_ms), state.approved_extent(operation)))
+        Ok(state.signable(approval.id, subject.run, now.log_ms))
     });
-    let ((Some(signable), extent), _) = read.await? else { return Ok(approval) };
+    let (Some(signable), _) = read.await? else { return Ok(approval) };
     let claims =
         |key: &str, resource: &ResourceId, action: &Action, version: Option<&Version>, fingerprint| {
             let claims = ApprovalClaims {
@@ -154,7 +207,7 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
             };
             let mut claims = StatementPayload::from(claims);
             (claims.approval, claims.run) = (Some(approval.id), signable.run);
-            (claims.further_actions, claims.covers, claims.read_positions) = extent.clone();
+            add_extent(&mut claims, &signable.operation);
             sign(&call.app, APPROVAL_TYPE, &claims)
         };
     let mut steps = Vec::with_capacity(2 * approval.steps.len());

@@ -3,6 +3,7 @@ use super::{
     arguments::{Arguments, text},
     json_rpc,
 };
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
@@ -147,6 +148,13 @@ impl Message {
                     None => follow(documents.last()?, pointer)?,
                 };
                 Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned).into())
+            }
+            // A pointer into the claims of the token in a header.
+            claim if claim.contains('/') => {
+                let start = claim.find('/')?;
+                let payload =
+                    URL_SAFE_NO_PAD.decode(self.header(&claim[..start])?.split('.').nth(1)?).ok()?;
+                Some(follow(&serde_json::from_slice(&payload).ok()?, &claim[start..])?.to_string().into())
             }
             name => self.header(name).map(Vec::from),
         }

@@ -65,7 +65,11 @@ impl Destination {
         let is_of = |tenants: &Vec<_>| record.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant));
 
         // A receiver that lists no events may not know this one.
-        events.as_ref().map_or(event != WebhookEvent::JobStuck, |events| events.contains(&event))
+        events
+            .as_ref()
+            .map_or(!matches!(event, WebhookEvent::JobStuck | WebhookEvent::JobUnapplied), |events| {
+                events.contains(&event)
+            })
             && tenants.as_ref().is_none_or(is_of)
     }
 

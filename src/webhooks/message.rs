@@ -112,7 +112,7 @@ fn page(event: WebhookEvent, record: &AuditRecord) -> Option<String> {
         WebhookEvent::ApprovalPending => record.approval.map(|id| format!("approvals/{id}")),
         WebhookEvent::OperationUnknown => record.operation.map(|id| format!("operations/{id}")),
         WebhookEvent::BreakGlass => record.lease.map(|id| format!("leases/{id}")),
-        WebhookEvent::JobStuck => record.run.map(|id| format!("jobs/{id}")),
+        WebhookEvent::JobStuck | WebhookEvent::JobUnapplied => record.run.map(|id| format!("jobs/{id}")),
         WebhookEvent::Freeze | WebhookEvent::Unfreeze => None,
     }
 }

@@ -16,6 +16,7 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
         WebhookEvent::OperationUnknown => "An operation has an unknown outcome",
         WebhookEvent::BreakGlass => "An admin used break-glass",
         WebhookEvent::JobStuck => "A job needs a person",
+        WebhookEvent::JobUnapplied => "A job has finished with work undone",
         WebhookEvent::Freeze => "Gateway calls are frozen",
         WebhookEvent::Unfreeze => "Gateway calls are no longer frozen",
     };

@@ -23,7 +23,7 @@ pub struct WebhookConfig {
     #[serde(default)]
     pub format: WebhookFormat,
     /// Events to send: `approval.pending`, `operation.unknown`, `lease.break_glass`, `gateway.freeze`,
-    /// `gateway.unfreeze` and `job.stuck`. Default: all except `job.stuck`.
+    /// `gateway.unfreeze`, `job.stuck` and `job.unapplied`. Default: all except the last two.
     #[serde(default)]
     pub events: Option<Vec<WebhookEvent>>,
     /// Tenants whose events are sent. Default: all.
@@ -73,6 +73,9 @@ pub enum WebhookEvent {
     /// A job has expired half done, or cannot continue without a person.
     #[serde(rename = "job.stuck")]
     JobStuck,
+    /// A job has finished without applying some of its calls.
+    #[serde(rename = "job.unapplied")]
+    JobUnapplied,
 }
 
 pub(super) fn validate(webhooks: &[WebhookConfig]) -> Result<(), ConfigError> {

@@ -63,5 +63,6 @@ pub const JOB_IDENTITY: u32 = 13;
 /// operation whose approval expired. Operations with further actions and covered scopes. The level of release 0.1.7.
 pub const CONTINUATION: u32 = 14;
 
-/// The read positions that a gateway keeps for a run, and the reason in a request that replaces an approved one.
+/// The read positions that a gateway keeps for a run, the reason in a request that replaces an approved one, a guard's
+/// summaries and demands, and a job's unapplied calls.
 pub const POSITIONS: u32 = 15;

@@ -62,7 +62,7 @@ pub use auth::sessions::{ActiveSession, person_token_hash};
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
-pub use command::assignment::{AssignmentRequest, Continuation, NewAssignment, Takeover};
+pub use command::assignment::{AssignmentRequest, Continuation, NewAssignment, Takeover, Unapplied};
 pub use command::gateway::{GatewayRequest, WriteIds};
 pub use command::session::{NewSession, SessionHash, SessionRequest};
 pub use command::{

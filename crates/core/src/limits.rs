@@ -232,6 +232,8 @@ pub fn recent_jobs() -> usize {
 pub const MAX_IDLE_ATTEMPTS: u64 = 3;
 /// Maximum number of approvals that a pause names.
 pub const MAX_AWAITED_APPROVALS: usize = 100;
+/// Maximum number of unapplied calls that are stored with a job.
+pub const MAX_UNAPPLIED_CALLS: usize = 100;
 /// Maximum number of an operation's further actions.
 pub const MAX_FURTHER_ACTIONS: usize = 16;
 /// Maximum number of further scopes that an approval covers.

@@ -14,6 +14,13 @@ pub struct Fingerprint([u8; 32]);
 /// Algorithm prefix of a fingerprint's text form.
 const PREFIX: &str = "sha256:";
 
+#[cfg(feature = "json")]
+impl Fingerprint {
+    pub(crate) const fn of_hash(hash: [u8; 32]) -> Self {
+        Self(hash)
+    }
+}
+
 /// Error parsing a fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FingerprintError;

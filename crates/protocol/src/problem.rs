@@ -405,6 +405,11 @@ pub struct Problem {
     /// Request ID, for finding the request in logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
+    /// An object with details that a guard or a gateway adds to its response by itself.
+    #[cfg(feature = "json")]
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub members: Option<crate::api::Json>,
 }
 
 impl Problem {
@@ -442,6 +447,8 @@ impl Problem {
             resources: None,
             applied: default_applied(error),
             request_id: None,
+            #[cfg(feature = "json")]
+            members: None,
         }
     }
 

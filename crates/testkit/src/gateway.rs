@@ -185,6 +185,7 @@ impl ClientWrite {
             effect,
             changes: Vec::new(),
             read_positions: None,
+            demand: None,
         };
         call(world, GatewayRequest::Report(report)).ok()
     }

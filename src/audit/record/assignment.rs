@@ -55,10 +55,17 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
             }
         }
         AssignmentRequest::Load { .. } => blank(at, Stage::Accepted, "assignment.load"),
-        AssignmentRequest::Finish(id) | AssignmentRequest::FinishAndWithdraw(id) => {
+        AssignmentRequest::Finish(id)
+        | AssignmentRequest::FinishAndWithdraw(id)
+        | AssignmentRequest::FinishUnapplied { assignment: id, .. } => {
             post("assignment.finish", "/v1/assignments/{assignment}/finish", Some(*id))
         }
     }
+}
+
+pub(super) fn unapplied(at: Timestamp, assignment: RunId, count: u64) -> AuditRecord {
+    let reason = Some(format!("unapplied_calls: {count}"));
+    AuditRecord { run: Some(assignment), reason, ..blank(at, Stage::Completed, "job.unapplied") }
 }
 
 pub(super) fn stuck(at: Timestamp, assignment: RunId, attention: &JobAttention) -> AuditRecord {

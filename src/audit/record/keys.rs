@@ -44,6 +44,7 @@ pub(crate) fn webhook_event(record: &AuditRecord) -> Option<WebhookEvent> {
             Some(WebhookEvent::OperationUnknown)
         }
         ("job.stuck", ..) => Some(WebhookEvent::JobStuck),
+        ("job.unapplied", ..) => Some(WebhookEvent::JobUnapplied),
         ("lease.break_glass", ..) => Some(WebhookEvent::BreakGlass),
         ("gateway.freeze", ..) => Some(WebhookEvent::Freeze),
         ("gateway.unfreeze", ..) => Some(WebhookEvent::Unfreeze),

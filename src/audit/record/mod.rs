@@ -748,6 +748,9 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
         Event::Job { assignment, change: JobChange::Idle, .. } => {
             assignment::stuck_because(at, *assignment, "no_progress".to_owned())
         }
+        Event::Job { assignment, change: JobChange::Unapplied(count), .. } => {
+            assignment::unapplied(at, *assignment, *count)
+        }
         Event::Withdrawn { .. } | Event::Job { .. } => unreachable!("these events are not recorded"),
         Event::Approval { approval, operation, run, resources, state, .. } => {
             let record =

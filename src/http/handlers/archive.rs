@@ -146,7 +146,7 @@ pub(crate) async fn present(call: &Call, operation: &mut Operation) -> Result<()
 pub(crate) fn redact_for(reader: &Subject, operation: &mut Operation) {
     withhold_diff(reader, operation.command.as_mut());
     if !reader.may_inspect(Some(&operation.created_by)) {
-        (operation.command, operation.result) = (Some(redacted_command()), None);
+        (operation.command, operation.result, operation.summary) = (Some(redacted_command()), None, None);
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
 };
 use ringfence_core::{
     AssignmentRequest, Continuation, JobQuery, NewAssignment, OperationRefusal, Reply, RequestKind, Takeover,
-    Terms, level,
+    Terms, Unapplied, level,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, Problem, Reason, RunId,
@@ -160,6 +160,9 @@ pub(crate) async fn take(
     Ok(ApiResponse::ok(signing::with_credential(&call, run)?, index).replayed(replayed))
 }
 
+/// Leaves room for 100 unapplied calls whose text is escaped.
+const MAX_FINISH_BYTES: usize = 1 << 20;
+
 /// Finish an assignment, and release its write set.
 ///
 /// Only the run of the current worker can call this, and it can repeat the call. End that run afterwards.
@@ -170,9 +173,13 @@ pub(crate) async fn take(
 pub(crate) async fn finish(
     call: Call,
     path::Id(assignment): path::Id<RunId>,
-    OptionalJson(body): OptionalJson<FinishAssignment>,
+    OptionalJson(body): OptionalJson<FinishAssignment, MAX_FINISH_BYTES>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
-    let request = if body.withdraw {
+    let listed = body.unapplied_calls.iter().filter(|call| !call.is_written_later).count() as u64;
+    let unapplied = Unapplied { count: body.unapplied_count.unwrap_or(listed), calls: body.unapplied_calls };
+    let request = if unapplied != Unapplied::default() {
+        AssignmentRequest::FinishUnapplied { assignment, withdraws: body.withdraw, unapplied }
+    } else if body.withdraw {
         AssignmentRequest::FinishAndWithdraw(assignment)
     } else {
         AssignmentRequest::Finish(assignment)

@@ -14,11 +14,13 @@ use axum::{
 use metrics::{
     Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
+use ringfence_protocol::ApprovalId;
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
+use tokio::time::Instant;
 
 /// Metric handles by route, method and status, cached to avoid a registry lookup per request.
 type RequestMetrics = HashMap<(&'static str, &'static str, StatusCode), (Counter, Histogram)>;
@@ -119,6 +121,7 @@ fn refresh_upkeep(app: &App) {
         gauge!("ringfence_jobs", "state" => state).set(u32::try_from(count).unwrap_or(u32::MAX));
     }
     set("ringfence_jobs_stuck", jobs.stuck);
+    refresh_ready_jobs(app);
 
     let backlogs: Vec<_> =
         app.consensus.read(|state, _| state.backlogs().map(|(_, backlog)| backlog).collect());
@@ -134,6 +137,18 @@ fn refresh_upkeep(app: &App) {
     let (last_backup_ms, is_replaced) = app.consensus.bulletin().upkeep();
     set("ringfence_last_backup_timestamp_seconds", last_backup_ms / 1000);
     set("ringfence_cluster_replaced", is_replaced.into());
+}
+
+/// The state does not record when a job became ready, so its age counts from the first scrape that saw it.
+fn refresh_ready_jobs(app: &App) {
+    static FIRST_SEEN: Mutex<BTreeMap<ApprovalId, Instant>> = Mutex::new(BTreeMap::new());
+    let (ready, now) = (app.consensus.read(|state, _| state.ready_jobs()), Instant::now());
+    set("ringfence_jobs_ready", ready.len() as u64);
+
+    let mut first_seen = FIRST_SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    *first_seen = ready.into_iter().map(|id| (id, first_seen.get(&id).copied().unwrap_or(now))).collect();
+    let oldest = first_seen.values().min().map_or(0, |since| now.duration_since(*since).as_secs());
+    set("ringfence_job_ready_oldest_seconds", oldest);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauges are floats, and precision above 2^53 is not needed")]
@@ -163,9 +178,22 @@ fn describe_jobs() {
         "ringfence_jobs_ended_total",
         "Jobs that were finished, paused, canceled or expired, by state, as applied on this node."
     );
+    describe_gauge!(
+        "ringfence_jobs_ready",
+        "Jobs whose approval has been decided, and that no worker has taken since."
+    );
+    describe_gauge!(
+        "ringfence_job_ready_oldest_seconds",
+        "The longest time for which a job has been ready, from the first scrape of this node that saw it."
+    );
+    describe_counter!(
+        "ringfence_jobs_unapplied_total",
+        "Jobs that finished with calls undone, as applied on this node."
+    );
     describe_counter!("ringfence_job_attempts_total", "Attempts at jobs, as applied on this node.");
 
     counter!("ringfence_job_attempts_total").increment(0);
+    counter!("ringfence_jobs_unapplied_total").increment(0);
     for state in ["finished", "paused", "canceled", "expired"] {
         counter!("ringfence_jobs_ended_total", "state" => state).increment(0);
     }

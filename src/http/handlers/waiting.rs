@@ -169,7 +169,10 @@ fn reported(
         *attachment.report().ok_or_else(|| still_queued_error(lease))?;
     granted.lease.waited_ms = log_ms.saturating_sub(seen_ms);
     granted.lease.expires_in_ms = granted.lease.expires_in_ms.saturating_sub(seen_ms.saturating_sub(log_ms));
-    Ok(WaitResult { lease: signing::with_grant(call, GrantInput { granted, wanted: Vec::new() })?, index })
+    Ok(WaitResult {
+        lease: signing::with_grant(call, GrantInput { granted, wanted: Vec::new(), first_rule: None })?,
+        index,
+    })
 }
 
 fn current_lease(call: &Call, lease: LeaseId) -> Result<WaitResult, ApiError> {

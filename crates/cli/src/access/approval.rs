@@ -4,13 +4,17 @@ use crate::shared::{
     failure::Failure,
     listing::Listing,
     options::Paging,
-    output::escape,
-    show::{Output, Rows, optional, show, step_and_compensation},
+    output::{self, escape},
+    show::{Output, Rows, optional, show, step_and_compensation, table},
 };
 use clap::Subcommand;
+use ringfence_client::Client;
 use ringfence_protocol::{
     ApprovalId, Fingerprint, Reason, Role,
-    api::{Approval, ApprovalState, ApproveOperation, LastWrite, StepStatement},
+    api::{
+        Approval, ApprovalState, ApproveOperation, LastWrite, Operation, Page, Run, StepStatement,
+        SummaryContent,
+    },
     gateway::RequestView,
 };
 use std::process::ExitCode;
@@ -26,7 +30,7 @@ pub(crate) enum ApprovalCommand {
         #[command(flatten)]
         paging: Paging,
     },
-    /// Show an approval with its effect, its full command and the resource's current holders.
+    /// Show an approval with its summary of changes, its full command and the resource's current holders.
     Show {
         /// ID of the approval to show.
         approval: ApprovalId,
@@ -61,14 +65,105 @@ pub(crate) async fn run(
     let client = target.client(Role::Approver)?;
     match command {
         ApprovalCommand::List { state, paging } => {
-            Listing::new(&client).with("state", Some(state.as_str())).show::<Approval>(paging, how).await
+            let listing = Listing::new(&client).with("state", Some(state.as_str()));
+            if how == Output::Json || state != ApprovalState::Pending {
+                return listing.show::<Approval>(paging, how).await;
+            }
+
+            let Page { items: approvals, next_cursor } = listing.page(paging, how).await?.body;
+            let mut items = Vec::new();
+            for approval in approvals {
+                items.push(Review::load(&client, approval).await?);
+            }
+            print(&Page { items, next_cursor })
         }
-        ApprovalCommand::Show { approval } => show(how, &client.approval(approval).await?),
+        ApprovalCommand::Show { approval } => {
+            let response = client.approval(approval).await?;
+            match how {
+                Output::Json => show(how, &response),
+                Output::Table => print(&Review::load(&client, response.body).await?),
+            }
+        }
         ApprovalCommand::Approve { approval, fingerprint, valid_for_ms } => {
             show(how, &client.approve(approval, &ApproveOperation { fingerprint, valid_for_ms }).await?)
         }
         ApprovalCommand::Deny { approval, reason } => show(how, &client.deny(approval, reason).await?),
         ApprovalCommand::Allow(args) => super::allowance::run(args, &client, how).await,
+    }
+}
+
+fn print(body: &impl Rows) -> Result<ExitCode, Failure> {
+    output::line(&table(body)).map_err(Failure::of_output)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// An approval with the details that only its operation and its run have.
+struct Review {
+    approval: Approval,
+    operation: Option<Operation>,
+    run: Option<Run>,
+}
+
+impl Review {
+    async fn load(client: &Client, approval: Approval) -> Result<Self, Failure> {
+        let mut review = Self { approval, operation: None, run: None };
+        if let Some(id) = review.approval.operation_id {
+            // A later request for the same operation has replaced its summary.
+            let operation = client.api().operation(id).await?.body;
+            review.operation = Some(operation).filter(|it| it.approval == Some(review.approval.id));
+        }
+        // An ended run is evicted long before its approvals.
+        if let Some(run) = review.approval.requested_by_run {
+            review.run = client.api().run(run).await.ok().map(|response| response.body);
+        }
+        Ok(review)
+    }
+
+    fn summary(&self) -> Option<SummaryContent> {
+        Some(self.operation.as_ref()?.summary.as_ref()?.content())
+    }
+
+    fn job(&self) -> Option<String> {
+        let run = self.run.as_ref()?;
+        let (_, id) = run.labels.iter().find(|(name, _)| name.as_str() == "assignment")?;
+        Some(format!("{} ({id})", run.name))
+    }
+}
+
+impl Rows for Review {
+    fn header() -> &'static [&'static str] {
+        Approval::header()
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let mut rows = self.approval.rows();
+        if let Some((effect, summary)) = rows[0].last_mut().zip(self.summary()) {
+            *effect = summary.title;
+        }
+        rows
+    }
+
+    fn list_footer(&self) -> Option<String> {
+        Some(format!("{}\n{}", self.approval.id, self.footer()?))
+    }
+
+    fn footer(&self) -> Option<String> {
+        let (summary, mut lines) = (self.summary(), Vec::new());
+        lines.extend(summary.as_ref().map(super::summary::describe));
+        lines.extend(self.job().map(|job| format!("job: {}", escape(&job))));
+
+        if let Some(summary) = summary {
+            lines.extend(summary.account.map(|account| format!("account: {}", escape(&account))));
+            // The title has taken the place of the effect, which names the covered scopes.
+            let effect = self
+                .approval
+                .effect
+                .as_ref()
+                .filter(|_| RequestView::of(self.approval.command.as_ref()).is_none());
+            lines.extend(effect.map(|effect| format!("action: {}", escape(effect))));
+        }
+        lines.extend(self.approval.footer());
+        (!lines.is_empty()).then(|| lines.join("\n"))
     }
 }
 
@@ -135,7 +230,12 @@ impl Rows for Approval {
         }
         for LastWrite { resource, at, version, changed_fields, .. } in &self.last_writes {
             let fields: Vec<_> = changed_fields.iter().map(Reason::as_str).collect();
-            line("last write", Some(format!("{resource} {version} since {at} {}", fields.join(" "))));
+            let fields = if fields.is_empty() {
+                String::new()
+            } else {
+                format!(", which changed {}", fields.join(", "))
+            };
+            line("last write", Some(format!("{resource} got version {version} at {at}{fields}")));
         }
         line("fingerprint", self.fingerprint.map(|fingerprint| fingerprint.to_string()));
         line("statement", self.statement.clone());

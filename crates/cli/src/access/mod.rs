@@ -3,5 +3,6 @@ mod allowance;
 pub(crate) mod approval;
 pub mod audit;
 pub(crate) mod policy;
+mod summary;
 pub(crate) mod tenant;
 pub(crate) mod token;

@@ -14,7 +14,7 @@ use ringfence_protocol::{
     ErrorCode, Problem, Reason, Role, RunId, Scope,
     api::{
         AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt, JobFilter,
-        JobState, ResolveStep, StepResolution, WriteSetEntry,
+        JobState, ResolveStep, StepResolution, UnappliedCall, WriteSetEntry,
     },
 };
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
@@ -230,10 +230,11 @@ impl Rows for AssignedJob {
             self.id.to_string(),
             self.job.to_string(),
             format!(
-                "{}{}{}",
+                "{}{}{}{}",
                 self.status().as_str(),
                 if self.is_ready { " (ready)" } else { "" },
-                if self.is_stuck() { " (stuck)" } else { "" }
+                if self.is_stuck() { " (stuck)" } else { "" },
+                self.unapplied_count.map(|count| format!(" ({count} undone)")).unwrap_or_default()
             ),
             if self.strict { "yes" } else { "no" }.to_owned(),
             self.attempts.last().map_or(0, |attempt| attempt.number).to_string(),
@@ -254,7 +255,7 @@ impl Rows for AssignedJob {
             "The job has no history, because it was not assigned with `assign_job`.".to_owned()
         };
         let (steps, calls) = (steps_without_writes(&self.history), tool_calls(&self.history));
-        let unapplied = unapplied_calls(&self.history);
+        let unapplied = undone_work(self).or_else(|| unapplied_calls(&self.history));
         let sections = [Some(attempts), Some(history), steps, calls, unapplied, awaited(self), advice(self)];
         let text = sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n");
         (!self.attempts.is_empty()).then(|| format!("\n{text}"))
@@ -284,6 +285,31 @@ fn tool_calls(history: &[HistoryEntry]) -> Option<String> {
 }
 
 /// A job can finish without some of its calls, which must not look like a full success.
+fn undone_work(job: &AssignedJob) -> Option<String> {
+    let line = |call: &UnappliedCall| {
+        let reason =
+            call.reason.as_ref().map(|reason| format!(": {}", serde_json::json!(reason))).unwrap_or_default();
+        output::escape(&format!("- {} {} ({}{reason})", call.tool, call.arguments, call.state))
+    };
+    let (replaced, undone): (Vec<_>, Vec<_>) =
+        job.unapplied_calls.iter().partition(|call| call.is_written_later);
+    let unlisted = job.unapplied_count.unwrap_or(0).saturating_sub(undone.len() as u64);
+
+    let mut undone: Vec<_> = undone.into_iter().map(line).collect();
+    undone.extend((unlisted > 0).then(|| format!("- and {unlisted} more")));
+    let sections = [
+        ("Tool calls that were not applied", undone),
+        (
+            "Not applied, but the job has written their resource later",
+            replaced.into_iter().map(line).collect(),
+        ),
+    ];
+    let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
+    let text: Vec<_> = sections.map(|(heading, lines)| format!("{heading}:\n{}", lines.join("\n"))).collect();
+    (!text.is_empty()).then(|| text.join("\n\n"))
+}
+
+/// Finds those calls in the history, for a job that has not finished or whose worker stores none.
 fn unapplied_calls(history: &[HistoryEntry]) -> Option<String> {
     // A step gets a further entry when a rejection has spent its key.
     let latest: BTreeMap<_, _> = history.iter().map(|entry| (&entry.name, entry.number)).collect();

@@ -91,6 +91,11 @@ impl<'a> Listing<'a> {
     /// Prints one page. A table's cursor is a group, a dot and a position in that group. The API's has no dot, and
     /// continues in the API's order.
     pub(crate) async fn show<T: Listed>(&self, paging: Paging, how: Output) -> Result<ExitCode, Failure> {
+        show(how, &self.page::<T>(paging, how).await?)
+    }
+
+    /// Returns the page that [`Self::show`] prints.
+    pub(crate) async fn page<T: Listed>(&self, paging: Paging, how: Output) -> Response<T> {
         let PageOf { limit, cursor } = paging.page();
         let limit = limit.unwrap_or(DEFAULT_PAGE);
         let start = cursor.as_deref().unwrap_or("0.").split_once('.');
@@ -103,10 +108,10 @@ impl<'a> Listing<'a> {
             };
             // A node of an earlier release does not know that parameter.
             if page.as_ref().err().and_then(|error| error.problem()?.field.as_deref()) != Some("order") {
-                return show(how, &page?);
+                return page;
             }
         }
-        show(how, &self.fetch::<T>(limit, cursor).await?)
+        self.fetch::<T>(limit, cursor).await
     }
 
     pub(crate) async fn fetch<T: Listed>(&self, limit: usize, cursor: Option<String>) -> Response<T> {

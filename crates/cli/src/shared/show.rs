@@ -82,7 +82,7 @@ pub(crate) fn columns(header: &[&str], rows: Vec<Vec<String>>) -> String {
     lines.join("\n")
 }
 
-fn table<T: Rows>(body: &T) -> String {
+pub(crate) fn table<T: Rows>(body: &T) -> String {
     let mut text = columns(T::header(), body.rows());
     if let Some(below) = body.footer() {
         text.push('\n');

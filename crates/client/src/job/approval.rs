@@ -46,7 +46,7 @@ pub(super) fn claim_for(request: &Request<Bytes>, response: &Response<Bytes>) ->
         "command": problem["command"],
         "expected_version": version,
     });
-    for name in ["further_actions", "covers", "read_positions"] {
+    for name in ["further_actions", "covers", "read_positions", "summary"] {
         if let Some(value) = problem.get(name) {
             claim[name] = value.clone();
         }

@@ -246,7 +246,8 @@ impl<'a> JobWrite<'a> {
         let started = Instant::now();
         for _ in 0..MAX_APPROVAL_ROUNDS {
             let Err(JobError::Status(response)) = &result else { break };
-            let Some(claim) = approval::claim_for(request, response) else { break };
+            let Some(mut claim) = approval::claim_for(request, response) else { break };
+            claim.summary = claim.summary.filter(|_| self.job.has_label("summaries"));
             let rejection = self.finding.clone();
             self.report().await?;
 

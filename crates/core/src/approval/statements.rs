@@ -7,21 +7,23 @@ use crate::{
         operation_tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
     },
 };
-use alloc::vec::Vec;
+use alloc::{sync::Arc, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::{
-    Action, ApprovalId, OperationId, OperationState, ReadPositions, RunId, Scope, Tenant,
-    api::{ApprovalState, RunState, StatementRule, Withdrawal},
+    ApprovalId, OperationState, RunId, Tenant,
+    api::{ApprovalState, Operation, RunState, StatementRule, Withdrawal},
 };
 
 /// Extra retention of a withdrawal, for clock skew between nodes and targets.
 const SKEW_MS: u64 = 300_000;
 
 /// Permission to sign the statements of an approval.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signable {
     /// The run to bind them to. `None` if the operation has no run yet and the reader is not a run.
     pub run: Option<RunId>,
+    /// The operation, whose further actions, covered scopes, read positions and summary they name.
+    pub operation: Arc<Operation>,
 }
 
 impl State {
@@ -59,16 +61,7 @@ impl State {
         };
         let is_active = |run| self.runs.get(&run).is_some_and(|run| run.state == RunState::Active);
         (run.is_none_or(is_active) && reader.is_none_or(|reader| run == Some(reader)))
-            .then_some(Signable { run })
-    }
-
-    /// Returns the further actions, the covered scopes and the read positions of an operation that has not ended.
-    #[must_use]
-    pub fn approved_extent(&self, id: OperationId) -> (Vec<Action>, Vec<Scope>, Option<ReadPositions>) {
-        let operation = self.tables.operation(id);
-        operation
-            .map(|it| (it.further_actions.clone(), it.covers.clone(), it.read_positions.clone()))
-            .unwrap_or_default()
+            .then(|| Signable { run, operation: Arc::clone(operation) })
     }
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.

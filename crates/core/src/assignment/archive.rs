@@ -228,6 +228,7 @@ impl State {
             }
             AssignmentRequest::Finish(id)
             | AssignmentRequest::FinishAndWithdraw(id)
+            | AssignmentRequest::FinishUnapplied { assignment: id, .. }
             | AssignmentRequest::Pause(id)
             | AssignmentRequest::PauseFor(id, _)
             | AssignmentRequest::Resolve(id, _) => of_id(id),

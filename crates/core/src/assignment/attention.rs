@@ -1,5 +1,6 @@
 //! The jobs that need a person, and the events and indexes with which operators find them, from feature level 12.
 use crate::{
+    command::assignment::Unapplied,
     level,
     outcome::{Event, JobChange},
     state::{ApplyContext, State, assignments::Phase, jobs::History},
@@ -56,6 +57,14 @@ impl State {
     pub(super) fn emit_job_change(&self, assignment: RunId, change: JobChange, apply: &mut ApplyContext) {
         if let Some(run) = self.runs.get(&assignment).filter(|_| self.level >= level::JOBS) {
             apply.events.push(Event::Job { tenant: run.tenant.clone(), assignment, change });
+        }
+    }
+
+    /// Stores the calls that a finishing job has not applied, so that they outlast its worker.
+    pub(super) fn store_unapplied(&mut self, id: RunId, unapplied: &Unapplied, apply: &mut ApplyContext) {
+        self.jobs.update_history(id, |history| history.unapplied = Some(unapplied.clone().into()));
+        if unapplied.count > 0 {
+            self.emit_job_change(id, JobChange::Unapplied(unapplied.count), apply);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     permission::Caller,
     state::{ApplyContext, State, job_index::JobWait, jobs::JobOptions},
 };
-use alloc::{format, sync::Arc};
+use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, Role, RunId, Tenant,
     api::{ApprovalState, AssignedJob, RunState},
@@ -21,7 +21,11 @@ impl State {
     pub(super) fn store_options(&mut self, new: &NewAssignment) {
         if self.level >= level::CONTINUATION && self.jobs.history(new.id).is_some() {
             let options = JobOptions::new(new.write_set.clone(), new.lifetime_ms);
-            self.jobs.update_history(new.id, |history| history.options = Some(Arc::new(options)));
+            self.jobs.update_history(new.id, |history| {
+                history.options = Some(Arc::new(options));
+                // A job that is redone is no longer finished.
+                history.unapplied = None;
+            });
         }
     }
 
@@ -64,6 +68,20 @@ impl State {
         self.job_waits.get(&id).is_some_and(|wait| {
             (!wait.is_taken || self.awaits_continuation(id)) && !wait.approvals.iter().all(is_pending)
         })
+    }
+
+    /// Returns one approval of each ready job. Unlike the job's ID, that stays the same when the job is continued.
+    #[must_use]
+    pub fn ready_jobs(&self) -> Vec<ApprovalId> {
+        let tenant_of = |id: RunId| {
+            self.runs.get(&id).map(|run| &run.tenant).or_else(|| self.job_index.paused.tenant_of(id))
+        };
+        let is_ready = |id: RunId| tenant_of(id).is_some_and(|tenant| self.is_ready(tenant, id));
+        self.job_waits
+            .iter()
+            .filter(|(id, _)| is_ready(**id))
+            .filter_map(|(_, wait)| wait.approvals.first().copied())
+            .collect()
     }
 
     /// Adds what a job waits for to its view. The archive does not store that, because it changes meanwhile.

@@ -18,7 +18,7 @@ use crate::{
     auth::{RequestContext, Subject, done, runs::RunRequest},
     command::{
         LeaseAttributes, LeaseRequest, Terms,
-        assignment::{AssignmentRequest, NewAssignment},
+        assignment::{AssignmentRequest, NewAssignment, Unapplied},
     },
     outcome::{Refusal, Reply, Success},
     queue::blockers::LeaseRequestRef,
@@ -49,7 +49,7 @@ enum Strictness {
 /// The way in which a worker gives up a job's write set.
 #[derive(Clone, Copy)]
 enum Release<'a> {
-    Finish { withdraws: bool },
+    Finish { withdraws: bool, unapplied: Option<&'a Unapplied> },
     Pause(&'a [ApprovalId]),
 }
 
@@ -108,11 +108,21 @@ impl State {
                 self.take_assignment(context, takeover, true, queue_attempt, apply)
             }
             AssignmentRequest::Update(id, update) => self.update_history(context, id, &update, apply),
-            AssignmentRequest::Finish(id) => {
-                self.release_assignment(context, id, Release::Finish { withdraws: false }, apply)
-            }
-            AssignmentRequest::FinishAndWithdraw(id) => {
-                self.release_assignment(context, id, Release::Finish { withdraws: true }, apply)
+            AssignmentRequest::Finish(id) => self.release_assignment(
+                context,
+                id,
+                Release::Finish { withdraws: false, unapplied: None },
+                apply,
+            ),
+            AssignmentRequest::FinishAndWithdraw(id) => self.release_assignment(
+                context,
+                id,
+                Release::Finish { withdraws: true, unapplied: None },
+                apply,
+            ),
+            AssignmentRequest::FinishUnapplied { assignment, withdraws, unapplied } => {
+                let release = Release::Finish { withdraws, unapplied: Some(&unapplied) };
+                self.release_assignment(context, assignment, release, apply)
             }
             AssignmentRequest::Pause(id) => self.release_assignment(context, id, Release::Pause(&[]), apply),
             AssignmentRequest::PauseFor(id, approvals) => {
@@ -293,11 +303,24 @@ impl State {
                     "only a strict job can pause; assign it with `strict`".into(),
                 ));
             }
+            if matches!(release, Release::Finish { unapplied: Some(_), .. })
+                && self.jobs.history(id).is_none()
+            {
+                return Err(Refusal::InvalidTransition(
+                    "only a strict job stores unapplied calls; assign it with `strict`".into(),
+                ));
+            }
             self.check_history_complete(run, pauses)?;
 
             match release {
-                Release::Finish { withdraws: true } => self.cancel_operations(id, apply),
-                Release::Finish { withdraws: false } => {}
+                Release::Finish { withdraws, unapplied } => {
+                    if withdraws {
+                        self.cancel_operations(id, apply);
+                    }
+                    if let Some(unapplied) = unapplied {
+                        self.store_unapplied(id, unapplied, apply);
+                    }
+                }
                 Release::Pause(approvals) => {
                     self.count_attempt(run, apply);
                     self.wait_for(id, approvals);

@@ -99,6 +99,7 @@ impl State {
                 view
             };
             job.history = history.entries.values().map(|entry| view(entry)).collect();
+            job.unapplied_calls = history.unapplied.as_ref().map(|it| it.calls.clone()).unwrap_or_default();
             let is_listed = |run: &RunId| job.attempts.iter().any(|attempt| attempt.run == *run);
             job.earlier_runs = history.writers.iter().copied().filter(|run| !is_listed(run)).collect();
         }
@@ -112,6 +113,7 @@ impl State {
                 entry.route = None;
                 entry.tool.iter_mut().for_each(|tool| tool.arguments.clear());
             }
+            job.unapplied_calls.iter_mut().for_each(|call| call.arguments.clear());
         }
         Ok(job)
     }
@@ -174,6 +176,8 @@ impl State {
         job.is_paused = self.is_paused(id);
         job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
         job.idle_attempts = self.jobs.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
+        let unapplied = self.jobs.history(id).and_then(|history| history.unapplied.as_ref());
+        job.unapplied_count = unapplied.map(|it| it.count).filter(|count| *count > 0);
         job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();
         job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
 

@@ -134,6 +134,7 @@ impl State {
                         .chain(
                             (self.level >= crate::level::CONTINUATION).then_some(text::JOB_READINESS_LABEL),
                         )
+                        .chain((self.level >= crate::level::POSITIONS).then_some(text::SUMMARIES_LABEL))
                         .map(|(key, value)| (key, value.into())),
                 );
             }

@@ -7,7 +7,10 @@ use crate::{level, limits, outcome::Refusal, permission::Permission, stored::arc
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, LeaseId, RunId, Scope,
-    api::{BeginStep, HistoryEvent, ResolveStep, SendWrite, StepResolution, UpdateHistory, WriteSetEntry},
+    api::{
+        BeginStep, HistoryEvent, ResolveStep, SendWrite, StepResolution, UnappliedCall, UpdateHistory,
+        WriteSetEntry,
+    },
     format::record::Record,
     idempotency::IdempotencyKey,
     name::{Name, Reason},
@@ -53,6 +56,55 @@ pub enum AssignmentRequest {
     PauseFor(RunId, Vec<ApprovalId>),
     /// Assigns a paused or expired job again with its stored options, or returns its open assignment.
     Continue(Continuation),
+    /// Like `Finish`, or with `withdraws` like `FinishAndWithdraw`, and stores the calls that the job has not applied.
+    FinishUnapplied {
+        /// The assignment.
+        assignment: RunId,
+        /// Whether to withdraw the job's requests for approval.
+        withdraws: bool,
+        /// The calls.
+        unapplied: Unapplied,
+    },
+}
+
+/// The writing calls that a finished job has not applied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unapplied {
+    /// The first of the calls.
+    pub calls: Vec<UnappliedCall>,
+    /// The number of calls whose resource the job has not written later.
+    pub count: u64,
+}
+
+impl Unapplied {
+    pub(crate) fn bytes(&self) -> u64 {
+        const CALL_BYTES: usize = 128;
+        let size = |call: &UnappliedCall| {
+            CALL_BYTES + call.tool.len() + call.arguments.len() + call.reason.as_ref().map_or(0, String::len)
+        };
+        self.calls.iter().map(size).sum::<usize>() as u64
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_count("unapplied_calls", self.calls.len(), 0..=limits::MAX_UNAPPLIED_CALLS)?;
+        let is_invalid = |call: &UnappliedCall| {
+            let is_state = (1..=32).contains(&call.state.len())
+                && call.state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+            !(is_state && (1..=256).contains(&call.tool.len()))
+                || call.arguments.len() > 1000
+                || call.reason.as_ref().is_some_and(|reason| reason.len() > 256)
+        };
+        if let Some(index) = self.calls.iter().position(is_invalid) {
+            return Err(invalid(
+                &format!("unapplied_calls[{index}]"),
+                "expected a tool of 1 to 256 bytes, arguments of at most 1,000, a reason of at most 256, and a state \
+                 such as `denied`",
+            ));
+        }
+
+        let listed = self.calls.iter().filter(|call| !call.is_written_later).count() as u64;
+        check_range("unapplied_count", self.count, &(listed..=u32::MAX.into()))
+    }
 }
 
 /// A request to continue a job.
@@ -106,9 +158,11 @@ impl AssignmentRequest {
             | Self::CreateStrict { .. }
             | Self::TakeStrict(..)
             | Self::Continue(_) => Permission::CreateRun,
-            Self::Finish(_) | Self::FinishAndWithdraw(_) | Self::Pause(_) | Self::PauseFor(..) => {
-                Permission::HoldLease
-            }
+            Self::Finish(_)
+            | Self::FinishAndWithdraw(_)
+            | Self::FinishUnapplied { .. }
+            | Self::Pause(_)
+            | Self::PauseFor(..) => Permission::HoldLease,
             Self::Resolve(..) => Permission::Resolve,
             Self::Load { .. } => Permission::ReadTenant,
             Self::Update(..) => Permission::Operate,
@@ -121,6 +175,7 @@ impl AssignmentRequest {
             Self::CreateStrict { .. } | Self::TakeStrict(..) => level::HISTORY,
             Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => level::JOBS,
             Self::FinishAndWithdraw(_) | Self::PauseFor(..) | Self::Continue(_) => level::CONTINUATION,
+            Self::FinishUnapplied { .. } => level::POSITIONS,
             Self::Update(_, update) => {
                 let of_event = match &update.event {
                     HistoryEvent::Begin(begin) => begin.level(),
@@ -139,6 +194,7 @@ impl AssignmentRequest {
             self,
             Self::Finish(_)
                 | Self::FinishAndWithdraw(_)
+                | Self::FinishUnapplied { .. }
                 | Self::Pause(_)
                 | Self::PauseFor(..)
                 | Self::Update(
@@ -169,6 +225,7 @@ impl AssignmentRequest {
             }
             Self::Take(takeover) | Self::TakeStrict(takeover, _) => check_terms(&takeover.terms),
             Self::Resolve(_, resolution) => check_resolution(resolution),
+            Self::FinishUnapplied { unapplied, .. } => unapplied.check(),
             Self::PauseFor(_, approvals) => {
                 check_count("approvals", approvals.len(), 1..=limits::MAX_AWAITED_APPROVALS)
             }

@@ -1,5 +1,8 @@
 //! Requests of the gateway, and its administration.
-use super::validation::{check_allow, check_count, check_range, invalid};
+use super::{
+    operation_validation::check_further,
+    validation::{check_allow, check_count, check_range, invalid},
+};
 use crate::{limits, outcome::Refusal, permission::Permission};
 use alloc::{boxed::Box, string::String, vec::Vec};
 use ringfence_protocol::{
@@ -8,7 +11,7 @@ use ringfence_protocol::{
     gateway::{
         AttemptEffect, GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayLock,
         GatewayObservations, GatewayRead, GatewayReport, GatewaySession, GatewayStart, GatewayWrite,
-        MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES, MAX_UPSTREAM_TEXT_BYTES,
+        GuardDemand, MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES, MAX_UPSTREAM_TEXT_BYTES,
         MAX_WRITE_RESOURCES, ObjectState, Observation, OperationKind, ReadKind,
     },
     refusal::Violation,
@@ -113,9 +116,9 @@ impl GatewayRequest {
         };
         let check_deliveries = |count| check_count("deliveries", count, 0..=MAX_DELIVERIES);
         match self {
-            Self::Claim(_, claim, ..) => check_claim(claim, 1),
+            Self::Claim(_, claim, ..) => check_explicit_claim(claim),
             Self::Begin(_, begin, ..) => {
-                check_claim(&begin.claim, 1).and_then(|()| check_timeout(begin.timeout_ms))
+                check_explicit_claim(&begin.claim).and_then(|()| check_timeout(begin.timeout_ms))
             }
             Self::Start(_, start) => check_text("upstream_key", start.upstream_key.as_ref())
                 .and_then(|()| check_timeout(start.timeout_ms)),
@@ -164,6 +167,11 @@ fn check_observation(observation: &Observation) -> Result<(), Refusal> {
 
 fn check_report(report: &GatewayReport) -> Result<(), Refusal> {
     report.read_positions.as_deref().map_or(Ok(()), check_positions)?;
+    match &report.demand {
+        Some(GuardDemand::Lease(scopes)) => check_further(&[], scopes)?,
+        Some(GuardDemand::Approval(request)) => check_further(&request.further_actions, &request.covers)?,
+        None => {}
+    }
     let Some(AttemptEffect::Written(written)) = &report.effect else { return Ok(()) };
     written.states.iter().chain(written.probes.iter().map(|it| &it.state)).try_for_each(check_state)
 }
@@ -182,6 +190,11 @@ fn check_state(state: &ObjectState) -> Result<(), Refusal> {
     }
 }
 
+fn check_explicit_claim(claim: &GatewayClaim) -> Result<(), Refusal> {
+    check_count("guard", claim.guard.iter().count(), 0..=0)?;
+    check_claim(claim, 1)
+}
+
 fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal> {
     if OperationKind::of(Some(&claim.command)) != OperationKind::Gateway {
         return Err(invalid("command", Violation::MissingMarker));
@@ -189,6 +202,7 @@ fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal
     if claim.action.is_any() {
         return Err(invalid("action", Violation::WildcardAction));
     }
+    claim.guard.iter().try_for_each(|route| check_further(&route.actions, &route.scopes))?;
     check_count("targets", claim.reach.targets.len(), 0..=ringfence_protocol::gateway::MAX_TARGETS)?;
     check_count("aliases", claim.aliases.len(), 0..=MAX_WRITE_RESOURCES)?;
     check_count("other_resources", claim.other_resources.len() + claim.sources.len(), 0..=max_resources - 1)

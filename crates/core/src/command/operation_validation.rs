@@ -63,18 +63,30 @@ pub(crate) fn check_claim(request: &CreateOperation) -> Result<(), Refusal> {
 }
 
 fn check_extent(request: &CreateOperation) -> Result<(), Refusal> {
-    let CreateOperation { further_actions, covers, steps, .. } = request;
-    check_count("further_actions", further_actions.len(), 0..=limits::MAX_FURTHER_ACTIONS)?;
-    check_count("covers", covers.len(), 0..=limits::MAX_COVERED_SCOPES)?;
+    let CreateOperation { further_actions, covers, steps, summary, .. } = request;
+    check_further(further_actions, covers)?;
 
-    if further_actions.iter().any(|it| it.is_any() || it.as_str().eq_ignore_ascii_case("create")) {
-        return Err(invalid("further_actions", "a further action cannot be `*` or `create`; name another"));
-    }
     if !(steps.is_empty() || (further_actions.is_empty() && covers.is_empty())) {
         return Err(invalid(
             "steps",
             "`steps` cannot be combined with `further_actions` or `covers`; remove those",
         ));
+    }
+    if !steps.is_empty() && summary.is_some() {
+        return Err(invalid("summary", "a summary describes one write; remove it, or remove `steps`"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_further(
+    further_actions: &[ringfence_protocol::Action],
+    covers: &[ringfence_protocol::Scope],
+) -> Result<(), Refusal> {
+    check_count("further_actions", further_actions.len(), 0..=limits::MAX_FURTHER_ACTIONS)?;
+    check_count("covers", covers.len(), 0..=limits::MAX_COVERED_SCOPES)?;
+
+    if further_actions.iter().any(|it| it.is_any() || it.as_str().eq_ignore_ascii_case("create")) {
+        return Err(invalid("further_actions", "a further action cannot be `*` or `create`; name another"));
     }
     Ok(())
 }

@@ -34,6 +34,7 @@ record_layout!(binary CallRecord {
         4 => charges since 10,
         5 => undo_plan since 11,
         6 => positions since 15,
+        7 => guard since 15,
     }
 });
 
@@ -73,6 +74,7 @@ record_layout!(binary History {
         11 => idle_attempts since 14,
         12 => applied_writes since 14,
         13 => positions since 15,
+        14 => unapplied since 15,
     }
 });
 

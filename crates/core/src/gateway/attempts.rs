@@ -38,7 +38,8 @@ impl State {
             status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
         let lease = executor.and_then(|executor| self.leases.get(&executor.lease));
         let read_positions = lease.and_then(|_| self.captured_positions(id));
-        GatewayStatus { fence: lease.map(|lease| lease.fence), read_positions, ..status }
+        let guard = lease.and_then(|_| self.guarded_attempt(id));
+        GatewayStatus { fence: lease.map(|lease| lease.fence), read_positions, guard, ..status }
     }
 
     pub(super) fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
@@ -236,7 +237,13 @@ impl State {
         }
         let (is_rejected, has_ended) =
             (report.effect == Some(AttemptEffect::Rejected), report.effect == Some(AttemptEffect::Ended));
-        self.update_check(id, |record| record.effect = report.effect.filter(|_| !has_ended));
+        let is_demanded = report
+            .demand
+            .filter(|_| report.outcome == AttemptOutcome::NoEffect && is_latest)
+            .is_some_and(|demand| self.take_demand(&mut operation, demand, is_only));
+        // The same request begins again, so the write keeps its operation.
+        let effect = if is_demanded { Some(AttemptEffect::Deferred) } else { report.effect };
+        self.update_check(id, |record| record.effect = effect.filter(|_| !has_ended));
         match report.outcome {
             AttemptOutcome::Succeeded => {
                 self.end_operation(operation, Succeeded, Some(report.result), apply);
@@ -245,7 +252,7 @@ impl State {
             AttemptOutcome::Failed if is_only || (is_latest && is_rejected) => {
                 self.end_operation(operation, Failed, Some(report.result), apply);
             }
-            AttemptOutcome::NoEffect if is_only => {
+            AttemptOutcome::NoEffect if is_only || is_demanded => {
                 operation.changes.clear();
                 self.requeue(operation, apply);
             }

@@ -79,7 +79,7 @@ impl State {
         let (key, needs_approval, needs_subtree) =
             (claim.key.clone(), claim.needs_approval, claim.needs_subtree);
         let undo_plan = claim.undo.map(|undo| undo.plan);
-        let reach = core::mem::take(&mut claim.reach);
+        let (reach, guarded_route) = (core::mem::take(&mut claim.reach), claim.guard.take());
         let claim = Claim { id, approval, fingerprint, spec: operation_request(claim) };
         let CreateOperation { resource, action, other_resources, sources, .. } = &claim.spec;
         for resource in other_resources.iter().chain(sources).chain([resource]) {
@@ -112,6 +112,7 @@ impl State {
                 call.undo_plan = undo_plan;
             }
         });
+        self.note_guarded_route(known.unwrap_or(id), guarded_route, known.is_none());
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });
         let claimed = match bound {
             None => self.claim(&context, &claim, apply),

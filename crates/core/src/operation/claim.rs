@@ -2,7 +2,7 @@
 use crate::{
     approval::supersede::update_expected_versions,
     auth::{RequestContext, owner_of},
-    limits,
+    level, limits,
     outcome::{
         Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
@@ -18,7 +18,8 @@ use crate::{
 use alloc::{boxed::Box, string::String, sync::Arc};
 use ringfence_protocol::{
     ApprovalId, Fingerprint, OperationId, OperationState, ResourceId, RunId, Tenant,
-    api::{CancelReason, ClaimOutcome, CreateOperation, Operation},
+    api::{ApprovalRule, CancelReason, ClaimOutcome, CreateOperation, Operation},
+    gateway::OperationKind,
     refusal::Cause,
 };
 
@@ -103,16 +104,24 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let operation = self.tables.operation(known).expect("every key maps to an operation").as_ref();
+        // A gateway's claim states neither list, because the guard names them later. With a summary, the covered
+        // scopes depend on the rows of the moment.
+        let is_guards_extent = self.level >= level::POSITIONS && operation.kind() == OperationKind::Gateway;
+        let has_summary = operation.summary.is_some() || claim.spec.summary.is_some();
+        let has_other_extent = operation.further_actions != claim.spec.further_actions
+            || (!has_summary && operation.covers != claim.spec.covers);
         let is_other = operation.business_key != claim.spec.business_key
             || operation.undoes != claim.spec.undoes
-            || operation.further_actions != claim.spec.further_actions
-            || operation.covers != claim.spec.covers;
+            || (has_other_extent && !is_guards_extent);
         if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
             return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
         if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
             let mut operation = operation.clone();
-            let moved = update_expected_versions(&mut operation, &claim.spec);
+            let has_grown = has_summary && !is_guards_extent && needs_more(&operation, &claim.spec);
+            let moved = update_expected_versions(&mut operation, &claim.spec).or_else(|| {
+                has_grown.then(|| (operation.resource.clone(), operation.expected_version.clone()))
+            });
             let run = self.requesting_run(context, &claim.spec);
             let anothers = run.filter(|run| {
                 self.uses_other_runs_allowance(&operation, *run)
@@ -128,9 +137,20 @@ impl State {
                 || lacks_positions
                 || !self.has_valid_or_pending_approval(&operation)
             {
-                operation.read_positions.clone_from(&claim.spec.read_positions);
-                let requirements = self.requirements_of(&operation)?;
+                if has_summary && !is_guards_extent {
+                    operation.summary.clone_from(&claim.spec.summary);
+                    operation.covers.clone_from(&claim.spec.covers);
+                }
+                let mut requirements = self.requirements_of(&operation)?;
                 self.check_new_approval(&operation.tenant, claim.approval)?;
+
+                // A request that follows a guard's rejection keeps the positions from the write's arrival.
+                if lacks_positions || !self.follows_guard_rejection(&operation) {
+                    operation.read_positions.clone_from(&claim.spec.read_positions);
+                }
+                if self.ask_guard_again(&mut operation) {
+                    requirements.approval = ApprovalRule::None;
+                }
                 self.supersede_approval_of(&operation, moved, apply);
                 self.request_approval(operation, claim.approval, &requirements, apply);
             }
@@ -195,7 +215,7 @@ impl State {
             used: intents.archive.len() as u64,
         };
         if intents.operations.len() >= limits::MAX_OPERATIONS
-            || (self.level < crate::level::ARCHIVE && !archived.allows(intents.archive.len_of(tenant), 1))
+            || (self.level < level::ARCHIVE && !archived.allows(intents.archive.len_of(tenant), 1))
         {
             return Err(OperationRefusal::Full.into());
         }
@@ -261,6 +281,13 @@ impl State {
     }
 }
 
+/// Whether a retried claim asks for more than the summary and the scopes that its approver has seen.
+fn needs_more(operation: &Operation, request: &CreateOperation) -> bool {
+    let is_covered = |scope| operation.covers.iter().any(|known| known.contains(scope));
+    let summaries = request.summary.as_ref().zip(operation.summary.as_ref());
+    !request.covers.iter().all(is_covered) || summaries.is_some_and(|(now, earlier)| now.exceeds(earlier))
+}
+
 /// Builds the response to a claim.
 fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
     let mut operation = operation.as_ref().clone();
@@ -272,6 +299,6 @@ fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
 impl Requirements {
     /// Returns `true` if no approval is required.
     pub(crate) fn needs_no_approval(&self) -> bool {
-        self.approval == ringfence_protocol::api::ApprovalRule::None
+        self.approval == ApprovalRule::None
     }
 }

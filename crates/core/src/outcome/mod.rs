@@ -280,6 +280,8 @@ pub enum JobChange {
     Stuck(JobAttention),
     /// Several attempts in a row have ended without an applied write.
     Idle,
+    /// The job finishes with this number of calls undone.
+    Unapplied(u64),
 }
 
 /// Maximum number of conflicts listed in an error.

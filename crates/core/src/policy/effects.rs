@@ -142,7 +142,8 @@ impl Requirements {
                     if rule.deny || !rule.holds_writes() {
                         continue;
                     }
-                    self.approval = ApprovalRule::PerOperation;
+                    (self.approval, self.by_default) =
+                        (ApprovalRule::PerOperation, ApprovalRule::PerOperation);
                     if !self.rules.contains(&found.index) {
                         self.rules.push(found.index);
                     }

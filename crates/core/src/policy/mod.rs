@@ -21,7 +21,7 @@ use crate::{
         GrantedLease, Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
     },
-    state::{ApplyContext, State, operation_tables::PolicyRecord},
+    state::{ApplyContext, State, gateway_calls::CallRecord, operation_tables::PolicyRecord},
     stored::text,
 };
 use alloc::{
@@ -63,7 +63,7 @@ pub struct Requirements {
     pub rules: Vec<usize>,
     #[serde(skip)]
     pub(crate) holds: Vec<effects::Hold>,
-    /// The part of `approval` that comes from no rule.
+    /// The part of `approval` that no budget waives.
     #[serde(skip)]
     pub(crate) by_default: ApprovalRule,
 }
@@ -312,6 +312,22 @@ impl State {
         let call = self.calls.get(operation.id);
         let requirements = self.demand(&operation.tenant, &operation.into(), call.map(|call| &call.reach))?;
         Ok(self.with_gateway_rules((&operation.tenant, operation.run), call, requirements))
+    }
+
+    /// Returns the requirements of a gateway write as they are known before its guard has named any.
+    pub(crate) fn requirements_before_guard(
+        &self,
+        operation: &Operation,
+        run: ringfence_protocol::RunId,
+    ) -> Result<Requirements, Refusal> {
+        let call = self.calls.get(operation.id);
+        let requirements = self.demand(&operation.tenant, &operation.into(), call.map(|call| &call.reach))?;
+        let call = call.map(|call| CallRecord { guard: None, ..call.clone() });
+        Ok(self.with_gateway_rules(
+            (&operation.tenant, operation.run.or(Some(run))),
+            call.as_ref(),
+            requirements,
+        ))
     }
 
     /// Checks a lease request against the tenant's policies.

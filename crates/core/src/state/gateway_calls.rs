@@ -2,7 +2,7 @@
 use super::transparent_writes::{CheckRecord, WriteRecord};
 use crate::collections::{OrdMap, OrdSet};
 use alloc::{boxed::Box, vec::Vec};
-use ringfence_protocol::{OperationId, name::Version};
+use ringfence_protocol::{OperationId, Scope, gateway::GuardedRoute, name::Version};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,6 +30,24 @@ pub(crate) struct CallRecord {
     pub(crate) undo_plan: Option<u64>,
     /// Set if the cluster supplies the write's read positions.
     pub(crate) positions: Option<Box<SentPositions>>,
+    /// Set if the upstream's guard has a say in the write's lease and approval.
+    pub(crate) guard: Option<Box<GuardRecord>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GuardRecord {
+    /// `None` if the gateway's route declares nothing, and the guard has named an approval all the same.
+    pub(crate) route: Option<GuardedRoute>,
+    /// Whether the write goes to the guard before its approval is requested.
+    pub(crate) asks_first: bool,
+    /// The scopes that the guard has missed in the lease, latest first.
+    pub(crate) demanded_scopes: Vec<Scope>,
+    /// Whether the grant of the latest copy requires a statement.
+    pub(crate) is_held: bool,
+    /// Whether that of every copy does.
+    pub(crate) are_all_held: bool,
+    /// The version of the tenant's policy when the first copy started.
+    pub(crate) first_policy_version: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

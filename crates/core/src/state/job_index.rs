@@ -50,6 +50,10 @@ impl JobSet {
         self.members.iter().filter(move |(_, (own, _))| own == tenant).map(|(id, _)| *id)
     }
 
+    pub(crate) fn tenant_of(&self, id: RunId) -> Option<&Tenant> {
+        self.members.get(&id).map(|(tenant, _)| tenant)
+    }
+
     pub(crate) fn insert(&mut self, id: RunId, tenant: Tenant, until_ms: Option<u64>) {
         self.deadlines.extend(until_ms.map(|until_ms| (until_ms, id)));
         self.members.insert(id, (tenant, until_ms));

@@ -134,6 +134,8 @@ pub(crate) struct History {
     pub(crate) applied_writes: u64,
     /// The positions of the job's reads through a gateway.
     pub(crate) positions: super::read_positions::PositionLog,
+    /// The calls that the job had not applied when it finished.
+    pub(crate) unapplied: Option<Arc<crate::command::assignment::Unapplied>>,
 }
 
 /// The options with which a job continues, besides those in its assignment's record.
@@ -226,6 +228,7 @@ impl History {
             + self.result_bytes
             + self.reads.bytes()
             + self.positions.bytes()
+            + self.unapplied.as_ref().map_or(0, |unapplied| unapplied.bytes())
             + (self.earlier_ids.len() + self.writers.len()) as u64 * RUN_ID_BYTES
     }
 }

@@ -150,7 +150,8 @@ pub(crate) fn weight(operation: &Operation) -> u64 {
         + operation.covers.len())
         * STEP_BYTES;
     let positions = operation.read_positions.as_ref().map_or(0, |positions| positions.as_str().len());
-    (OPERATION_BYTES + texts + positions + others + steps.sum::<usize>()) as u64
+    let summary = operation.summary.as_ref().map_or(0, ringfence_protocol::api::ChangeSummary::bytes);
+    (OPERATION_BYTES + texts + positions + summary + others + steps.sum::<usize>()) as u64
 }
 
 impl OperationTables {

@@ -50,6 +50,7 @@ fn flood(world: &mut World, gateway: Actor, run: RunId) {
             effect: None,
             changes: Vec::new(),
             read_positions: None,
+            demand: None,
         }));
     }
 }

@@ -147,6 +147,7 @@ impl Model {
             effect: None,
             changes: Vec::new(),
             read_positions: None,
+            demand: None,
         };
         self.call(GatewayRequest::Report(report));
         assert_eq!(self.call(GatewayRequest::Start(self.run, start)), None);

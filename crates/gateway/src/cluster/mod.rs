@@ -161,6 +161,7 @@ impl Cluster<'_> {
                     effect: None,
                     changes: Vec::new(),
                     read_positions: None,
+                    demand: None,
                 })
                 .await
                 .ok();

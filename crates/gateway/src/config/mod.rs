@@ -310,6 +310,14 @@ pub(crate) struct Route {
     /// or DELETE without `creates` or a preset, and the GET route must have the same `resource` template. Transparent
     /// mode only.
     pub(crate) etag: Option<EtagUse>,
+    /// Whether the guard's route makes a summary for the approver. With this or either of the next two keys, a write
+    /// goes to the guard before its approval is requested. Needs `guarded` and transparent mode.
+    pub(crate) summary: bool,
+    /// The further actions that the guard's route declares, at most 16. The automatic lease includes them.
+    pub(crate) further_actions: Vec<Action>,
+    /// Templates of the scopes that the guard's route covers, such as `port/**` or `account/{/to}`, at most 64. The
+    /// automatic lease includes those that the run may lease.
+    pub(crate) covers: Vec<String>,
     /// Further objects that a request names. Transparent mode only.
     pub(crate) also: Vec<Also>,
     /// Request headers that are left out instead of rejected. A name may end with `*`. Transparent mode only.

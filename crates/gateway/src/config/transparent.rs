@@ -5,6 +5,7 @@ use crate::syntax::{
     template::placeholders,
 };
 use http::HeaderName;
+use ringfence_protocol::Action;
 use serde::{Deserialize, Serialize};
 
 /// Methods other than GET and HEAD that are reads in transparent mode.
@@ -121,10 +122,20 @@ impl Route {
         self.key_header.as_deref().into_iter().chain(native).chain(KEY_HEADERS)
     }
 
+    /// Whether a write goes to the upstream's guard before its approval is requested.
+    pub(crate) const fn asks_guard(&self) -> bool {
+        self.summary || !self.further_actions.is_empty() || !self.covers.is_empty()
+    }
+
     fn placeholders(&self) -> impl Iterator<Item = String> {
         let lookup = self.lookup.iter().flat_map(|lookup| lookup.expect.values().chain([&lookup.path]));
-        let templates =
-            self.also.iter().map(|also| &also.resource).chain([&self.resource]).chain(&self.business_key);
+        let templates = self
+            .also
+            .iter()
+            .map(|also| &also.resource)
+            .chain([&self.resource])
+            .chain(&self.business_key)
+            .chain(&self.covers);
         templates.chain(lookup).flat_map(|template| placeholders(template))
     }
 
@@ -174,6 +185,25 @@ fn check_etag(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     )
 }
 
+fn check_guard(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
+    if !route.asks_guard() {
+        return Ok(());
+    }
+    ensure(
+        upstream.guarded
+            && matches!(route.method.as_str(), "PUT" | "PATCH" | "POST" | "DELETE")
+            && !route.is_read(),
+        "`summary`, `further_actions` and `covers` describe a PUT, PATCH, POST or DELETE that a guard checks; remove \
+         them, or set `guarded = true` on the upstream",
+    )?;
+    let is_valid = |action: &Action| !action.is_any() && !action.as_str().eq_ignore_ascii_case("create");
+    ensure(
+        route.further_actions.len() <= 16 && route.further_actions.iter().all(is_valid),
+        "`further_actions` must list at most 16 actions, and neither `*` nor `create`",
+    )?;
+    ensure(route.covers.len() <= 64, "`covers` must list at most 64 scopes")
+}
+
 pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     let used = [
         ("creates", route.creates),
@@ -183,6 +213,9 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         ("etag", route.etag.is_some()),
         ("unseen_changes", upstream.unseen_changes.is_some()),
         ("record_earlier_states", upstream.record_earlier_states),
+        ("summary", route.summary),
+        ("further_actions", !route.further_actions.is_empty()),
+        ("covers", !route.covers.is_empty()),
         ("also", !route.also.is_empty()),
         ("ignore_headers", !route.ignore_headers.is_empty()),
         ("key_header", route.key_header.is_some()),
@@ -213,6 +246,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         "`creates` and `repeatable` describe writes; set `kind = \"write\"`",
     )?;
     check_selection(upstream, route)?;
+    check_guard(upstream, route)?;
     check_etag(upstream, route)?;
     ensure(
         route.settle_ms.is_none_or(|ms| (1..=3_600_000).contains(&ms)),

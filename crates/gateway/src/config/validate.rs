@@ -188,6 +188,12 @@ fn templates(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
             }
         })
     };
+    for scope in &route.covers {
+        ensure(
+            sample(scope)?.parse::<ringfence_protocol::Scope>().is_ok(),
+            "each of `covers` must be a scope, such as `port/**` or `account/{/to}`",
+        )?;
+    }
     let takes_no_lease = route.is_faithful && route.is_read();
     for resource in route.also.iter().map(|also| &also.resource).chain([&route.resource]) {
         ensure(

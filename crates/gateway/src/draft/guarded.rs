@@ -53,6 +53,10 @@ fn resource_of(template: &str, path: &str) -> Option<String> {
         .parse::<ResourceId>()
         .ok()
         .filter(|it| it.scope().segments() > 1)?;
+    rewritten(template, path)
+}
+
+fn rewritten(template: &str, path: &str) -> Option<String> {
     let rewrite = |name: &str| match name.strip_prefix("command[").and_then(|rest| rest.strip_suffix(']')) {
         Some(members) => Ok(format!("{{/{}}}", members.replace("][", "/"))),
         None if parameter_names(path).any(|own| own == name) => Ok(format!("{{{name}}}")),
@@ -92,5 +96,23 @@ fn write_settings(declared: &Value, path: &str) -> Result<String, &'static str> 
         }
         "stale_check = true\netag = \"pin\"\nversion = { source = \"header\", required = true }\n"
     };
-    Ok(format!("resource = {}\naction = {}\n{kind}", quoted(&resource), quoted(action)))
+    let approval = approval_settings(declared, path)?;
+    Ok(format!("resource = {}\naction = {}\n{kind}{approval}", quoted(&resource), quoted(action)))
+}
+
+/// Returns the keys for what a write can need besides its own resource and action.
+fn approval_settings(declared: &Value, path: &str) -> Result<String, &'static str> {
+    let strings = |name| declared[name].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let actions = strings("further_actions").map(quoted).collect();
+    let covers: Option<Vec<_>> = strings("covers").map(|it| Some(quoted(&rewritten(it, path)?))).collect();
+    let covers = covers.ok_or("a scope that it covers does not follow from the request")?;
+
+    let mut settings =
+        if declared["summary"] == true { "summary = true\n".to_owned() } else { String::new() };
+    for (key, values) in [("further_actions", actions), ("covers", covers)] {
+        if !values.is_empty() {
+            settings.extend([key, " = [", &values.join(", "), "]\n"]);
+        }
+    }
+    Ok(settings)
 }

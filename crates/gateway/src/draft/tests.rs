@@ -146,6 +146,26 @@ fn a_guarded_path_that_no_route_can_express_is_left_out() {
 }
 
 #[test]
+fn a_guarded_route_keeps_what_its_approval_can_need() {
+    let transfer = |path, covers| {
+        json!({
+            "method": "POST", "path": path, "resource": "account/{id}", "action": "transfer", "versioned": false,
+            "summary": true, "further_actions": ["large"], "covers": covers,
+        })
+    };
+    let routes = [
+        transfer("/accounts/{id}", json!(["account/{command[to]}", "card/{id}/**"])),
+        transfer("/others/{id}", json!(["account/{unknown}"])),
+    ];
+    let (text, _) = load(guarded::from_discovery(&json!({"routes": routes}), None).unwrap());
+
+    let settings =
+        "summary = true\nfurther_actions = [\"large\"]\ncovers = [\"account/{/to}\", \"card/{id}/**\"]\n";
+    assert!(text.contains(settings), "{text}");
+    assert_eq!(text.matches(LEFT_OUT).count(), 1, "{text}");
+}
+
+#[test]
 fn a_method_with_punctuation_gets_a_warning() {
     let text = drafted(json!({"paths": {"/notes": {"post": {}}}}), &[], &[]).unwrap();
     let directory = tempfile::tempdir().unwrap();

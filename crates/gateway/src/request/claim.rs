@@ -9,9 +9,9 @@ use super::{
 };
 use crate::syntax::{encoding::hex, headers::single, template::expand};
 use ringfence_protocol::{
-    ErrorCode, Fingerprint, Problem, READ_POSITION_HEADER, ReadPositions,
+    ErrorCode, Fingerprint, Problem, READ_POSITION_HEADER, ReadPositions, ResourceId,
     api::{Json, Operation},
-    gateway::{DETAILS, GatewayClaim, MARKER, request_digest},
+    gateway::{DETAILS, GatewayClaim, GuardedRoute, MARKER, request_digest},
 };
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -78,12 +78,27 @@ impl Call<'_> {
             needs_approval: self.upstream.approval != crate::config::Approval::Policy,
             needs_subtree: self.route.is_free_form(),
             undo: None,
+            guard: None,
             read_positions: read_positions
                 .map_err(|error| Problem::invalid_field(READ_POSITION_HEADER, error.to_string()))?,
             reach: ringfence_protocol::gateway::WriteReach::default(),
             other_resources: self.further_resources().0.to_vec(),
             sources: self.further_resources().1.to_vec(),
             aliases: self.objects.as_ref().map(|objects| objects.aliases.clone()).unwrap_or_default(),
+        })
+    }
+
+    /// Returns the most that the write can need at its guard, if its route declares anything.
+    pub(crate) fn guarded_route(&self) -> Option<GuardedRoute> {
+        // The guard rejects a request whose values make no scope, with a better error than the gateway could give.
+        let scope_of = |template: &String| {
+            let stem = template.trim_end_matches("/**");
+            let resource = ResourceId::from_name(&expand(stem, |name| self.value(name)).ok()?).ok()?;
+            format!("{resource}{}", &template[stem.len()..]).parse().ok()
+        };
+        self.route.asks_guard().then(|| GuardedRoute {
+            actions: self.route.further_actions.clone(),
+            scopes: self.route.covers.iter().filter_map(scope_of).collect(),
         })
     }
 

@@ -114,9 +114,9 @@ impl Writer<'_> {
         if run.has_finer_kinds {
             session.use_level_11(call);
         }
-        // A client that sends positions of its own knows best what it has read.
-        session.sends_positions =
-            run.tracks_positions && call.upstream.guarded && call.read_positions.is_none();
+        if run.tracks_positions && call.upstream.guarded {
+            session.use_guard(call);
+        }
         let lock = match protocol {
             Some(protocol) => protocol.required_lease(pending).await?,
             None => None,

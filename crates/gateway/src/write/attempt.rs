@@ -104,7 +104,7 @@ impl Write<'_> {
         let is_resend = self.is_in_doubt();
         let context = Context { call: pinned.as_ref().unwrap_or(self.context.call), ..self.context };
 
-        let mut sent = Sent::NOTHING;
+        let (mut sent, mut is_approved) = (Sent::NOTHING, false);
         if is_wanted
             && let Some(fence) = status.fence
             && let Some(running) = status.operation
@@ -123,7 +123,11 @@ impl Write<'_> {
                 read_positions: status.read_positions,
                 deadline,
             };
-            sent = connection.send(context, &attempt).await;
+            let is_held = !attempt.is_approved && status.guard.is_some_and(|guard| guard.is_held);
+            if !is_held || Box::pin(self.is_enforced(&attempt)).await {
+                sent = connection.send(context, &attempt).await;
+            }
+            is_approved = attempt.is_approved;
         } else if is_wanted {
             debug!("the write is not sent: its attempt is not running under the lease that it needs");
         } else {
@@ -135,13 +139,7 @@ impl Write<'_> {
             sent = Sent::NOTHING;
         }
 
-        if let Some((session, response)) = self.session.zip(sent.response.as_ref())
-            && context.call.upstream.guarded
-            && sent.outcome == AttemptOutcome::Failed
-        {
-            session.note_guard_response(context.call, response);
-        }
-
+        self.take_demand(&mut sent, is_approved);
         let status = self.report(&operation, Some(attempt), &sent).await;
         (sent, status)
     }
@@ -188,7 +186,11 @@ impl Write<'_> {
                 None => Vec::new(),
             },
             read_positions: self.written_positions(sent),
+            demand: self
+                .session
+                .and_then(|session| session.with_demands(|demands| demands.unreported.take())),
         };
+        let has_demand = report.demand.is_some();
 
         // An unknown outcome is stored with its cause.
         let cause = match self.context.call.route.tool {
@@ -210,6 +212,9 @@ impl Write<'_> {
         });
         if let Some(session) = self.session {
             session.note(&status);
+            if has_demand {
+                session.note_reported_demand(&status);
+            }
         }
         status
     }

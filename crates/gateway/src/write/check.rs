@@ -89,6 +89,12 @@ impl Check {
         std::mem::take(&mut progress.is_deferred) && !progress.is_in_doubt
     }
 
+    /// Notes that no copy has had an effect, or can still have one.
+    pub(super) fn clear_doubt(&self) {
+        let mut progress = self.progress();
+        (progress.is_in_doubt, progress.ended_copies) = (false, progress.starts);
+    }
+
     pub(super) fn is_exhausted(&self) -> bool {
         let progress = self.progress();
         progress.deferrals > MAX_DEFERRALS && !progress.is_in_doubt

@@ -3,6 +3,7 @@ pub(crate) mod attempt;
 mod begin;
 mod check;
 pub(crate) mod decide;
+mod guard;
 pub(crate) mod keys;
 mod recording;
 mod recover;
@@ -105,6 +106,12 @@ impl Write<'_> {
                 Begun::Started(started) => Ok(self.execute(started).await),
                 Begun::Found(status) => self.proceed(&session.claim, *status).await,
             };
+
+            if session.take_met_demand() {
+                debug!("the write begins again: the cluster has taken the demand of its guard");
+                check.inspect(|check| check.clear_doubt());
+                continue;
+            }
 
             // A write whose pin has failed had no effect, so it can begin again with a new inspection.
             let Some(check) = check else { break result };

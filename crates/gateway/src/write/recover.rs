@@ -83,8 +83,9 @@ impl Write<'_> {
                 }
             };
 
-            // A resend without an effect says nothing about the first copy.
-            if sent.outcome != AttemptOutcome::NoEffect
+            // A resend without an effect says nothing about the first copy, unless the guard rejects that too.
+            let is_demand_met = self.session.is_some_and(super::Session::has_met_demand);
+            if (sent.outcome != AttemptOutcome::NoEffect || is_demand_met)
                 && is_settled(sent.outcome, after.operation.as_ref().map(|it| it.state))
             {
                 return self.settled_response(operation, sent, &after);

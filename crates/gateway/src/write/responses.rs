@@ -116,7 +116,12 @@ fn canceled(operation: &Operation, key: Key<'_>) -> Problem {
     } else {
         "a new request needs a new key"
     };
-    operation_problem(operation, code, &format!("was not sent ({why}); {advice}"))
+    let mut problem = operation_problem(operation, code, &format!("was not sent ({why}); {advice}"));
+    // The stored detail of a denial is a fixed sentence, a colon and the approver's words.
+    if let Some((_, reason)) = why.split_once(": ").filter(|_| code == ErrorCode::ApprovalDenied) {
+        problem.members = Some((&serde_json::json!({"denial": reason})).into());
+    }
+    problem
 }
 
 /// Explains a rejection.

@@ -5,6 +5,7 @@ use super::{
     Write,
     attempt::{Begun, REPORT_MARGIN_MS, Started, random_id},
     check::Check,
+    guard::Demands,
     recording::Recording,
     verdict,
 };
@@ -56,6 +57,7 @@ struct Progress {
     advice: Option<String>,
     /// The guard's reason for rejecting the write.
     rejection: Option<String>,
+    demands: Demands,
 }
 
 /// The steps of one client request.
@@ -67,7 +69,9 @@ pub(crate) struct Session {
     /// Set by an undo that has found its basis stale only because of an interrupted undo. Its own check and its pin remain.
     pub(crate) ignores_basis: bool,
     /// Whether the write gets the read positions that the cluster has kept for its run.
-    pub(crate) sends_positions: bool,
+    pub(super) sends_positions: bool,
+    /// Whether the cluster can extend the lease, or request an approval, as the upstream's guard demands.
+    pub(super) takes_demands: bool,
     /// `None` below feature level 10.
     pub(super) check: Option<Check>,
     /// `None` below feature level 11.
@@ -110,6 +114,7 @@ impl Session {
             recording: None,
             ignores_basis: false,
             sends_positions: false,
+            takes_demands: false,
             request: random_id(),
             arrived: Instant::now(),
             check: if checks_objects { Some(Check::new(call).await?) } else { None },
@@ -125,6 +130,18 @@ impl Session {
         if let Some(check) = &mut self.check {
             check.rules.kind = model_of(call).finer_kind(call, check.rules.kind);
         }
+    }
+
+    /// Uses what a cluster with feature level 15 offers for a guarded upstream.
+    pub(crate) fn use_guard(&mut self, call: &Call<'_>) {
+        // A client that sends positions of its own knows best what it has read.
+        self.sends_positions = call.read_positions.is_none();
+        self.takes_demands = true;
+        self.claim.guard = call.guarded_route();
+    }
+
+    pub(super) fn with_demands<T>(&self, use_demands: impl FnOnce(&mut Demands) -> T) -> T {
+        use_demands(&mut self.progress().demands)
     }
 
     /// Makes this a write of an undo, which is sent only while its object has the digest `expected`. The claim is final,

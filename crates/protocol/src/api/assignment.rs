@@ -95,6 +95,12 @@ pub struct FinishAssignment {
     /// otherwise stay, so that a later call can continue them. Default: `false`.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub withdraw: bool,
+    /// The calls that the job has given up or held, to store with it. At most 100.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unapplied_calls: Vec<super::UnappliedCall>,
+    /// The number of those calls that are not `is_written_later`, if the list is incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unapplied_count: Option<u64>,
 }
 
 /// Request body of `POST /v1/assignments/{assignment}/pause`.

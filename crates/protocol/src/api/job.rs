@@ -98,6 +98,32 @@ pub struct AssignedJob {
     /// Whether one of those is no longer pending, and the job has to be continued and sent to a worker.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_ready: bool,
+    /// The number of calls that the finished job has left undone. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unapplied_count: Option<u64>,
+    /// Up to 100 calls that it has not applied, including those that are `is_written_later`. Omitted in a list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unapplied_calls: Vec<UnappliedCall>,
+}
+
+/// An agent's writing call that a finished job has not applied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(remote = "Self")]
+#[non_exhaustive]
+pub struct UnappliedCall {
+    /// The name of the tool, in 1 to 256 bytes.
+    pub tool: String,
+    /// The start of the arguments as JSON text, in at most 1,000 bytes.
+    pub arguments: String,
+    /// The reason that the call was not applied, such as `denied`, `approved` or `held`.
+    pub state: String,
+    /// The approver's reason for a denial, in at most 256 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Whether the job has written the call's resource later, which may have replaced the call.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_written_later: bool,
 }
 
 impl AssignedJob {
@@ -122,6 +148,8 @@ impl AssignedJob {
             idle_attempts: None,
             waits_for: Vec::new(),
             is_ready: false,
+            unapplied_count: None,
+            unapplied_calls: Vec::new(),
         }
     }
 

@@ -29,6 +29,8 @@ mod run;
 pub mod schema;
 mod session;
 mod stream;
+#[cfg(feature = "json")]
+mod summary;
 mod token;
 mod undo;
 mod verify;
@@ -50,7 +52,7 @@ pub use health::{
 };
 pub use job::{
     AssignedJob, AttentionCause, HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, JobFilter, JobState,
-    ResolveStep, StepResolution,
+    ResolveStep, StepResolution, UnappliedCall,
 };
 pub use job_events::{
     BeginStep, EndStep, FindingKind, HistoryEvent, HistoryUpdate, ResumeJob, SendWrite, ToolCall,
@@ -85,6 +87,8 @@ pub use resource::{Holder, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, JoinRun, MAX_LABELS, Run, RunState};
 pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
+#[cfg(feature = "json")]
+pub use summary::{ChangeSummary, ColumnChange, RowChange, SummaryContent, TableChanges};
 pub use token::{CreateToken, Token, TokenRole};
 pub use undo::{LaterWriter, ObjectEffect, UndoItem, UndoVerdict};
 pub use verify::{Verdict, Verify};

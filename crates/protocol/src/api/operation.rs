@@ -51,6 +51,9 @@ pub struct CreateOperation {
     /// The write's `Ringfence-Read-Position`. A retry with other positions does not replace an open approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<crate::ReadPositions>,
+    /// The guard's summary of the write. A retry replaces an open approval only if its summary has more changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<super::ChangeSummary>,
     /// Further resources that a gateway request writes. Only the cluster sets them.
     #[doc(hidden)]
     #[serde(skip)]
@@ -81,6 +84,7 @@ impl CreateOperation {
             further_actions: Vec::new(),
             covers: Vec::new(),
             read_positions: None,
+            summary: None,
             other_resources: Vec::new(),
             sources: Vec::new(),
             aliases: Vec::new(),
@@ -460,6 +464,9 @@ pub struct Operation {
     /// The read positions with which the approval was requested. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<crate::ReadPositions>,
+    /// The guard's summary of the write, for the request in `approval`. Omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<super::ChangeSummary>,
 }
 
 impl Operation {
@@ -514,6 +521,7 @@ impl Operation {
             further_actions: request.further_actions,
             covers: request.covers,
             read_positions: request.read_positions,
+            summary: request.summary,
         }
     }
 

@@ -4,7 +4,7 @@
 //! for another (RFC 8725 §3.11).
 mod payload;
 
-pub use payload::{GrantPayload, GrantRule, StatementPayload};
+pub use payload::{GrantPayload, GrantRule, StatementPayload, SummaryClaim};
 // The names in release 0.1.1.
 pub use payload::{GrantPayload as GrantClaimsV2, StatementPayload as ApprovalClaimsV2};
 

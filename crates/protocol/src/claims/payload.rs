@@ -26,6 +26,19 @@ pub struct StatementPayload {
     /// The read positions with which the approval was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<crate::ReadPositions>,
+    /// The summary that the approver saw. The claim `fingerprint` then binds it too, and matches no command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<SummaryClaim>,
+}
+
+/// The claim with which a statement binds a guard's summary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SummaryClaim {
+    /// The hexadecimal SHA-256 of the summary's RFC 8785 form, without its seal.
+    pub sha256: String,
+    /// The guard's proof that it has made the summary.
+    pub seal: String,
 }
 
 impl From<ApprovalClaims> for StatementPayload {
@@ -37,6 +50,7 @@ impl From<ApprovalClaims> for StatementPayload {
             further_actions: Vec::new(),
             covers: Vec::new(),
             read_positions: None,
+            summary: None,
         }
     }
 }

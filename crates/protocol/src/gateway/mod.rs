@@ -3,6 +3,7 @@
 //! The Rust types are internal. The requests are stored in the Raft log, with the layouts in `format::layouts`.
 mod check;
 mod commits;
+mod guard;
 mod proof;
 mod reach;
 mod replica;
@@ -17,6 +18,7 @@ pub use check::{
     Observation, ReadKind, WriteKind, WrittenObjects,
 };
 pub use commits::{AGENT_BY_NAME, AGENT_LABEL, GatewayCommits, PushedCommits};
+pub use guard::{GuardDemand, GuardRequest, GuardedAttempt, GuardedRoute};
 pub use proof::{GatewayProof, GatewayVerdict};
 pub use reach::{MAX_TARGETS, ReviewDepth, WriteReach, WriteTarget};
 pub use replica::{
@@ -148,6 +150,9 @@ pub struct GatewayClaim {
     /// The read positions of a write to a guard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<crate::ReadPositions>,
+    /// Set if the write goes to its guard before any approval is requested. Only transparent mode has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guard: Option<GuardedRoute>,
 }
 
 /// Starts one attempt to send a write.
@@ -261,6 +266,9 @@ pub struct GatewayReport {
     /// The `Ringfence-Read-Position` of a success, if the cluster supplied that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,
+    /// What the guard has missed in an attempt that had no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demand: Option<GuardDemand>,
 }
 
 /// The token in `Prefer` with which a gateway states that it reports the positions of reads.
@@ -343,12 +351,15 @@ pub struct GatewayStatus {
     /// Whether it also takes the kinds `patch` and `create`, and the `changes` of a report.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub has_finer_kinds: bool,
-    /// Whether it also keeps the read positions of a run. A wait and a read state it.
+    /// Whether it also keeps the read positions of a run, and takes the demands of a guard. A wait and a read state it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub tracks_positions: bool,
     /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,
+    /// Set with `fence` if the guard has a say in the write's approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guard: Option<GuardedAttempt>,
     /// The description of an unseen change that the write replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

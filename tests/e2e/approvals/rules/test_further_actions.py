@@ -149,7 +149,7 @@ def test_denial_of_a_covered_row_holds(bank):
     assert (bank.balances(), bank.ports()) == ({}, ["a", "b", "uplink"])
 
 
-def test_gateway_makes_no_write_that_needs_a_wider_approval(bank, binaries, tmp_path, cleanup):
+def test_gateway_asks_once_for_what_the_guard_names(bank, binaries, tmp_path, cleanup):
     tenant = bank.tenant
     draft = binaries.cli("gateway", "init", "--guarded", "--name=bank", "--upstream-url", bank.url).stdout
     config = "\n".join(line for line in draft.splitlines() if not line.startswith("listen ="))
@@ -165,24 +165,17 @@ def test_gateway_makes_no_write_that_needs_a_wider_approval(bank, binaries, tmp_
             response = gateway.request(run, method, f"/bank{path}", body, key)
             return "approval_pending" not in response.text and response
 
-        response = bank.approving(lambda: wait_until("the write is decided", decided, TIMEOUT_S))
-        return outcome(response), response.json()
+        return bank.approving(lambda: wait_until("the write is decided", decided, TIMEOUT_S)).status_code
 
     def transfer(to, cents):
         return send("POST", "/accounts/ann/transfers", {"to": to, "cents": cents})
 
-    result, problem = transfer("bob", 101)
-    assert result == (403, "action_not_permitted") and "`large_transfer`" in problem["detail"]
-    assert transfer("bob", 1)[0] == (403, "out_of_scope")
-    result, problem = send("DELETE", "/devices/edge")
-    assert result == (409, "approval_mismatch") and "the gateway does not" in problem["detail"]
+    assert [transfer("bob", 1), transfer("bob", 101), transfer("vip", 1)] == [200] * 3
+    assert send("DELETE", "/devices/edge") == 200
+    assert bank.approved == [(["large_transfer"], ["account/bob"]), (None, ["account/vip"]), (None, ["port/**"])]
 
-    lease = run.acquire("account/**", "optimistic")
-    cleanup.callback(run.call, "DELETE", f"/v1/leases/{lease['id']}")
-    for result, problem in (transfer("bob", 101), transfer("vip", 1)):
-        assert result == (409, "approval_required") and "the gateway does not" in problem["detail"]
-    assert transfer("bob", 1)[0] == 200
-    assert (bank.balances(), bank.ports()) == ({"ann": -1, "bob": 1}, ["a", "b", "uplink"])
+    assert transfer("frozen", 1) == 403
+    assert (bank.balances(), bank.ports()) == ({"ann": -103, "bob": 102, "vip": 1}, ["uplink"])
 
 
 def random_rule(random):

@@ -34,7 +34,7 @@ def cluster(
         receivers["slack"].config(format="slack", url=None, url_file="slack.url", secret_file=None),
         receivers["filtered"].config(events=["gateway.unfreeze"], tenants=[FILTERED_TENANT]),
         receivers["faulty"].config(),
-        receivers["jobs"].config(events=["job.stuck", "gateway.freeze", "gateway.unfreeze"]),
+        receivers["jobs"].config(events=["job.stuck", "job.unapplied", "gateway.freeze", "gateway.unfreeze"]),
     ]
     with closing(Cluster(directory, binaries, 1, {"webhooks": webhooks, "console.url": CONSOLE})) as cluster:
         cluster.nodes[0].env["RINGFENCE_LOG"] = "info,ringfence=debug"

@@ -1,11 +1,11 @@
-"""The event `job.stuck` reaches only the webhooks that list it."""
+"""The events `job.stuck` and `job.unapplied` reach only the webhooks that list them."""
 
 import itertools
 import json
 
 from approvals.rules.tenant import Run
 from harness.api import HTTP
-from jobs.workers.plain_worker import Worker, assign, change_arguments, retry_with_other_arguments
+from jobs.workers.plain_worker import Worker, assign, change_arguments, read, retry_with_other_arguments
 
 from .support import CONSOLE, freeze, wait_idle
 
@@ -57,3 +57,26 @@ def test_a_watch_stream_shows_only_the_leases_and_runs_of_a_job(cluster, tenant)
 
     batches = [json.loads(line.removeprefix("data:")) for line in lines if line.startswith("data:")]
     assert {event["type"] for batch in batches for event in batch} == {"granted", "ended", "run_over"}
+
+
+def test_undone_work_outlasts_its_worker(tenant, receivers):
+    denied = {"tool": "refund", "arguments": '{"cents": 900}', "state": "denied", "reason": "too much"}
+    replaced = {"tool": "rename", "arguments": "{}", "state": "conflict", "is_written_later": True}
+    jobs = {name: assign(tenant, name) for name in ("undone", "replaced", "whole")}
+    worker = Worker(tenant, jobs["undone"])
+    for invalid in ({"unapplied_calls": [denied | {"state": "<b>"}]}, {"unapplied_calls": [denied] * 101}):
+        assert worker.api.send("POST", f"/v1/assignments/{jobs['undone']}/finish", invalid).status_code == 400
+
+    # The first request stands for one whose response was lost.
+    worker.api.call("POST", f"/v1/assignments/{jobs['undone']}/finish", {"unapplied_calls": [denied, replaced]})
+    worker.release("finish", unapplied_calls=[denied, replaced])
+    Worker(tenant, jobs["replaced"]).release("finish", unapplied_calls=[replaced])
+    Worker(tenant, jobs["whole"]).release("finish")
+
+    assert read(tenant, jobs["undone"])["unapplied_calls"] == [denied, replaced]
+    listed = {job["job"]: job.get("unapplied_count") for job in tenant.auditor.items("/v1/assignments")}
+    assert listed == {"undone": 1, "replaced": None, "whole": None}
+
+    [message] = delivered(tenant, receivers["jobs"], jobs["undone"])
+    assert (message["type"], message["data"]["reason"]) == ("job.unapplied", "unapplied_calls: 1")
+    assert receivers["jobs"].about(jobs["replaced"]) == receivers["all"].about(jobs["undone"]) == []

@@ -85,9 +85,9 @@ impl State {
             self.end_operation(operation, OperationState::Failed, None, apply);
         } else if entry.is_unwritten() {
             // No copy can take effect, so the approval still holds for the next send. The exception is a conflict with
-            // its read positions, which every later send would meet again.
-            let is_outdated =
-                operation.read_positions.is_some() && entry.view.status == Some(PRECONDITION_FAILED);
+            // its read positions or its summary, which every later send would meet again.
+            let is_outdated = (operation.read_positions.is_some() || operation.summary.is_some())
+                && entry.view.status == Some(PRECONDITION_FAILED);
             operation.is_resumed = false;
             operation.set_detail(None);
             self.return_to_queue(operation, apply);

@@ -1,7 +1,10 @@
 //! Automatic leases: ordinary leases that the cluster requests for a write, and releases when it can no longer land.
 use super::Step;
 use crate::{
-    command::{LeaseAttributes, LeaseRequest, Terms, validation::check_min_segments},
+    command::{
+        LeaseAttributes, LeaseRequest, Terms,
+        validation::{check_breadth, check_min_segments},
+    },
     limits,
     outcome::{Refusal, WaitEnd},
     queue::blockers::{BlockerKind, LeaseRequestRef},
@@ -28,6 +31,14 @@ fn subtree(resource: &ResourceId) -> Option<Scope> {
 
 fn request_for(id: LeaseId, write_set: &[WriteSetEntry], terms: Terms) -> LeaseRequest {
     LeaseRequest { id, write_set: write_set.into(), terms, attributes: LeaseAttributes::default() }
+}
+
+/// Adds an entry unless another contains it, and removes those that it contains.
+fn add_entry(entries: &mut Vec<WriteSetEntry>, entry: WriteSetEntry) {
+    if !entries.iter().any(|other| other.scope.contains(&entry.scope)) {
+        entries.retain(|other| !entry.scope.contains(&other.scope));
+        entries.push(entry);
+    }
 }
 
 impl State {
@@ -133,15 +144,42 @@ impl State {
         operation: &Operation,
         resources: &[&ResourceId],
     ) -> Result<Vec<WriteSetEntry>, Refusal> {
+        let (mut actions, scopes) = self.guarded_reach(operation);
+        actions.retain(|action| *action != operation.action);
+        actions.insert(0, operation.action.clone());
+        let actions = Actions::new(actions).unwrap_or(Actions::ANY);
+
         let mut entries: Vec<WriteSetEntry> = Vec::new();
         for resource in resources {
-            let entry = self.automatic_entry(step, operation, resource)?;
-            if !entries.iter().any(|other| other.scope.contains(&entry.scope)) {
-                entries.retain(|other| !entry.scope.contains(&other.scope));
-                entries.push(entry);
+            add_entry(&mut entries, self.automatic_entry(step, operation, resource, &actions)?);
+        }
+        for scope in scopes {
+            let entry = WriteSetEntry { scope, mode: Mode::Optimistic, actions: actions.clone() };
+            if self.may_add_scope(step, operation, &entry) {
+                add_entry(&mut entries, entry);
             }
         }
         Ok(entries)
+    }
+
+    /// Whether a lease may include a scope that the write's guard can need. If not, the guard rejects a change there.
+    fn may_add_scope(&self, step: &Step<'_>, operation: &Operation, entry: &WriteSetEntry) -> bool {
+        let request = request_for(step.new_lease, core::slice::from_ref(entry), POLICY_TERMS);
+        // The lease would wait for the run's own.
+        let is_held_by_run =
+            self.own_overlap(&operation.tenant, step.run, &entry.scope).is_some_and(|(lease, _)| {
+                let write_set =
+                    self.leases.get(&lease).into_iter().flat_map(|record| record.write_set.iter());
+                write_set
+                    .filter(|own| own.scope.overlaps(&entry.scope))
+                    .any(|own| own.mode != Mode::Optimistic)
+            });
+
+        !is_held_by_run
+            && check_breadth(&entry.scope, entry.mode).is_ok()
+            && self.run_histories.lost(step.run, &entry.scope).is_none()
+            && self.may_lease(step.run, &request).is_ok()
+            && self.check_lease_policy(&operation.tenant, &request).is_ok()
     }
 
     /// Returns the strongest entry for a resource that the run's `allow` list and the policies permit.
@@ -150,6 +188,7 @@ impl State {
         step: &Step<'_>,
         operation: &Operation,
         resource: &ResourceId,
+        actions: &Actions,
     ) -> Result<WriteSetEntry, Refusal> {
         let (run, action) = (step.run, &operation.action);
         if self.runs.get(&run).is_none_or(|run| run.authority != Authority::Write) {
@@ -173,7 +212,6 @@ impl State {
         let scopes: Vec<_> = whole.into_iter().chain((!needs_subtree).then(|| resource.scope())).collect();
         let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
         let modes = [(!creates).then_some(Mode::Exclusive), (!needs_subtree).then_some(Mode::Optimistic)];
-        let actions = Actions::new(Vec::from([action.clone()])).unwrap_or(Actions::ANY);
         let mut refusal = Refusal::OutOfScope(resource.clone());
         for (mode, scope) in
             modes.into_iter().flatten().flat_map(|mode| scopes.iter().map(move |it| (mode, it)))

@@ -4,6 +4,7 @@
 //! keeps a queue position, and the gateway sends the command again once [`State::write_wait`] finds no blocker.
 mod check;
 mod commits;
+mod guard;
 mod job_writes;
 mod leases;
 mod legacy_reads;
@@ -289,6 +290,7 @@ impl State {
                 effect: None,
                 changes: Vec::new(),
                 read_positions: None,
+                demand: None,
             };
             return self.report_attempt(step.context, report, apply);
         }
@@ -403,6 +405,7 @@ impl State {
             }
             .clone(),
         };
+        self.prepare_guarded_copy(step, operation);
         self.begin_attempt(step.context, operation.clone(), &start, Some(lease), apply)?;
         if operation.has_not_begun() {
             self.record_check(step, id, check);

@@ -65,6 +65,10 @@ impl State {
             .is_some_and(|known| known.approval.is_some() && self.has_valid_or_pending_approval(known));
         let needs_preview = match &known {
             Some(known) if is_approved => self.shown_state(known).is_some(),
+            // Only the operation has what its guard has named.
+            Some(known) if self.guarded_attempt(known.id).is_some() => {
+                self.requirements_of(known).is_ok_and(|requirements| !requirements.needs_no_approval())
+            }
             Some(_) | None => self.needs_approval((tenant, step.run), claim),
         };
         // A write whose preview has failed is withdrawn, and must not reach an approver without it.

@@ -50,29 +50,55 @@ fn the_strictest_rule_of_the_actions_and_the_covered_scopes_applies() {
     }
 }
 
+fn claim(stage: &mut Stage, extent: &Value) -> Result<api::Operation, Refusal> {
+    let id = stage.world.id();
+    let (id, approval) = (OperationId::from_bits(id), ApprovalId::from_bits(id));
+    let spec = Box::new(request(extent));
+    let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(0), spec };
+    stage.ask(stage.planner, Some("refund"), claim).map(operation)
+}
+
+#[test]
+fn a_retry_replaces_a_summary_and_its_approval_only_if_it_needs_more() {
+    let extent = |title: &str, updated: u64, covers: &[&str]| {
+        let tables = json!([{"table": "account", "inserted": 0, "updated": updated, "deleted": 0}]);
+        json!({"covers": covers, "summary": {"title": title, "tables": tables, "seal": title}})
+    };
+    let mut stage = Stage::new();
+    stage.world.apply(Request::RaiseLevel(level::CONTINUATION));
+    stage.put(0, &policies()).unwrap();
+    assert!(claim(&mut stage, &extent("early", 2, &["account/2"])).is_err());
+
+    stage.world.apply(Request::RaiseLevel(level::POSITIONS));
+    let mut latest = claim(&mut stage, &extent("first", 2, &["account/2", "account/3"])).unwrap();
+    stage.world.state = ringfence_core::State::from_bytes(&stage.world.state.to_bytes()).unwrap();
+    for (retry, title) in [
+        (extent("same", 2, &["account/2", "account/3"]), "first"),
+        (extent("fewer", 1, &["account/2"]), "first"),
+        (json!({"covers": ["account/2"]}), "first"),
+        (extent("more rows", 3, &["account/2"]), "more rows"),
+        (extent("other scope", 1, &["account/4"]), "other scope"),
+    ] {
+        let found = claim(&mut stage, &retry).unwrap();
+        assert_eq!((found.id, found.summary.as_ref().unwrap().content().title.as_str()), (latest.id, title));
+        assert_eq!(found.approval == latest.approval, found.summary == latest.summary, "{retry}");
+        latest = found;
+    }
+    assert_eq!(latest.covers, ["account/4".parse().unwrap()]);
+}
+
 #[test]
 fn a_key_is_bound_to_its_extent_also_after_a_snapshot() {
     let mut stage = Stage::new();
     stage.world.apply(Request::RaiseLevel(level::CONTINUATION));
     stage.put(0, &policies()).unwrap();
-    let claim = |stage: &mut Stage, extent: Value| {
-        let id = stage.world.id();
-        let (id, approval) = (OperationId::from_bits(id), ApprovalId::from_bits(id));
-        let claim = OperationRequest::Claim {
-            id,
-            approval,
-            fingerprint: fingerprint(0),
-            spec: Box::new(request(&extent)),
-        };
-        stage.ask(stage.planner, Some("refund"), claim).map(operation)
-    };
 
-    let first = claim(&mut stage, json!({"covers": ["account/2"]})).unwrap();
+    let first = claim(&mut stage, &json!({"covers": ["account/2"]})).unwrap();
     stage.world.state = ringfence_core::State::from_bytes(&stage.world.state.to_bytes()).unwrap();
-    assert_eq!(claim(&mut stage, json!({"covers": ["account/2"]})).unwrap().id, first.id);
+    assert_eq!(claim(&mut stage, &json!({"covers": ["account/2"]})).unwrap().id, first.id);
     for other in
         [json!({"covers": ["account/**"]}), json!({"covers": ["account/2"], "further_actions": ["note"]})]
     {
-        assert!(matches!(intent_refusal(claim(&mut stage, other)), OperationRefusal::OtherMeaning { .. }));
+        assert!(matches!(intent_refusal(claim(&mut stage, &other)), OperationRefusal::OtherMeaning { .. }));
     }
 }

@@ -1,17 +1,47 @@
-//! The read that proves that a write of unknown outcome took effect.
+//! The reads that prove that a write of unknown outcome took effect, or that a guard checks a route.
 use super::{Http, incoming::masked};
 use crate::{
     request::json,
     response::Buffered,
     spool::Payload,
-    syntax::{encoding::encode, template::expand},
-    upstream::Context,
+    syntax::{encoding::encode, headers::set, template::expand},
+    upstream::{Attempt, Context},
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
-use ringfence_protocol::{OperationId, json::is_strict_json};
+use ringfence_protocol::{
+    GRANT_HEADER, OperationId,
+    api::{Lookup, LookupResult},
+    json::is_strict_json,
+};
+use tokio::time::timeout_at;
 
 impl Http {
+    /// Whether a guard checks the writes to this call's method and path. Returns `None` if the upstream did not say.
+    pub(crate) async fn is_guarded(&self, context: Context<'_>, attempt: &Attempt) -> Option<bool> {
+        let call = context.call;
+
+        // The client's other headers may select a tenant or a version of the API.
+        let is_of_write =
+            |name: &str| ["if-", "content-", "ringfence-"].iter().any(|it| name.starts_with(it));
+        let kept = call.headers.iter().filter(|(name, _)| !is_of_write(name.as_str()));
+        let mut headers: HeaderMap = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let lookup = Lookup { method: call.method.to_string(), keys: Vec::new(), responses: false };
+        set(&mut headers, Lookup::HEADER, &serde_json::to_string(&lookup).ok()?);
+        set(&mut headers, GRANT_HEADER, attempt.grant.as_ref()?);
+
+        let fetch =
+            self.fetch_whole(context, Method::GET, &call.target, headers, Payload::Memory(Bytes::new()));
+        let response = timeout_at(attempt.deadline, fetch).await.ok()?.ok()?;
+        if response.headers.get("ringfence-outcome").is_some_and(|outcome| outcome == Lookup::OUTCOME) {
+            let result: LookupResult = serde_json::from_slice(&response.decompressed()?).ok()?;
+            return Some(result.fenced);
+        }
+        let is_temporary =
+            response.status.is_server_error() || matches!(response.status.as_u16(), 408 | 425 | 429);
+        (!is_temporary || response.status == StatusCode::NOT_IMPLEMENTED).then_some(false)
+    }
+
     /// Returns the lookup's response if it proves that this operation succeeded. A write that the lookup does not find
     /// may still be on its way.
     pub(crate) async fn lookup(&self, context: Context<'_>, operation: OperationId) -> Option<Buffered> {

@@ -1,6 +1,6 @@
 //! The layouts of jobs and of the events in their histories.
 use crate::{
-    api::{AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryUpdate, SendWrite},
+    api::{AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryUpdate, SendWrite, UnappliedCall},
     record_layout,
 };
 
@@ -8,8 +8,19 @@ record_layout!(with_json AssignedJob {
     released {
         id, job, state, strict, created_by, created_at, write_set, attempts, may_be_incomplete, history, [continued_by]
     }
-    tagged { 1 => is_paused since 12, 2 => attention since 12, 3 => earlier_runs since 13, 4 => idle_attempts since 14 }
-    omitted { waits_for, is_ready }
+    tagged {
+        1 => is_paused since 12,
+        2 => attention since 12,
+        3 => earlier_runs since 13,
+        4 => idle_attempts since 14,
+        5 => unapplied_count since 15,
+    }
+    omitted { waits_for, is_ready, unapplied_calls }
+});
+
+record_layout!(with_json UnappliedCall {
+    released { tool, arguments, state, [reason], is_written_later }
+    tagged {}
 });
 
 record_layout!(with_json HistoryEntry {

@@ -36,7 +36,7 @@ record_layout!(with_json Token {
 #[cfg(feature = "json")]
 record_layout!(with_json CreateOperation {
     released { resource, action, command, expected_version, business_key, lease, steps, [undoes] }
-    tagged { 1 => further_actions since 14, 2 => covers since 14, 3 => read_positions since 14 }
+    tagged { 1 => further_actions since 14, 2 => covers since 14, 3 => read_positions since 14, 4 => summary since 15 }
     omitted { other_resources, sources, aliases }
 });
 
@@ -62,6 +62,7 @@ record_layout!(with_json Operation {
         12 => further_actions since 14,
         13 => covers since 14,
         14 => read_positions since 14,
+        15 => summary since 15,
     }
     after_read { with_typed_reason }
 });
@@ -115,6 +116,7 @@ record_layout!(with_json GatewayClaim {
         4 => reach since 10,
         5 => undo since 11,
         6 => read_positions since 14,
+        7 => guard since 15,
     }
 });
 
@@ -131,7 +133,7 @@ record_layout!(with_json GatewayStart {
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayReport {
     released { operation, resource, [attempt], outcome, result }
-    tagged { 1 => effect since 10, 2 => changes since 11, 3 => read_positions since 15 }
+    tagged { 1 => effect since 10, 2 => changes since 11, 3 => read_positions since 15, 4 => demand since 15 }
 });
 
 #[cfg(feature = "json")]
@@ -153,6 +155,7 @@ record_layout!(with_json GatewayStatus {
         2 => read_version since 9,
         3 => check since 10,
         4 => read_positions since 15,
+        5 => guard since 15,
     }
     omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits }
 });

@@ -1,0 +1,171 @@
+//! Writes for which the upstream's guard decides what must be leased and approved, from feature level 15.
+//!
+//! Only the guard knows the further actions of a command, and the rows that its handler changes. To ask a person once, the
+//! write therefore goes to the guard before its approval. If policy already holds it, its grant requires a statement
+//! whatever the guard's own view of the rules is, so that copy cannot take effect. The guard's rejection returns the
+//! operation to the queue with what it has named, and the gateway's next step requests the approval as usual.
+use super::Step;
+use crate::state::{State, gateway_calls::GuardRecord};
+use alloc::{boxed::Box, vec::Vec};
+use ringfence_protocol::{
+    Action, OperationId, Scope,
+    api::{Json, Operation},
+    gateway::{GuardDemand, GuardRequest, GuardedAttempt, GuardedRoute},
+};
+use serde_json::Value;
+
+/// A longer command stays out of the operation. The approver still sees the request's body.
+const MAX_COMMAND_BYTES: usize = 32 << 10;
+/// With the scopes of the route and the write's own, these fit in a write set.
+const MAX_DEMANDED_SCOPES: usize = 128;
+
+/// Adds the fields of the guard's command to the gateway's, because a rule's `show` and `exact` need them.
+fn with_fields(command: &Json, of_guard: &Json) -> Json {
+    let (mut command, fields) = (command.value(), of_guard.value());
+    if let (Value::Object(members), Value::Object(fields)) = (&mut command, fields)
+        && of_guard.as_str().len() <= MAX_COMMAND_BYTES
+    {
+        // The gateway's own members start with `$`, and must stay the first.
+        for (name, value) in fields.into_iter().filter(|(name, _)| name.as_str() >= "%") {
+            members.entry(name).or_insert(value);
+        }
+    }
+    (&command).into()
+}
+
+impl State {
+    fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
+        self.calls.get(id)?.guard.as_deref()
+    }
+
+    fn update_guard(&mut self, id: OperationId, change: impl FnOnce(&mut GuardRecord)) {
+        self.calls.update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
+    }
+
+    fn policy_version(&self, operation: &Operation) -> u64 {
+        self.tables.policies.get(&operation.tenant).map_or(0, |record| record.version)
+    }
+
+    /// Records what a claim states about its route. A gateway that states nothing would not pass on the guard's answer.
+    pub(in crate::gateway) fn note_guarded_route(
+        &mut self,
+        id: OperationId,
+        route: Option<GuardedRoute>,
+        is_new: bool,
+    ) {
+        if route.is_some() || self.guard_record(id).is_some() {
+            self.update_guard(id, |record| {
+                record.asks_first = route.is_some() && (is_new || record.asks_first);
+                record.route = route;
+            });
+        }
+    }
+
+    /// Returns the actions and the scopes that a write's automatic lease includes besides its own.
+    pub(super) fn guarded_reach(&self, operation: &Operation) -> (Vec<Action>, Vec<Scope>) {
+        let Some(record) = self.guard_record(operation.id) else { return (Vec::new(), Vec::new()) };
+        let GuardedRoute { actions, mut scopes } = record.route.clone().unwrap_or_default();
+        scopes.extend_from_slice(&record.demanded_scopes);
+        (actions, scopes)
+    }
+
+    /// Decides the terms of a copy that is about to start.
+    pub(super) fn prepare_guarded_copy(&mut self, step: &Step<'_>, operation: &Operation) {
+        if self.guard_record(operation.id).is_none() {
+            return;
+        }
+        let is_held = self
+            .requirements_before_guard(operation, step.run)
+            .is_ok_and(|requirements| !requirements.needs_no_approval());
+        let policy_version = self.policy_version(operation);
+
+        self.update_guard(operation.id, |record| {
+            if operation.has_not_begun() {
+                (record.is_held, record.are_all_held) = (is_held, is_held);
+                record.first_policy_version = policy_version;
+            } else {
+                // The first copy has been charged to its budget, which must not release a resend.
+                record.is_held |= is_held;
+            }
+        });
+    }
+
+    pub(in crate::gateway) fn guarded_attempt(&self, id: OperationId) -> Option<GuardedAttempt> {
+        Some(GuardedAttempt { is_held: self.guard_record(id)?.is_held })
+    }
+
+    /// Whether the guard's rejection of a resend shows that it will reject every earlier copy too.
+    ///
+    /// A late copy meets other rows, so a rejection that depends on them proves nothing.
+    fn rejects_every_copy(&self, operation: &Operation, demand: &GuardDemand) -> bool {
+        let Some(record) = self.guard_record(operation.id) else { return false };
+        let GuardDemand::Approval(request) = demand else {
+            return record.are_all_held && operation.approval.is_none();
+        };
+
+        let requires_approval =
+            |action| self.requires_approval(&operation.tenant, &operation.resource, action);
+        let is_of_command =
+            request.summary.is_none() || request.further_actions.iter().any(requires_approval);
+        let has_same_rules = !record.is_held && record.first_policy_version == self.policy_version(operation);
+        operation.approval.is_none() && (record.are_all_held || (is_of_command && has_same_rules))
+    }
+
+    /// Takes the demand with which a guard has rejected the latest copy. Returns whether the operation may return to the
+    /// queue, because no copy can take effect.
+    pub(in crate::gateway) fn take_demand(
+        &mut self,
+        operation: &mut Operation,
+        demand: GuardDemand,
+        is_only: bool,
+    ) -> bool {
+        if self.write_record(operation.id).is_none() {
+            return false;
+        }
+
+        // With a larger lease, a resend can succeed, and that decides the outcome of every copy.
+        let is_conclusive = is_only || self.rejects_every_copy(operation, &demand);
+        if is_conclusive || matches!(demand, GuardDemand::Lease(_)) {
+            self.meet_demand(operation, demand);
+        }
+        is_conclusive
+    }
+
+    fn meet_demand(&mut self, operation: &mut Operation, demand: GuardDemand) {
+        match demand {
+            GuardDemand::Lease(scopes) => self.update_guard(operation.id, |record| {
+                record.demanded_scopes.retain(|known| !scopes.contains(known));
+                record.demanded_scopes.splice(..0, scopes);
+                record.demanded_scopes.truncate(MAX_DEMANDED_SCOPES);
+            }),
+            // What a person has approved never changes.
+            GuardDemand::Approval(_) if operation.approval.is_some() => {}
+            GuardDemand::Approval(GuardRequest { command, further_actions, covers, summary }) => {
+                self.update_guard(operation.id, |record| record.asks_first = false);
+                (operation.further_actions, operation.covers) = (further_actions, covers);
+                operation.summary = summary;
+                if let Some((own, of_guard)) = operation.command.as_ref().zip(command) {
+                    operation.command = Some(with_fields(own, &of_guard));
+                }
+            }
+        }
+    }
+
+    /// Whether an operation's next request for approval is the one that its guard has just named.
+    pub(crate) fn follows_guard_rejection(&self, operation: &Operation) -> bool {
+        operation.approval.is_none()
+            && self.guard_record(operation.id).is_some_and(|record| !record.asks_first)
+    }
+
+    /// Sends an operation to its guard again if it has lost its approval, because its summary is as old as that.
+    pub(crate) fn ask_guard_again(&mut self, operation: &mut Operation) -> bool {
+        let has_route = self.guard_record(operation.id).is_some_and(|record| record.route.is_some());
+        if operation.approval.is_none() || !has_route {
+            return false;
+        }
+
+        self.update_guard(operation.id, |record| record.asks_first = true);
+        (operation.further_actions, operation.covers, operation.summary) = (Vec::new(), Vec::new(), None);
+        true
+    }
+}

@@ -1,0 +1,129 @@
+//! A write whose guard names what must be leased or approved. The request begins again once the cluster has taken that.
+use super::{Session, Write};
+use crate::{
+    response::Buffered,
+    upstream::{Attempt, Sent},
+};
+use ringfence_protocol::{
+    ErrorCode, OperationState, Scope,
+    gateway::{AttemptOutcome, GatewayClaim, GatewayStatus, GuardDemand, GuardRequest},
+};
+use serde::Deserialize;
+use serde_json::Value;
+use tracing::{debug, warn};
+
+/// Rows can appear between two copies, so one extension of the lease is not always enough.
+const MAX_EXTENSIONS: u32 = 3;
+/// The cluster accepts no more in one demand.
+const MAX_SCOPES: usize = 64;
+
+/// The demands of one request's guard.
+#[derive(Default)]
+pub(super) struct Demands {
+    scopes: Vec<Scope>,
+    extensions: u32,
+    has_asked: bool,
+    /// The demand for the next report.
+    pub(super) unreported: Option<GuardDemand>,
+    /// Whether the cluster has returned the operation to the queue for a demand.
+    pub(super) is_met: bool,
+}
+
+impl Demands {
+    /// Keeps a demand for the report, unless repeating the write for it would end in the same rejection.
+    fn accept(&mut self, demand: GuardDemand) -> bool {
+        match &demand {
+            GuardDemand::Lease(scopes) => {
+                if self.extensions == MAX_EXTENSIONS || scopes.iter().all(|it| self.scopes.contains(it)) {
+                    return false;
+                }
+                self.extensions += 1;
+                self.scopes.extend_from_slice(scopes);
+            }
+            GuardDemand::Approval(_) if self.has_asked => return false,
+            GuardDemand::Approval(_) => self.has_asked = true,
+        }
+        self.unreported = Some(demand);
+        true
+    }
+}
+
+/// Returns what a guard's rejection of this write asks for.
+fn demand_in(response: &Buffered, claim: &GatewayClaim, is_approved: bool) -> Option<GuardDemand> {
+    let problem: Value = serde_json::from_slice(&response.decompressed()?).ok()?;
+    if problem["error"] == ErrorCode::OutOfScope.as_str() {
+        let scopes = Vec::<Scope>::deserialize(&problem["scopes"]).ok()?;
+        return (scopes.len() <= MAX_SCOPES).then_some(GuardDemand::Lease(scopes));
+    }
+
+    // The statement will name the operation's resource and action.
+    let is_same_write =
+        problem["resource"] == claim.resource.as_str() && problem["action"] == claim.action.as_str();
+    if problem["error"] != ErrorCode::ApprovalRequired.as_str() || !is_same_write || is_approved {
+        return None;
+    }
+    GuardRequest::deserialize(&problem).ok().map(GuardDemand::Approval)
+}
+
+impl Session {
+    /// Returns whether the request must begin again, and resets that.
+    pub(super) fn take_met_demand(&self) -> bool {
+        self.with_demands(|demands| std::mem::take(&mut demands.is_met))
+    }
+
+    pub(super) fn has_met_demand(&self) -> bool {
+        self.with_demands(|demands| demands.is_met)
+    }
+
+    pub(super) fn note_reported_demand(&self, status: &GatewayStatus) {
+        let is_queued = status.operation.as_ref().is_some_and(|it| it.state == OperationState::Queued);
+        self.with_demands(|demands| {
+            demands.is_met = is_queued;
+            // A resend can get the same rejection, and the cluster may take it then.
+            demands.has_asked &= is_queued;
+        });
+    }
+}
+
+impl Write<'_> {
+    /// Returns whether a write that policy holds may go to the upstream before its approval.
+    ///
+    /// Only a guard stops that copy, and the configuration may be outdated. So the guard must first answer a lookup for
+    /// this method and path. If it does not, the approval is requested without its answer.
+    pub(super) async fn is_enforced(&self, attempt: &Attempt) -> bool {
+        let Some((session, http)) = self.session.zip(self.backend.as_http()) else { return false };
+        let call = self.context.call;
+
+        match http.is_guarded(self.context, attempt).await {
+            Some(true) => return true,
+            Some(false) => {
+                warn!(
+                    upstream = call.name,
+                    route = call.route.path,
+                    "the route answers no lookup, so its approver gets no summary, further actions or covered scopes; \
+                     guard the route and enable lookups"
+                );
+                session
+                    .with_demands(|demands| demands.accept(GuardDemand::Approval(GuardRequest::default())));
+            }
+            None => debug!("the write is not sent: the lookup of its guard has failed"),
+        }
+        false
+    }
+
+    /// Turns a guard's rejection into an attempt without effect, if the cluster can provide what the guard has missed.
+    pub(super) fn take_demand(&self, sent: &mut Sent, is_approved: bool) {
+        let Some((session, response)) = self.session.zip(sent.response.as_ref()) else { return };
+        if !self.context.call.upstream.guarded || sent.outcome != AttemptOutcome::Failed {
+            return;
+        }
+
+        let demand = demand_in(response, &session.claim, is_approved).filter(|_| session.takes_demands);
+        if demand.is_some_and(|demand| session.with_demands(|demands| demands.accept(demand))) {
+            debug!("the write had no effect: its guard needs a larger lease or an approval");
+            sent.outcome = AttemptOutcome::NoEffect;
+        } else {
+            session.note_guard_response(self.context.call, response);
+        }
+    }
+}

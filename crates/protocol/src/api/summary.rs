@@ -1,0 +1,237 @@
+//! The summary of the rows that a write changes, which a guard makes for an approver.
+//! `crates/guard/schema/15_summaries.sql` computes and checks it.
+use super::Json;
+use crate::{Fingerprint, claims::SummaryClaim};
+use alloc::{format, string::String, vec::Vec};
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+const MAX_CONTENT_BYTES: usize = 16 << 10;
+const MAX_SEAL_BYTES: usize = 4096;
+const SEAL: &str = "seal";
+
+/// A guard's summary of a write, exactly as its `409 approval_required` has it.
+///
+/// The cluster cannot tell whether a guard has made it. It binds the summary to the statement, and the guard rejects the
+/// write unless the summary is its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(value_type = SummaryContent))]
+#[serde(transparent)]
+pub struct ChangeSummary(Json);
+
+/// The members of a [`ChangeSummary`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SummaryContent {
+    /// One sentence, such as "Delete device core-1 and 48 ports".
+    pub title: String,
+    /// The application's account that sent the write.
+    pub account: Option<String>,
+    /// The number of changed rows in each protected table.
+    pub tables: Vec<TableChanges>,
+    /// Each changed row. Omitted beyond 50 rows or 16 KiB.
+    pub rows: Option<Vec<RowChange>>,
+    /// The tables that the write may also change, and whose rows the guard cannot see.
+    #[serde(default)]
+    pub unprotected_tables: Vec<String>,
+    /// The guard's proof that it has made this summary for this command.
+    pub seal: String,
+}
+
+/// The number of rows that a write changes in one table.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TableChanges {
+    /// The table's name.
+    pub table: String,
+    /// The rows inserted.
+    pub inserted: u64,
+    /// The rows updated.
+    pub updated: u64,
+    /// The rows deleted.
+    pub deleted: u64,
+}
+
+/// The change of one row.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RowChange {
+    /// The table's name.
+    pub table: String,
+    /// The row's resource, if it has one.
+    pub resource: Option<String>,
+    /// `inserted`, `updated` or `deleted`.
+    pub change: String,
+    /// The value of the first shown column.
+    pub name: Option<String>,
+    /// The changed columns of an update, and otherwise the shown ones.
+    #[serde(default)]
+    pub columns: Vec<ColumnChange>,
+}
+
+/// The change of one column. Only a shown column has values.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ColumnChange {
+    /// The column's name.
+    pub name: String,
+    /// The value before the write: text, or `null` for SQL's NULL.
+    #[serde(default, deserialize_with = "present")]
+    pub old: Option<Json>,
+    /// The value after the write.
+    #[serde(default, deserialize_with = "present")]
+    pub new: Option<Json>,
+    /// Whether a value was too long to include in full.
+    #[serde(default)]
+    pub truncated: bool,
+}
+
+/// Keeps `null` distinct from a missing member.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Json>, D::Error> {
+    Json::deserialize(deserializer).map(Some)
+}
+
+fn hex_digest(text: &str) -> String {
+    format!("{}", Fingerprint::of_hash(Sha256::digest(text).into())).replace("sha256:", "")
+}
+
+impl ChangeSummary {
+    fn check(json: Json) -> Result<Self, String> {
+        let advice = "copy the `summary` of the guard's response unchanged";
+        let content: SummaryContent =
+            serde_json::from_str(json.as_str()).map_err(|error| format!("{error}; {advice}"))?;
+
+        let is_printable = content.seal.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        if !is_printable || !(1..=MAX_SEAL_BYTES).contains(&content.seal.len()) {
+            return Err(format!("`seal` must have 1 to 4,096 printable ASCII characters; {advice}"));
+        }
+
+        let summary = Self(json);
+        if summary.without_seal().as_str().len() > MAX_CONTENT_BYTES {
+            return Err(format!("a summary has at most 16 KiB; {advice}"));
+        }
+        Ok(summary)
+    }
+
+    /// A guard's summary has only ASCII member names and small integers, so this is its RFC 8785 form.
+    fn without_seal(&self) -> Json {
+        let mut value = self.0.value();
+        if let Value::Object(members) = &mut value {
+            members.remove(SEAL);
+        }
+        (&value).into()
+    }
+
+    /// Returns the members.
+    #[must_use]
+    pub fn content(&self) -> SummaryContent {
+        serde_json::from_str(self.0.as_str()).unwrap_or_default()
+    }
+
+    /// Returns the size of the JSON text.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.as_str().len()
+    }
+
+    /// Whether this counts a row or names an unprotected table that `earlier` does not.
+    ///
+    /// From feature level 15, `apply` uses the result, so a change of this rule needs a new level.
+    #[must_use]
+    pub fn exceeds(&self, earlier: &Self) -> bool {
+        let (now, earlier) = (self.content(), earlier.content());
+        let is_counted = |table: &TableChanges| {
+            earlier.tables.iter().any(|it| {
+                it.table == table.table
+                    && it.inserted >= table.inserted
+                    && it.updated >= table.updated
+                    && it.deleted >= table.deleted
+            })
+        };
+        !(now.tables.iter().all(is_counted)
+            && now.unprotected_tables.iter().all(|table| earlier.unprotected_tables.contains(table)))
+    }
+
+    /// Returns the claims `summary` and `fingerprint` of a statement for the command with this fingerprint.
+    ///
+    /// The fingerprint matches no command, so a guard that cannot check the summary rejects the statement.
+    #[must_use]
+    pub fn bind(&self, command: Fingerprint) -> (SummaryClaim, Fingerprint) {
+        let sha256 = hex_digest(self.without_seal().as_str());
+        let bound = Fingerprint::of_hash(Sha256::digest(format!("{command} {sha256}")).into());
+        (SummaryClaim { sha256, seal: self.content().seal }, bound)
+    }
+}
+
+impl<'de> Deserialize<'de> for ChangeSummary {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let is_stored = !deserializer.is_human_readable();
+        let json = Json::deserialize(deserializer)?;
+        if is_stored { Ok(Self(json)) } else { Self::check(json).map_err(D::Error::custom) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn summary(changes: &Value) -> Result<ChangeSummary, serde_json::Error> {
+        let tables = json!([{"table": "port", "inserted": 0, "updated": 1, "deleted": 2}]);
+        let mut value = json!({"title": "Delete é", "tables": tables, "seal": "s"});
+        for (name, member) in changes.as_object().unwrap() {
+            value[name] = member.clone();
+        }
+        serde_json::from_value(value)
+    }
+
+    #[test]
+    fn the_statement_binds_every_member_but_the_seal() {
+        let command: Fingerprint = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+        let bind = |changes| summary(&changes).unwrap().bind(command);
+        let (claim, bound) = bind(json!({}));
+
+        let canonical =
+            r#"{"tables":[{"deleted":2,"inserted":0,"table":"port","updated":1}],"title":"Delete é"}"#;
+        assert_eq!(claim.sha256, hex_digest(canonical));
+        assert_ne!(bound, command);
+        assert_eq!(bind(json!({"seal": "other"})).1, bound);
+        assert_ne!(bind(json!({"title": "Delete e"})).1, bound);
+        assert_ne!(bind(json!({"of_a_later_guard": 1})).1, bound);
+    }
+
+    #[test]
+    fn only_more_rows_or_another_table_exceed_a_summary() {
+        let earlier = summary(&json!({"unprotected_tables": ["log"]})).unwrap();
+        let counts = |table, inserted, deleted| json!({"tables": [{"table": table, "inserted": inserted, "updated": 0, "deleted": deleted}]});
+        for (changes, exceeds) in [
+            (json!({"title": "other", "seal": "new", "unprotected_tables": ["log"]}), false),
+            (counts("port", 0, 1), false),
+            (counts("port", 0, 3), true),
+            (counts("port", 1, 0), true),
+            (counts("cable", 0, 1), true),
+            (json!({"unprotected_tables": ["log", "cable"]}), true),
+        ] {
+            assert_eq!(summary(&changes).unwrap().exceeds(&earlier), exceeds, "{changes}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_or_oversized_summary_is_rejected() {
+        assert!(summary(&json!({"title": "x".repeat(16_000)})).is_ok());
+        for changes in [
+            json!({"title": "x".repeat(17_000)}),
+            json!({"seal": ""}),
+            json!({"seal": "a\nb"}),
+            json!({"tables": null}),
+            json!({"rows": [{"table": 1}]}),
+        ] {
+            assert!(summary(&changes).is_err(), "{changes}");
+        }
+    }
+}
