@@ -9,6 +9,8 @@ pub(crate) struct Protection {
     pub(crate) is_tracked: bool,
     /// Whether it has compared the resource's version.
     pub(crate) is_compared: bool,
+    /// Whether it will summarize the write if that needs approval.
+    pub(crate) has_summary: bool,
     pub(crate) version: Option<Version>,
     /// The response's `Ringfence-Read-Position`.
     pub(crate) position: Option<String>,
@@ -33,6 +35,13 @@ impl Protection {
             return Err(Problem::new(
                 ErrorCode::Internal,
                 "the `ringfence` schema is too old for read positions; migrate it",
+            ));
+        }
+
+        if attempt.has_summary && !self.has_summary {
+            return Err(Problem::new(
+                ErrorCode::Internal,
+                "the `ringfence` schema is too old for summaries; migrate it",
             ));
         }
 

@@ -157,7 +157,8 @@ impl<S: Transaction> Write<S> {
                 let checked = self.transaction.check_created_rows(&self.record.id).await;
                 let code = checked.as_ref().err().map(GuardError::code);
                 let has_changed = matches!(code, Some(ErrorCode::StaleVersion | ErrorCode::Busy));
-                if has_changed && self.wrote_nothing && !self.attempt.preview {
+                // A route with a summary has promised to write only in this transaction.
+                if has_changed && self.wrote_nothing && !(self.attempt.preview || self.attempt.has_summary) {
                     return self.leave_unknown().await;
                 }
                 checked.map(|(version, created)| {

@@ -52,6 +52,29 @@ impl Declarations {
         self.covers.extend(templates);
     }
 
+    /// Adds the declarations to a route's `x-ringfence`. A name that is not a parameter of `path` is a field of the command.
+    pub(super) fn publish(&self, path: &str, published: &mut Value) {
+        let published_form = |template: &&str| {
+            let placeholder = |part: &str| match part.split_once('}') {
+                Some((name, rest))
+                    if ![format!("{{{name}}}"), format!("{{*{name}}}")]
+                        .iter()
+                        .any(|it| path.contains(it)) =>
+                {
+                    format!("command[{name}]}}{rest}")
+                }
+                Some(_) | None => part.to_owned(),
+            };
+            template.split('{').map(placeholder).collect::<Vec<_>>().join("{")
+        };
+        if !self.further_actions.is_empty() {
+            published["further_actions"] = serde_json::json!(self.further_actions);
+        }
+        if !self.covers.is_empty() {
+            published["covers"] = self.covers.iter().map(published_form).collect();
+        }
+    }
+
     /// `parameters` are those of the request's path, and `input` is the handler's validated input.
     pub(super) fn extent(
         &self,

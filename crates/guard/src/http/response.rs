@@ -1,4 +1,5 @@
 //! HTTP responses for errors, operation results and versioned resources.
+use crate::idempotency::extent::{add_members, with_members};
 use crate::{
     error::GuardError,
     idempotency::{
@@ -57,7 +58,10 @@ impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         let problem = *self.0;
-        let body = serde_json::to_vec(&problem).expect("a problem always serializes to JSON");
+        let body = match problem.members {
+            Some(_) => with_members(&problem).to_string().into_bytes(),
+            None => serde_json::to_vec(&problem).expect("a problem always serializes to JSON"),
+        };
         let mut response = Response::new(body.into());
         *response.status_mut() =
             StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -89,9 +93,10 @@ pub(super) fn describe_approval(command: &Command, read_positions: Option<&str>,
     let Some(MissingApproval(problem)) = response.extensions_mut().remove() else { return };
     if problem.resource.as_deref() == Some(command.request().resource.as_str()) {
         let mut body = serde_json::json!(problem);
+        command.extent.add_to(&mut body);
+        add_members(&problem, &mut body);
         body["action"] = command.request().action.as_str().into();
         body["command"] = command.form().clone();
-        command.extent.add_to(&mut body);
         if let Some(positions) = read_positions {
             body["read_positions"] = positions.into();
         }

@@ -62,6 +62,7 @@ pub struct Route {
     exempt_query: Vec<&'static str>,
     pub(super) declarations: Declarations,
     pub(super) positions: PositionOptions,
+    pub(super) has_summary: bool,
 }
 
 impl Route {
@@ -82,6 +83,7 @@ impl Route {
             exempt_query: Vec::new(),
             declarations: Declarations::NONE,
             positions: PositionOptions::NONE,
+            has_summary: false,
         }
     }
 
@@ -204,6 +206,16 @@ impl Route {
         self
     }
 
+    /// Gives the approver of a write a summary of the rows that it changes. Only `ProtectLayer` supports this.
+    ///
+    /// The guard runs the handler before the approval, and rolls it back. **Declare this only if that rollback undoes
+    /// everything that the handler does.** The approval then covers the changed resources without [`Self::covers`].
+    #[must_use]
+    pub const fn summary(mut self) -> Self {
+        self.has_summary = true;
+        self
+    }
+
     pub(super) fn exempt_parameters(&self) -> &[&'static str] {
         &self.exempt_query
     }
@@ -258,6 +270,11 @@ impl Route {
             published["versioned"] = self.is_versioned().into();
             published["creates"] = self.is_create().into();
         }
+        if self.has_summary {
+            published["summary"] = true.into();
+        }
+        self.declarations.publish(self.path, &mut published);
+
         let reads = routes.0.iter().filter(|read| read.is_read() && read.resource == self.resource);
         if let Some(read) = reads.min_by_key(|read| (read.path != self.path, read.path.len())) {
             published["read"] = read.path.into();
@@ -297,6 +314,10 @@ impl Routes {
         assert!(
             !routes.iter().any(|route| route.positions.is_used()),
             "only `ProtectLayer` checks read positions; pass it the routes"
+        );
+        assert!(
+            !routes.iter().any(|route| route.has_summary),
+            "only `ProtectLayer` makes summaries; pass it the routes"
         );
         let too_long =
             |route: &&Route| route.retry_for_ms.is_some_and(|horizon_ms| horizon_ms > retention_ms);

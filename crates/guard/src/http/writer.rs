@@ -170,6 +170,7 @@ impl AgentWrite {
             self.request.attempt(command)?
         };
         (attempt.account, attempt.positions) = (Some(account.clone()), positions);
+        attempt.has_summary = self.agent.route.has_summary;
         Ok(attempt.protected())
     }
 }

@@ -21,6 +21,8 @@ pub struct Attempt {
     pub(crate) preview: bool,
     pub(crate) alone: bool,
     pub(crate) is_protected: bool,
+    /// Whether the handler runs before an approval, so that the request for it can have a summary.
+    pub(crate) has_summary: bool,
     /// The error from online verification or from the route's declarations. It rejects the write, but not a replay.
     pub(crate) doubt: Option<Box<Problem>>,
     pub(crate) trace: Trace,
@@ -57,6 +59,7 @@ impl Attempt {
             #[cfg(any(feature = "postgres", feature = "sqlx"))]
             positions: None,
             is_protected: false,
+            has_summary: false,
         }
     }
 

@@ -2,7 +2,8 @@
 use super::attempt::Attempt;
 use crate::refusal::Reason;
 use ringfence_protocol::{
-    Action, Scope,
+    Action, Problem, Scope,
+    api::Json,
     claims::{GrantPayload, StatementPayload},
 };
 use serde_json::{Value, json};
@@ -40,6 +41,21 @@ impl Extent {
             None
         }
     }
+}
+
+/// Adds what the database has found a write to need: its summary, and the scopes to cover or to lease.
+pub(crate) fn add_members(problem: &Problem, object: &mut Value) {
+    if let Some(Value::Object(members)) = problem.members.as_ref().map(Json::value) {
+        for (name, value) in members {
+            object[name] = value;
+        }
+    }
+}
+
+pub(crate) fn with_members(problem: &Problem) -> Value {
+    let mut body = json!(problem);
+    add_members(problem, &mut body);
+    body
 }
 
 impl Attempt {

@@ -1,6 +1,7 @@
 //! Preview (dry run) responses: the canonical command, and the error that the write would return, if any.
 use super::{
     attempt::Attempt,
+    extent::{add_members, with_members},
     response::{Done, Outcome, WriteResponse},
 };
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
     precondition::{Expected, MissingVersion, etag::Version},
     refusal::{Reason, Refusal},
 };
-use ringfence_protocol::{OperationState, Problem};
+use ringfence_protocol::{ErrorCode, OperationState, Problem};
 use serde_json::json;
 
 /// Builds the preview result from the observed version and any rejection.
@@ -47,8 +48,11 @@ fn response_of(
         "resource": command.request().resource,
         "action": command.request().action,
         "version": seen.map(|version| version.get().to_string()),
-        "refused": refused,
+        "refused": refused.map(with_members),
     });
     command.extent.add_to(&mut preview);
+    if let Some(problem) = refused.filter(|problem| problem.error == ErrorCode::ApprovalRequired) {
+        add_members(problem, &mut preview);
+    }
     Ok(WriteResponse::json(200, &preview)?.with_header("cache-control", "no-store"))
 }

@@ -7,8 +7,16 @@ use crate::{idempotency::attempt::Attempt, precondition::Expected, refusal::Reas
 use ringfence_protocol::claims::StatementPayload;
 
 /// Names of the properties that an approval binds. The SQL functions return the same strings on a mismatch.
-pub(crate) const BOUND_FIELDS: [&str; 7] =
-    ["the principal", "the command", "the key", "the resource", "the action", "the version", "the run"];
+pub(crate) const BOUND_FIELDS: [&str; 8] = [
+    "the principal",
+    "the command",
+    "the key",
+    "the resource",
+    "the action",
+    "the version",
+    "the run",
+    "the summary",
+];
 
 /// Checks that the approval matches the attempt and has not expired.
 pub(crate) fn check(approval: &StatementPayload, attempt: &Attempt, now_unix_ms: u64) -> Result<(), Reason> {

@@ -22,6 +22,7 @@ mod restores;
 mod sdk_agreement;
 mod shared_routes;
 mod sqlite;
+mod summaries;
 mod with_sled;
 mod with_sqlx;
 

@@ -107,6 +107,7 @@ fn is_fast_path_eligible(admission: &Admission<'_>) -> bool {
     let claims = attempt.grant().claims();
     let is_special = attempt.preview
         || attempt.alone
+        || attempt.has_summary
         || !attempt.command().extent.is_empty()
         || attempt.command().business_key().is_some()
         || StepKeys::taken_back(attempt.key.as_str()).is_some();

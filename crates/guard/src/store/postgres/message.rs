@@ -61,6 +61,10 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "account": attempt.account,
     });
     command.extent.add_to(&mut encoded);
+    if attempt.has_summary {
+        encoded["summary"] = true.into();
+        encoded["route"] = attempt.route.as_deref().into();
+    }
     if let Some(positions) = &attempt.positions {
         encoded["positions"] = positions.header.as_str().into();
         encoded["check_positions"] =

@@ -15,6 +15,7 @@ pub(super) fn of_verdict(verdict: &Json) -> Protection {
     Protection {
         is_tracked: verdict["tracked"] == true,
         is_compared: verdict["protected"] == true,
+        has_summary: verdict["summary"] == true,
         version: version(verdict),
         position: verdict["position"].as_str().map(str::to_owned),
     }
@@ -51,7 +52,8 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
     }
 
     let (code, text) = (ErrorCode::deserialize(&verdict["error"]).ok()?, verdict["detail"].as_str()?);
-    if code == ErrorCode::StaleVersion {
+    // A write that exceeds its summary may have no resource to name, and keeps its explanation.
+    if code == ErrorCode::StaleVersion && verdict["protected"] == true {
         let current = version(&verdict).map(Version::etag);
         return Some(
             Refusal::from(Reason::StaleVersion { expected: None, current, changed_fields: Vec::new() })
@@ -61,5 +63,10 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
 
     let mut problem = Problem::new(code, text);
     problem.resource = verdict["resource"].as_str().map(str::to_owned);
+    let members = ["summary", "covers", "scopes"]
+        .into_iter()
+        .filter_map(|name| Some((name, verdict.get(name)?.clone())));
+    problem.members =
+        Some(Json::from_iter(members)).filter(|it| *it != serde_json::json!({})).as_ref().map(Into::into);
     Some(problem.into())
 }
