@@ -38,6 +38,7 @@ SECTIONS = {
 TYPES = {
     **configuration.TYPES,
     **dict.fromkeys(["Action", "AttemptOutcome"], "string"),
+    "Vec<Action>": "list of strings",
     "Vec<u16>": "list of integers",
     "BTreeMap<String, String>": "table of strings",
     "BTreeMap<String, PathBuf>": "table of paths",
