@@ -5,6 +5,7 @@ import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt
 import type { Claim } from "./write/claim.js";
 import { readCommand } from "./route/command.js";
 import { performEffect } from "./write/effect.js";
+import { checkNotInner } from "./write/inner-routes.js";
 import { matchReads, readEtag } from "./protection/etags.js";
 import { furtherOf } from "./route/further.js";
 import type { Guard } from "./guard.js";
@@ -72,7 +73,7 @@ type Respond = (handler: () => HandlerResult | Promise<HandlerResult>) => Promis
 
 interface Pipeline<Command, Context> {
   rules: HeaderRules;
-  change: Pick<Change, "alone" | "effect" | "idleTimeoutMs" | "checkPositions">;
+  change: Pick<Change, "alone" | "effect" | "idleTimeoutMs" | "checkPositions" | "summary">;
   execute(attempt: Attempt, command: Command, context: Context, respond: Respond): Promise<GuardResponse>;
 }
 
@@ -120,7 +121,7 @@ export class RouteTable<Context = void> {
     }
     return this.#endpoint(route, options, handler, {
       rules: { ...options, versioned: route.versioned },
-      change: { alone, idleTimeoutMs, checkPositions: positions || undefined },
+      change: { alone, idleTimeoutMs, checkPositions: positions || undefined, summary: route.summary },
       execute: (attempt, command, context, respond) =>
         engine.execute(
           attempt,
@@ -300,6 +301,7 @@ export class RouteTable<Context = void> {
       const validResource = () => validResourceOf(request.params, options);
       let response;
       try {
+        checkNotInner();
         const credentials = await authenticate(this.guard, request.headers, pipeline.rules, validResource);
         if (options.positions) this.positions.checkArrivals();
         const account = this.guard.accounts.ofWrite(context);
@@ -315,6 +317,7 @@ export class RouteTable<Context = void> {
           : undefined;
         const attempt = buildAttempt(credentials, {
           alone: pipeline.change.alone,
+          summary: pipeline.change.summary,
           effect: pipeline.change.effect,
           idleTimeoutMs: pipeline.change.idleTimeoutMs,
           protection,

@@ -31,6 +31,7 @@ import routes from "./suites/routes.js";
 import sequelize from "./suites/sequelize.js";
 import sharing from "./suites/sharing.js";
 import startup from "./suites/startup.js";
+import summaries from "./suites/summaries.js";
 import transactions from "./suites/transactions.js";
 import undeclared from "./suites/undeclared.js";
 import vectors from "./suites/vectors.js";
@@ -75,6 +76,7 @@ describe("guard", { timeout: 900_000 }, () => {
     furtherActions,
     positions,
     commitChecks,
+    summaries,
     sequelize,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);

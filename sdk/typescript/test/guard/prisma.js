@@ -7,6 +7,7 @@ import { PrismaClient as OutputClient } from "../../../../tests/e2e/guard/prisma
 import { TABLES } from "../conformance/_notes.js";
 import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
 import { until } from "../support/wait.js";
+import { DELETION, assertDeletesOnceApproved, devicesPool } from "./support/devices.js";
 import {
   assertChecksPositions,
   assertStopsAtCommit,
@@ -179,6 +180,19 @@ describe("Prisma", { timeout: 300_000 }, () => {
     await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) =>
       db.$transaction([update(db, id), update(db, id)]),
     );
+    t.after(() => pool.end());
+  });
+
+  test("a dry run undoes interactive and batch transactions that have committed", async (t) => {
+    const pool = new pg.Pool({ ...(await devicesPool()).options });
+    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
+    const statements = (db, id) => DELETION.map((statement) => db.$executeRawUnsafe(statement, id));
+    for (const commit of [
+      (db, id) => db.$transaction((tx) => Promise.all(statements(tx, id))),
+      (db, id) => db.$transaction(statements(db, id)),
+    ]) {
+      await assertDeletesOnceApproved(t, { open, pool, work: async (db, id) => void (await commit(db, id)) });
+    }
     t.after(() => pool.end());
   });
 

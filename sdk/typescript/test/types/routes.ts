@@ -16,6 +16,7 @@ export function express(routes: GuardedRoutes, effect: Parameters<typeof routes.
   routes.put("/", { ...options, protected: true }, (req, res) => res.json(req.params));
   const checked = { ...options, protected: true, positions: "direct", command: () => 1 } as const;
   routes.put("/", { ...checked, disregardsIndependent: (count) => count > 0 }, (_req, res) => res.end());
+  routes.put("/", { ...options, protected: true, summary: true }, (_req, res) => res.end());
   routes.etag("/:id", "note/{id}", { direct: true });
   // @ts-expect-error A protected handler gets no `Write`.
   routes.put("/", { ...options, protected: true }, (write) => write.nextVersion(1));

@@ -11,6 +11,8 @@ export interface Permit {
   begun: number;
   deadline_unix_ms: number | null;
   needs_approval?: boolean;
+  /** Whether the database notes the changed rows, and decides after the handler whether they need approval. */
+  summary?: true;
   version_floor?: number;
   /** Whether the record is still to be inserted. */
   record_deferred?: true;
@@ -51,6 +53,10 @@ export interface Refusal {
   resources?: string[];
   version?: number | null;
   detail?: string;
+  /** The next three members come from the end of a write with a summary. */
+  summary?: object;
+  covers?: string[];
+  scopes?: string[];
   /** Set by the guard itself, for an attempt's `failure`. */
   rejection?: Rejection;
 }
@@ -88,6 +94,21 @@ export function checkProtection(permit: Permit, attempt: Attempt): void {
   );
 }
 
+/** An older schema ignores `summary`. It can return after the check at startup, with a restored database. */
+export function checkSummarySupport(verdict: Verdict, attempt: Attempt): void {
+  const isIgnored =
+    verdict.verdict === "permitted"
+      ? !verdict.summary
+      : verdict.verdict === "refused" && verdict.error === "approval_required";
+  if (attempt.summary && isIgnored) {
+    throw new Rejection(
+      "internal",
+      "the route has `summary`, which the database's `ringfence` schema is too old for; the service's owner " +
+        "must call `await migrate(pool)`",
+    );
+  }
+}
+
 /** Returns whether the caller must read the listed resources, which sending a version would not replace. */
 export function isAboutPositions({ members }: Rejection): boolean {
   return "resources" in members;
@@ -112,8 +133,9 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   ) {
     members.action = attempt.action;
     members.command = attempt.command ?? null;
-    Object.assign(members, claimMembers(attempt));
+    Object.assign(members, claimMembers(attempt), summaryMembers(refusal));
   }
+  if (refusal.scopes) members.scopes = refusal.scopes;
   if (error === "outcome_unknown") members.state = "unknown";
   if (error === "operation_in_progress") {
     members.state = "running";
@@ -137,6 +159,12 @@ function detail({ error, what, withdrawn, newer, other_cluster, other_account }:
       ? "send `Ringfence-Preview: true` to get the exact command to submit for approval"
       : "request approval for this exact write";
   return `the approval is not valid for this request: ${what} does not match; ${advice}`;
+}
+
+/** Returns the members that a dry run adds to those of {@link claimMembers}. Its scopes include the declared ones. */
+export function summaryMembers({ summary, covers }: { summary?: unknown; covers?: unknown }): object {
+  if (!summary) return {};
+  return covers ? { summary, covers } : { summary };
 }
 
 /** Returns the members that a client copies from a preview or a rejection to request an approval. */

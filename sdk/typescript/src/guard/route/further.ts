@@ -43,6 +43,22 @@ export function wrongFurther<Command>(options: Options<Command>): string | undef
   return `\`covers\` has the invalid scope \`${invalid}\`; use a template such as \`account/{to}\` or \`port/**\``;
 }
 
+/** Returns the members of a published route. A name that is not a path parameter is a field of the command. */
+export function publishFurther<Command>(
+  { furtherActions, covers }: Options<Command>,
+  pathParameters: string[],
+): Further {
+  const published = (template: string) =>
+    template.replace(PARAMETER, (placeholder, name: string) =>
+      pathParameters.includes(name) ? placeholder : `{command[${name}]}`,
+    );
+
+  const members: Further = {};
+  if (furtherActions?.length) members.further_actions = [...furtherActions];
+  if (covers?.length) members.covers = covers.map(published);
+  return members;
+}
+
 /** Returns a failure instead of throwing it, because a finished write must still be replayed. */
 export async function furtherOf<Command>(
   options: Options<Command>,

@@ -8,7 +8,7 @@ import type { HandlerResult } from "../common/response.js";
 import type { HeaderRules } from "../write/attempt.js";
 import type { Claim } from "../write/claim.js";
 import type { BodyOptions } from "./body.js";
-import { ACTION, PARAMETER, wrongFurther } from "./further.js";
+import { ACTION, PARAMETER, publishFurther, wrongFurther } from "./further.js";
 import { type PositionOptions, wrongPositions } from "./position-options.js";
 import type { GuardRequest } from "./request.js";
 import { type StandardSchema, isSchema } from "./schema.js";
@@ -76,11 +76,17 @@ export interface WriteRouteOptions<Command, Context>
   extends CommonRouteOptions<Command, Context>, HeaderRules, PositionOptions<Command> {
   /** Serializes writers on the grant's scopes, for invariants across resources. Default: false. */
   alone?: boolean;
+  /**
+   * Shows an approver the rows that a write changes. The guard runs the handler before the approval and rolls it
+   * back, so set this only if a rollback undoes all that the handler does. This needs `protected`. Default: false.
+   */
+  summary?: boolean;
   /** How long the handler may run between two statements. Default: the database's limit, or 10 s if it has none. */
   idleTimeoutMs?: number;
   /**
    * The application's own transaction function. It passes a `pg` client at `READ COMMITTED` to `work`, and
-   * resolves after the commit. It also commits for rejections and replays, so it must not write.
+   * resolves after the commit. It also commits for rejections and replays, so it must not write. On a route with
+   * `summary`, `work` throws once the guard has undone the handler, so that the function rolls back.
    */
   transaction?: (work: (db: ClientBase) => Promise<void>, req: Context) => Promise<unknown>;
 }
@@ -137,6 +143,12 @@ export interface PublishedRoute {
   retry: { with: string; for_ms: number };
   /** The headers that are part of the fingerprint. */
   command_headers: string[];
+  /** Set if a request for approval has a summary. */
+  summary?: true;
+  /** The further actions that a command can have, if any. */
+  further_actions?: string[];
+  /** The templates of the covered scopes, if any. `{command[name]}` stands for a field of the command. */
+  covers?: string[];
 }
 
 type SingleKind = "string" | "number" | "boolean" | "function" | "array of strings";
@@ -168,6 +180,7 @@ export const WRITE_KINDS: Record<keyof WriteRouteOptions<unknown, unknown>, Kind
   ...COMMON_KINDS,
   versioned: "boolean",
   alone: "boolean",
+  summary: "boolean",
   idleTimeoutMs: "number",
   transaction: "function",
   positions: "boolean or string",
@@ -199,8 +212,9 @@ export function publish<Command, Context>(
 ): PublishedRoute {
   const { resource, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
   if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
-  // This comes first, because `checkNames` would not say why an effect has no `positions`.
-  const misuse = wrongPositions(options as WriteRouteOptions<Command, Context>);
+  // This comes first, because `checkNames` would not say why an effect has no `positions` or `summary`.
+  const write = options as WriteRouteOptions<Command, Context>;
+  const misuse = wrongPositions(write) ?? wrongSummary(write);
   if (misuse) throw new TypeError(`${method} ${path}: ${misuse}`);
   checkNames(options, kinds);
   const problem =
@@ -211,12 +225,7 @@ export function publish<Command, Context>(
   if (problem) throw new TypeError(`${method} ${path}: ${problem}`);
   checkRange("retryForMs", retryForMs, 1, retentionMs);
   checkRange("maxBodyBytes", options.maxBodyBytes ?? 0, 0);
-  checkRange(
-    "idleTimeoutMs",
-    (options as WriteRouteOptions<Command, Context>).idleTimeoutMs ?? 1,
-    1,
-    MAX_DEADLINE_MS,
-  );
+  checkRange("idleTimeoutMs", write.idleTimeoutMs ?? 1, 1, MAX_DEADLINE_MS);
   if (kinds.deadlineMs) {
     checkRange(
       "deadlineMs",
@@ -235,7 +244,18 @@ export function publish<Command, Context>(
     conflicts,
     retry: { with: "the same Idempotency-Key", for_ms: retryForMs },
     command_headers: commandHeaders.map((name) => name.toLowerCase()),
+    ...(write.summary && { summary: true }),
+    ...publishFurther(options, parameters(templateOf(path))),
   };
+}
+
+function wrongSummary(options: { summary?: boolean; deadlineMs?: number }): string | undefined {
+  if (!options.summary) return undefined;
+  if (options.deadlineMs !== undefined)
+    return "`summary` runs the handler before the approval, and a rollback cannot undo an external effect; remove it";
+  return isProtected(options)
+    ? undefined
+    : "`summary` lists only rows of protected tables; add `protected: true`";
 }
 
 function isVersioned(options: {

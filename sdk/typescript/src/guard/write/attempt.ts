@@ -65,6 +65,8 @@ export interface Change {
   hasShortForms?: boolean;
   businessKey?: string | string[];
   alone?: boolean;
+  /** Whether the handler runs before an approval, so that the request for it has a summary. */
+  summary?: boolean;
   /** The application's name for the caller. */
   account?: string;
   /** The framework's request. */

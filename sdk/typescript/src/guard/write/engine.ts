@@ -2,7 +2,7 @@
 import type { ClientBase, Pool } from "pg";
 import type { Report } from "../cluster/background.js";
 import { PendingEvents } from "../cluster/fences.js";
-import { queueReceipt, rejected } from "../cluster/receipts.js";
+import { type Decision, queueReceipt, rejected } from "../cluster/receipts.js";
 import { Rejection } from "../common/rejection.js";
 import type { GuardResponse } from "../common/response.js";
 import {
@@ -23,6 +23,7 @@ import { RecentWrites } from "./recent.js";
 import { OperationRecord, observe, observeIncarnation } from "./records.js";
 
 const DEFAULT_POOL_SIZE = 10;
+const UNDONE = "the guard has undone the handler of a route with `summary`; roll the transaction back";
 
 export class Engine {
   readonly routed: RoutedPool;
@@ -63,20 +64,32 @@ export class Engine {
     let wasConnected = own !== undefined;
     let outcome: Outcome | undefined;
     let commit: Commit | undefined;
+    let undone: Execution | undefined;
     let announce!: (isCommitted: boolean) => void;
     const committed = new Promise<boolean>((resolve) => (announce = resolve));
     const work = async (db: ClientBase, early?: Commit) => {
       wasConnected = true;
       commit = early;
       // The application's transaction function may retry.
-      outcome = undefined;
-      outcome = await new Execution(db, attempt, this, commit, committed).run(handler);
+      outcome = undone = undefined;
+      const execution = new Execution(db, attempt, this, commit, committed);
+      outcome = await execution.run(handler);
+
+      // After a commit, the application's function would run the callbacks of a handler that has no approval.
+      if (own && attempt.summary && execution.isUndone) {
+        undone = execution;
+        throw new Error(UNDONE);
+      }
     };
     try {
       await this.#enterIncarnation(attempt);
-      await (own ? own((db) => work(db)) : inTransaction(this.pool, work));
+      try {
+        await (own ? own((db) => work(db)) : inTransaction(this.pool, work));
+      } catch (error) {
+        if (!undone) throw error;
+      }
       if (!outcome) throw new TypeError("`transaction` must await its argument and propagate its errors");
-      if (own && !attempt.preview) await this.#confirm(attempt, outcome);
+      if (own && !attempt.preview) await this.#confirm(attempt, outcome, undone?.decision);
     } catch (error) {
       announce(false);
       const rejection = this.#classify(error, attempt, outcome !== undefined || commit?.mayHaveRun === true);
@@ -96,9 +109,13 @@ export class Engine {
     this.#incarnations.add(grant.inc);
   }
 
-  /** The application's function can resolve without a commit, for example if it ignores a failed one. */
-  #confirm(attempt: Attempt, outcome: Outcome): Promise<void> {
+  /**
+   * The application's function can resolve without a commit, for example if it ignores a failed one.
+   * `lost` is the decision of a receipt that the guard has made it roll back.
+   */
+  #confirm(attempt: Attempt, outcome: Outcome, lost?: Decision): Promise<void> {
     return inTransaction(this.pool, async (db) => {
+      if (lost) await queueReceipt(db, this.settings.receiptKey, attempt, lost);
       if (!("stored" in outcome)) return observe(db, attempt.grant);
       if (!(await new OperationRecord(db, attempt, this.settings).exists())) {
         throw new TypeError(

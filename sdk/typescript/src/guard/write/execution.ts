@@ -24,8 +24,10 @@ import {
   type StoredResult,
   type Verdict,
   checkProtection,
+  checkSummarySupport,
   isAboutPositions,
   rejectionFor,
+  summaryMembers,
 } from "../database/verdict.js";
 import type { Attempt } from "./attempt.js";
 import { type HandlerServices, runHandler } from "./handler.js";
@@ -77,6 +79,10 @@ class EscapedWrite extends Rejection {
 }
 
 export class Execution {
+  /** Whether the handler's changes have been undone, and the transaction has only marks and a receipt. */
+  isUndone = false;
+  /** The decision of that receipt. */
+  decision: Decision | undefined;
   readonly #record: OperationRecord;
   readonly #session: Session;
   readonly #write: Write;
@@ -129,7 +135,7 @@ export class Execution {
       if (error instanceof FinalRejection) {
         return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
       }
-      await this.#record.free();
+      await this.#free();
       return this.#reject(error);
     }
   }
@@ -149,11 +155,12 @@ export class Execution {
       () => this.#record.enter(["SAVEPOINT ringfence_write"]),
       (message) => this.services.warnOnce(message),
     );
+    checkSummarySupport(verdict, this.attempt);
     if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
     // Any other refusal holds whatever the actions are, and may describe an earlier write with this key.
     if (failed && verdict.verdict === "refused" && verdict.error.startsWith("approval_")) return failed;
     if (verdict.verdict !== "permitted") return verdict;
-    if (refusal && (!refusal.withdrawn || verdict.needs_approval)) {
+    if (refusal && (!refusal.withdrawn || verdict.needs_approval || verdict.summary)) {
       // Freeing the key instead would delete the record of an unknown effect.
       await this.db.query("ROLLBACK TO ringfence_pending");
       await observe(this.db, this.attempt.grant);
@@ -230,10 +237,12 @@ export class Execution {
 
   /** Runs the database's last checks. A conflict that they find may be the handler's own write past the guard. */
   async #settle<Result>(checks: () => Promise<Result>): Promise<Result> {
-    const { protection, effect, checkPositions } = this.attempt;
+    const { protection, effect, checkPositions, summary, approval } = this.attempt;
     // A claim keeps a retry from repeating the write. So do read positions, because such a change has no writer.
     const mayRepeat = protection && !effect && !checkPositions;
-    const wroteNothing = mayRepeat && !this.#session.hasWritten && (await this.#record.isUnchanged());
+    // An approved write conflicts with any change since its dry run, which would have shown a write past the guard.
+    const isSuspect = mayRepeat && !(summary && approval);
+    const wroteNothing = isSuspect && !this.#session.hasWritten && (await this.#record.isUnchanged());
     try {
       return await checks();
     } catch (error) {
@@ -282,9 +291,14 @@ export class Execution {
 
   async #decline(response: GuardResponse): Promise<Outcome> {
     await this.db.query("ROLLBACK TO ringfence_write");
-    await this.#record.free();
+    await this.#free();
     await this.#receipt({ stage: "rejected", status: response.status });
     return { response };
+  }
+
+  async #free(): Promise<void> {
+    await this.#record.free();
+    this.isUndone = true;
   }
 
   async #claim(permit: Permit): Promise<Claimed> {
@@ -324,6 +338,7 @@ export class Execution {
       if (!refused || refused.status >= 500) return { error: refused ?? error };
     } finally {
       await this.db.query("ROLLBACK TO ringfence_preview");
+      this.isUndone = true;
     }
     const { command, fingerprint, resource, action } = this.attempt;
     const body = {
@@ -332,6 +347,7 @@ export class Execution {
       resource,
       action,
       ...claimMembers(this.attempt),
+      ...summaryMembers(refused?.members ?? {}),
       version: this.#write.seenVersion,
       refused: refused ? await this.#describe(refused) : null,
     };
@@ -351,6 +367,7 @@ export class Execution {
   }
 
   #receipt(decision: Decision): Promise<void> {
+    this.decision = decision;
     return queueReceipt(this.db, this.services.settings.receiptKey, this.attempt, decision);
   }
 }

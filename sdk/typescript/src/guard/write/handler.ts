@@ -5,6 +5,7 @@ import { HAS_ENDED, type Session } from "../database/session.js";
 import { Redirect } from "../superseded/redirect.js";
 import type { Attempt } from "./attempt.js";
 import type { Engine } from "./engine.js";
+import { withoutInnerRoutes } from "./inner-routes.js";
 
 export type HandlerServices = Pick<Engine, "pool" | "settings" | "routed" | "databases">;
 
@@ -15,7 +16,7 @@ export type HandlerServices = Pick<Engine, "pool" | "settings" | "routed" | "dat
 export async function runHandler<Result extends { response: GuardResponse }>(
   { pool, settings, routed, databases }: HandlerServices,
   session: Session,
-  { protection, request }: Pick<Attempt, "protection" | "request">,
+  { protection, request, summary }: Pick<Attempt, "protection" | "request" | "summary">,
   committed: Promise<boolean>,
   handler: () => Promise<Result>,
 ): Promise<Result> {
@@ -24,7 +25,8 @@ export async function runHandler<Result extends { response: GuardResponse }>(
   const binding = databases.bind(request, () => (join ?? session).client(), committed);
 
   const view = binding.confinedPool(pool, HAS_ENDED);
-  const [result] = await Promise.allSettled([routed.run(view, () => join?.run(handler) ?? handler())]);
+  const run = () => routed.run(view, () => join?.run(handler) ?? handler());
+  const [result] = await Promise.allSettled([summary ? withoutInnerRoutes(run) : run()]);
   session.end();
   binding.end();
 

@@ -238,7 +238,7 @@ export class OperationRecord {
         ? JSON.stringify({ ...(JSON.parse(this.#entered) as object), now_unix_ms: clock() })
         : this.#entered;
     }
-    const { grant, approval, key, fingerprint, resource, action, preview, alone } = this.attempt;
+    const { grant, approval, key, fingerprint, resource, action, preview, alone, summary } = this.attempt;
     return JSON.stringify({
       grant,
       approval,
@@ -250,6 +250,9 @@ export class OperationRecord {
       covers: this.attempt.further?.covers,
       preview,
       alone,
+      summary,
+      // The seal of a summary binds it, so that another route with the same command cannot use the approval.
+      route: summary ? this.attempt.routeId : undefined,
       business_key: this.attempt.businessKey,
       account: this.attempt.account,
       // Other routes compare a version column of their own.

@@ -4,6 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { test } from "node:test";
 import pg from "pg";
 import { Sequelize } from "sequelize";
+import { DELETION, assertDeletesOnceApproved, devicesPool } from "../support/devices.js";
 import {
   UPDATE,
   assertChecksPositions,
@@ -13,8 +14,8 @@ import {
 } from "../support/notes.js";
 import { newKey } from "../support/service.js";
 
-async function connect(t) {
-  const { database, host, user } = new pg.Client((await notesPool()).options);
+async function connect(t, pool = notesPool()) {
+  const { database, host, user } = new pg.Client((await pool).options);
   const orm = new Sequelize({ dialect: "postgres", database, host, username: user, logging: false });
   t.after(() => orm.close());
   return orm;
@@ -40,6 +41,18 @@ export default function sequelize() {
     assert.equal((await edit("agent", {}, key)).outcome, "200 created: b");
     assert.equal((await edit("agent", {}, key)).outcome, "200 replayed: b");
     assert.deepEqual(await Promise.all(seen), ["b"]);
+  });
+
+  test("Sequelize runs no hook after a dry run", async (t) => {
+    const orm = await connect(t, devicesPool());
+    let hooks = 0;
+    const work = (_db, id) =>
+      orm.transaction(async (transaction) => {
+        for (const statement of DELETION) await orm.query(statement, { bind: [id], transaction });
+        transaction.afterCommit(() => hooks++);
+      });
+    await assertDeletesOnceApproved(t, { redirect: true, work }, () => assert.equal(hooks, 0));
+    assert.equal(hooks, 1);
   });
 
   test("Sequelize's changes are checked against read positions", async (t) => {
