@@ -76,7 +76,7 @@ function Subject({ approval, extent: { operation, summary }, inFull }) {
   if (call) {
     const resources = [
       ["Resource", html`<${ResourceLink} resource=${resource} />`],
-      ...furtherResources(operation),
+      ...furtherResources(operation, summary?.rows),
     ];
     return html`${changes}
       <${summary ? GatewayWarnings : GatewayEffect} call=${call} effect=${effect} />

@@ -23,9 +23,9 @@ import { isAdmission } from "./operation.js";
 export const requestingRun = ({ requested_by_run: run, command }) =>
   run && html`<${RunLink} id=${run} name=${gatewayCall(command)?.view?.run_name} />`;
 
-/** @param {{write: any, requestedAt: string}} props */
-function LastChange({ write: { resource, at, run, version, changed_fields: fields }, requestedAt }) {
-  const isLater = Date.parse(at) > Date.parse(requestedAt);
+/** @param {{write: any, approval: any}} props */
+function LastChange({ write: { resource, at, run, version, changed_fields: fields }, approval }) {
+  const isLater = Date.parse(at) > Date.parse(approval.requested_at);
   return html`<li>
     ${run ? html`The run <${RunLink} id=${run} />` : "Another writer"} changed${" "}
     ${fields.length > 0 && html`<${Text} mono value=${fields.join(", ")} /> of${" "}`}
@@ -36,16 +36,17 @@ function LastChange({ write: { resource, at, run, version, changed_fields: field
           ? html`<strong class="tone-warning">The service reported this after the request, so the agent may not have seen it.</strong>`
           : "That was before this request."
       }${" "}
-      It resulted in version <${Text} mono value=${version} />.
+      ${approval.expected_version != null && html`It created version <${Text} mono value=${version} />.${" "}`}
+      Changes that the service has not reported are not shown.
     </div>
   </li>`;
 }
 
 /** @param {any} approval */
-const lastChanges = ({ last_writes: writes, requested_at: requestedAt }) =>
-  writes.length > 0 &&
+const lastChanges = (approval) =>
+  approval.last_writes.length > 0 &&
   html`<ul class="plain-list stack tight">
-    ${writes.map((/** @type {any} */ write) => html`<${LastChange} key=${write.resource} write=${write} requestedAt=${requestedAt} />`)}
+    ${approval.last_writes.map((/** @type {any} */ write) => html`<${LastChange} key=${write.resource} write=${write} approval=${approval} />`)}
   </ul>`;
 
 /**
@@ -64,16 +65,16 @@ const admissionFacts = ({ command }) => [
 
 /**
  * @param {any} approval
- * @param {any} operation
+ * @param {Extent} extent
  * @returns {Items}
  */
-function writeFacts(approval, operation) {
+function writeFacts(approval, { operation, summary }) {
   const { reversible, expected_version: version } = approval;
   return [
     ["Resource", html`<${ResourceLink} resource=${approval.resource} />`],
-    ...furtherResources(operation),
     ["Action", html`<${Text} mono value=${approval.action} />`],
     furtherActions(operation),
+    ...furtherResources(operation, summary?.rows),
     [
       "Reversibility",
       reversible != null &&
@@ -88,17 +89,18 @@ function writeFacts(approval, operation) {
  * With `withoutRun`, the caller shows the run.
  * @param {{approval: any, extent: Extent, withoutRun?: boolean}} props
  */
-export function Facts({ approval, extent: { operation, summary }, withoutRun = false }) {
+export function Facts({ approval, extent, withoutRun = false }) {
+  const account = extent.summary?.account;
   const job = useRequestingJob(approval);
   const conflicts = useConflicts(approval);
 
   return html`<${DefinitionList} items=${[
     ["Job", job && html`<a href=${urls.job(job.id)}><${Text} value=${job.name} /></a>`],
-    ["Agent's account", summary?.account ? html`<${Text} value=${summary.account} />` : null],
+    ["Agent's account", account ? html`<${Text} value=${account} />` : null],
     ["Run", !withoutRun && requestingRun(approval)],
     ["Requested by", approval.requested_by && html`<${Text} value=${approval.requested_by} />`],
     ["Requested at", html`<${Time} value=${approval.requested_at} />`],
-    ...(isAdmission(approval) ? admissionFacts(approval) : writeFacts(approval, operation)),
+    ...(isAdmission(approval) ? admissionFacts(approval) : writeFacts(approval, extent)),
     ["Conflicts", !isAdmission(approval) && conflicts],
   ]} />`;
 }

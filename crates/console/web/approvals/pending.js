@@ -1,6 +1,7 @@
 // What the inbox and the search know about a pending request without opening it.
 
 import { gatewayCall } from "../gateway/call.js";
+import { hasOmissions } from "../summary/read.js";
 import { approvalTitle } from "./details.js";
 import { isAdmission } from "./operation.js";
 
@@ -19,6 +20,7 @@ export const pendingSignal = (summary) => [summary.pending_approvals, summary.ne
  */
 export function effectOf(approval) {
   if (isAdmission(approval)) return approvalTitle(approval);
+  if (approval.summary) return approval.summary.title;
   return gatewayCall(approval.command)?.view?.summary ?? approval.effect ?? approvalTitle(approval);
 }
 
@@ -28,6 +30,8 @@ export function effectOf(approval) {
  */
 export function hasWarning(approval) {
   if (isAdmission(approval)) return !approval.command?.allow;
+  if (approval.summary && hasOmissions(approval.summary)) return true;
+
   const call = gatewayCall(approval.command);
   if (!call || call.isRedacted) return false;
   return !call.view || Boolean(call.view.warnings?.length || call.view.missing?.length);

@@ -2,6 +2,7 @@
 
 import { ResourceLink } from "../components/links.js";
 import { Text } from "../components/text.js";
+import { plural } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 
 /** @param {string[] | undefined} resources */
@@ -12,14 +13,26 @@ const links = (resources) =>
   </ul>`;
 
 /**
- * Returns items for a definition list. They are never shortened, so that an approver overlooks none.
+ * Counts the scopes that are rows of a summary, so that a wider one stands out.
+ * @param {string[]} covers
+ * @param {{resource?: string}[]} rows
+ */
+function showCovers(covers, rows) {
+  const others = covers.filter((scope) => !rows.some((row) => row.resource === scope));
+  const listed = covers.length - others.length;
+  return html`${others.length > 0 && links(others)}${listed > 0 && `${plural(listed, "resource")} in the table of changes`}`;
+}
+
+/**
+ * Returns items for a definition list. They omit only what the page lists in `rows`, so that an approver overlooks none.
  * @param {{other_resources?: string[], sources?: string[], covers?: string[]}} operation
+ * @param {{resource?: string}[]} [rows]
  * @returns {[string, import("../lib/ui.js").Children][]}
  */
-export const furtherResources = (operation) => [
+export const furtherResources = (operation, rows = []) => [
   ["Also writes", links(operation.other_resources)],
   ["Also reads", links(operation.sources)],
-  ["Also covers", links(operation.covers)],
+  ["Also covers", operation.covers && showCovers(operation.covers, rows)],
 ];
 
 /**

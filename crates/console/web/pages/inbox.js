@@ -2,13 +2,13 @@
 
 import { ApprovalCard } from "../approvals/card.js";
 import { RequestFilters, RequestRow } from "../approvals/list.js";
-import { PAGE_SIZE, hasWarning, matches, pendingSignal } from "../approvals/pending.js";
+import { usePendingRequests } from "../approvals/load.js";
+import { hasWarning, matches } from "../approvals/pending.js";
 import { PageHeader } from "../components/layout.js";
 import { ListLinks, useSplitList } from "../components/split-list.js";
 import { EmptyState, Loaded, Notice } from "../components/states.js";
 import { Pager, usePager } from "../components/table.js";
 import { formatCount } from "../lib/format.js";
-import { useApi } from "../lib/poll.js";
 import { navigate, urls, useLocation } from "../lib/router.js";
 import { useRunNames } from "../lib/run-names.js";
 import { hasRole } from "../lib/session.js";
@@ -34,11 +34,7 @@ export function InboxPage() {
   const chosen = searchParams.get("open")?.match(/^apr_\w+$/)?.[0];
   const nameOf = useRunNames();
   const pager = usePager();
-  const query = useApi(
-    "/v1/approvals",
-    { state: "pending", limit: PAGE_SIZE, cursor: pager.cursor },
-    { intervalMs: 30_000, signal: pendingSignal },
-  );
+  const query = usePendingRequests(pager.cursor);
   const { entries, clear } = useStableList(
     /** @type {any[] | undefined} */ (query.data?.items),
     pager.cursor,

@@ -89,6 +89,13 @@ export const readSummary = (value) => (isSummary(value) && listsItsCounts(value)
 export const isTruncated = ({ columns = [] }) => columns.some((column) => column.truncated);
 
 /**
+ * Returns whether the summary leaves out tables, rows or parts of values.
+ * @param {Summary} summary
+ */
+export const hasOmissions = ({ rows, unprotected_tables: unprotected = [] }) =>
+  unprotected.length > 0 || !rows || rows.some(isTruncated);
+
+/**
  * Omits the column that names a new or deleted row. It would repeat the name, and set every row apart.
  * @param {Row} row
  */

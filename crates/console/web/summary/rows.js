@@ -9,7 +9,7 @@ import { html } from "../lib/ui.js";
 
 /** @import { Change, Column, Group, Row, Section } from "./read.js" */
 
-const MAX_NAMES = 12;
+const MAX_NAMES = 6;
 /** Longer values are stacked, because they would wrap into many short lines side by side. */
 const MAX_NARROW_LENGTH = 32;
 
@@ -74,9 +74,13 @@ const valueCell = (columns, side) => html`<td class="whole">
  * @param {Column[]} columns
  */
 function linesOf(change, columns) {
-  if (change !== "updated") return [valueCell(columns, change === "deleted" ? "old" : "new")];
-  if (columns.length > 0) return columns.map(updateCells);
-  return [html`<td colspan="3" class="whole"><em class="muted">changed, columns not shown</em></td>`];
+  if (columns.length === 0) {
+    const span = KINDS[change].headers.length - 1;
+    return [html`<td colspan=${span} class="whole"><em class="muted">values not shown</em></td>`];
+  }
+  return change === "updated"
+    ? columns.map(updateCells)
+    : [valueCell(columns, change === "deleted" ? "old" : "new")];
 }
 
 /** @param {{group: Group, change: Change}} props */

@@ -48,7 +48,7 @@ def part(scope: Page | Locator, label: str) -> Locator:
 
 
 def definition(scope: Page | Locator, label: str) -> Locator:
-    return scope.locator(f"dt:text-is('{label}') + dd")
+    return scope.locator(f'dt:text-is("{label}") + dd')
 
 
 def changed_rows(scope: Page | Locator, caption: str) -> Locator:

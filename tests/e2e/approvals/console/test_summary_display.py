@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from approvals.rules.tenant import RELEASE, Run
 
 from .browser import check_appearance
-from .scenarios import approval_page, button, changed_rows, definition, part, pending
+from .scenarios import approval_page, button, changed_rows, definition, part, pending, request_rows
 from .tab import navigate
 from .test_untrusted_text import ESCAPED, INVISIBLE, MARKUP
 
@@ -38,6 +38,8 @@ def show(open_console, tenant):
         page.route(
             f"**/v1/operations/{operation['id']}", lambda route: route.fulfill(json=operation | members)
         )
+        waiting = {"items": [operation | members]}
+        page.route("**/v1/operations?state=awaiting*", lambda route: route.fulfill(json=waiting))
         navigate(page, f"/ui?open={operation['approval']}")
         return page.get_by_role("article")
 
@@ -54,6 +56,7 @@ def test_a_summary_says_what_it_leaves_out(show):
     expect(changes.locator(".notice")).to_contain_text(["public.audit_log", "Some values are truncated"])
     expect(changes.get_by_role("row", name="cost changed, value not shown")).to_be_visible()
     expect(changes.get_by_role("row", name="colour").locator(".value")).to_have_text(["null"])
+    expect(request_rows(card.page).filter(has_text="Update products")).to_contain_text("Warning")
     # Truncated values only look equal, so their rows stay apart.
     expect(changes.get_by_text("Truncated", exact=True)).to_have_count(2)
     check_appearance(card.page, "summary-omissions")
@@ -76,6 +79,13 @@ def test_one_other_change_stands_out_among_many_equal_ones(show):
     expect(groups.locator(".value")).to_have_text(["900000", "9", "100", "9"])
     button(card, "Show all 39 rows").click()
     expect(groups.last.get_by_role("listitem").filter(has_text="Cable")).to_have_count(39)
+
+
+def test_a_covered_scope_is_named_unless_it_is_a_listed_row(show):
+    row = update("Widget", REPRICED) | {"resource": "product/1"}
+    covers = definition(show(summary=summary_of(row), covers=["port/**", "product/1"]), "Also covers")
+    expect(covers).to_contain_text("1 resource in the table of changes")
+    expect(covers.get_by_role("link")).to_have_text(["port/**"])
 
 
 def test_every_part_of_a_summary_stays_text(show):
@@ -105,6 +115,7 @@ def test_a_malformed_summary_is_shown_as_it_is(show):
         expect(part(card, "Changes").locator(".notice")).to_contain_text("is malformed")
         expect(part(card, "Changes").locator(".json")).to_be_visible()
         expect(card.get_by_role("heading")).to_have_text(f"deploy {RELEASE}")
+        expect(request_rows(card.page)).to_contain_text(f"deploy {RELEASE}")
         expect(button(card, "Deny")).to_be_enabled()
 
 
@@ -113,6 +124,7 @@ def test_the_summary_of_a_newer_request_is_not_shown(show):
     expect(card.get_by_role("link", name="newer approval")).to_have_attribute(
         "href", "/ui/approvals/apr_newer"
     )
+    expect(card.page.get_by_role("main")).not_to_contain_text("Update products")
     expect(card).not_to_contain_text("Widget")
     expect(card).not_to_contain_text("port/**")
     expect(button(card, "Approve")).to_be_disabled()
