@@ -103,13 +103,18 @@ export class Conflicts {
   /** Returns the receipts that a reading call has earned. */
   noteRead(subjects: Set<string>, read: Positions): string[] {
     this.noteNew(read);
-    const earned = [...this.#subjects]
-      .filter(([receipt, own]) => !this.#unread.has(receipt) && own.some((each) => subjects.has(each)))
+    const related = [...this.#subjects]
+      .filter(([, own]) => own.some((each) => subjects.has(each)))
       .map(([receipt]) => receipt);
+    const earned = related.filter((receipt) => !this.#unread.has(receipt));
 
     for (const [receipt, { resources, unreadService }] of this.#unread) {
       const left = resources.filter((each) => !read.hasReadDirectly(each));
-      if (left.length > 0 && (!unreadService || read.header(unreadService).isEmpty)) {
+      // A summary can conflict on a service that gives no positions, where no read is direct.
+      const hasReadService =
+        unreadService &&
+        (read.oldest.length > 0 ? !read.header(unreadService).isEmpty : related.includes(receipt));
+      if (left.length > 0 && !hasReadService) {
         this.#unread.set(receipt, { resources: left, unreadService });
       } else {
         this.#unread.delete(receipt);

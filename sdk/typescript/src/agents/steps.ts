@@ -238,7 +238,10 @@ export class Steps {
   async #readsBeforeAsking(record: CallRecord, { failed }: Writing): Promise<string[] | undefined> {
     if (!failed?.conflict) return undefined;
     const operation = (await operationsByStep(this.lease, [record])).get(failed.step);
-    return operation?.approval ? failed.readsBeforeAsking(operation.resource) : undefined;
+    // With a summary, the guard checks the whole write before it asks, and shows the present data.
+    return operation?.approval && !operation.summary
+      ? failed.readsBeforeAsking(operation.resource)
+      : undefined;
   }
 
   protected storedKind(kind: Failure["kind"]): Failure["kind"] {

@@ -1,13 +1,11 @@
 /** Converts unapplied calls to the form in which a job stores them. This module does no I/O. */
 import type { StoredCall } from "../common/types.js";
-import type { UndoneWork } from "../job/recorder.js";
+import type { UndoneWork } from "../job/worker.js";
 import { MAX_REASON_BYTES, shorten, type UnappliedCall } from "./calls.js";
 
 const MAX_CALLS = 100;
 const MAX_TOOL_BYTES = 256;
 const MAX_ARGUMENTS_BYTES = 1000;
-/** Escaped text can exceed the 256 KiB that a node accepts, and the job could then not finish. */
-const MAX_TOTAL_BYTES = 192 << 10;
 
 /** Returns the fields for the request that finishes a job. A private call goes without its arguments. */
 export function undoneWork(calls: UnappliedCall[], isPrivate: (call: UnappliedCall) => boolean): UndoneWork {
@@ -16,11 +14,7 @@ export function undoneWork(calls: UnappliedCall[], isPrivate: (call: UnappliedCa
   // If not all calls fit, those that a later write may have replaced matter least.
   const undone = calls.filter((call) => !isWrittenLater(call));
   const first = [...undone, ...calls.filter(isWrittenLater)].slice(0, MAX_CALLS);
-
-  let totalBytes = 0;
-  const stored = first
-    .map((call) => storedOf(call, isPrivate(call)))
-    .filter((each) => (totalBytes += Buffer.byteLength(JSON.stringify(each))) <= MAX_TOTAL_BYTES);
+  const stored = first.map((call) => storedOf(call, isPrivate(call)));
   return { unapplied_calls: stored, unapplied_count: undone.length };
 }
 

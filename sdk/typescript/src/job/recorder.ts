@@ -1,6 +1,5 @@
 import {
   AlreadyWritten,
-  hasCode,
   LeaseLost,
   OutcomeUnknown,
   RingfenceError,
@@ -28,9 +27,6 @@ const DECLARE_ROUTING =
   "The two requests seem to reach different databases, as a renewed token can after a restart of PostgreSQL. " +
   "If they reach the same one, pass `routing: []` to `take`. If the job's writes can reach several, as with two " +
   'tenants\' tokens, list the names that select one instead, as in `routing: ["Authorization"]`';
-
-/** The fields of the request to finish a job that list its unapplied calls. */
-export type UndoneWork = Pick<AssignedJob, "unapplied_calls" | "unapplied_count">;
 
 /** Keeps the cluster's history of a job up to date during one attempt. */
 export class Recorder {
@@ -131,15 +127,8 @@ export class Recorder {
     return (await this.#reportDifferences([entry])) ? (await this.job()).history[number - 1]! : entry;
   }
 
-  async end(verb: "finish" | "pause", body?: object & UndoneWork): Promise<void> {
-    try {
-      await this.#call("POST", `/${verb}`, this.hasReadiness ? body : undefined);
-    } catch (error) {
-      const calls = body?.unapplied_calls;
-      if (!hasCode(error, "body_too_large") || !calls?.length) throw error;
-      // A node with a lower limit must not keep the job from finishing. The count stays complete.
-      await this.end(verb, { ...body, unapplied_calls: calls.slice(0, Math.floor(calls.length / 2)) });
-    }
+  async end(verb: "finish" | "pause", body?: object): Promise<void> {
+    await this.#call("POST", `/${verb}`, this.hasReadiness ? body : undefined);
   }
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */

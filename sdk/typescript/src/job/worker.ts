@@ -11,7 +11,7 @@ import { warnAboutSteps } from "./advice.js";
 import { type Begin, targetOf } from "./events.js";
 import { type History, historyOf } from "./history.js";
 import { MissingWrites } from "./missing.js";
-import { Recorder, type UndoneWork } from "./recorder.js";
+import { Recorder } from "./recorder.js";
 import { checkNotRefused, sendIfRead, unnamedWrite } from "./refusals.js";
 import { storedResponses } from "./responses.js";
 import { sendResumed } from "./resumed-write.js";
@@ -21,6 +21,9 @@ import { Steps } from "./steps.js";
 import { digestInput, parseResult, resultProblem, serializeResult } from "./values.js";
 
 const MAX_AWAITED_APPROVALS = 100;
+
+/** The fields of the request to finish a job that list its unapplied calls. */
+export type UndoneWork = Pick<AssignedJob, "unapplied_calls" | "unapplied_count">;
 
 /** One attempt at a strict job. It passes each write to the running step, or records it as new after a resumption. */
 export class Worker {

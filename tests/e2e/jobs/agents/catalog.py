@@ -29,6 +29,9 @@ PIN = ', etag = "pin", stale_check = true'
 REQUIRED = ', version = { source = "header", required = true }'
 OPTIONS = {"edit": PIN, "discount": PIN, "dump": REQUIRED, "reprice": "", "restock": ""}
 ROUTES = READS + "".join(f"{WRITE.replace('ACTION', name)}{each} }}," for name, each in OPTIONS.items())
+ROUTES += (
+    WRITE.replace("/ACTION", "/clearance").replace("ACTION", "discount") + REQUIRED + ", summary = true },"
+)
 
 
 class Catalog(ExitStack):
@@ -112,8 +115,15 @@ class Product:
         sql = "UPDATE products SET price = %s, stock = %s WHERE id = %s"
         self._catalog.db.execute(sql, [price, stock, self.id])
 
-    def add_offer(self) -> None:
-        self._catalog.db.execute("INSERT INTO offers VALUES (%s, 50)", [self.id])
+    @property
+    def offers(self) -> int:
+        return self._catalog.db.execute("SELECT FROM offers WHERE id = %s", [self.id]).rowcount
+
+    def add_offer(self, price: int = 50) -> None:
+        self._catalog.db.execute("INSERT INTO offers VALUES (%s, %s)", [self.id, price])
+
+    def edit_offers(self, price: int) -> None:
+        self._catalog.db.execute("UPDATE offers SET price = %s WHERE id = %s", [price, self.id])
 
     def get(self, field: str = "price") -> Json:
         path = f"/{self.id}/{field}" if field else ""

@@ -17,6 +17,8 @@ with Connection.connect(DSN) as setup:
     migrate(setup)
     setup.execute("CREATE TABLE products (id text PRIMARY KEY, price int, stock int)")
     setup.execute("SELECT ringfence.protect('products', %s)", [PRODUCT])
+    setup.execute("CREATE TABLE offers (id text, price int, number serial PRIMARY KEY)")
+    setup.execute("SELECT ringfence.protect('offers', 'offer/{id}', show => '{price}')")
 
 
 def connect() -> Iterator[Connection]:
@@ -39,6 +41,12 @@ def prices(db: Db) -> list[int]:
     return [price for (price,) in db.execute("SELECT price FROM products")]
 
 
+@app.get("/products/{id}/offer")
+@etag(guard, "offer/{id}")
+def count_offers(id: str, db: Db) -> int:
+    return db.execute("SELECT FROM offers WHERE id = %s", [id]).rowcount
+
+
 @app.get("/products/{id}/{field}")
 @etag(guard, PRODUCT)
 def read(id: str, field: str, db: Db) -> int:
@@ -59,6 +67,14 @@ def add_price_route(action: str) -> None:
 # The policy holds `discount` for approval, and denies `dump`.
 for name in ("edit", "reprice", "discount", "dump"):
     add_price_route(name)
+
+
+@app.post("/products/{id}/clearance")
+@guarded(guard, PRODUCT, "discount", protected=True, summary=True)
+def clear(id: str, change: Change, db: Db) -> int:
+    db.execute("UPDATE products SET price = %s WHERE id = %s", [change.value, id])
+    db.execute("DELETE FROM offers WHERE id = %s", [id])
+    return change.value
 
 
 class Move(Change):

@@ -1,7 +1,7 @@
 """One node and one shop for the package. Each test has an order of its own."""
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 from ringfence._common.log import warn_once
@@ -34,6 +34,12 @@ def order(shop: Shop) -> Order:
 
 @pytest.fixture(scope="package")
 def node_driver(shop: Shop) -> Iterator[Process]:
+    with start_node_driver(shop) as process:
+        yield process
+
+
+@contextmanager
+def start_node_driver(shop: Shop) -> Iterator[Process]:
     script = REPOSITORY / "sdk/typescript/test/agents/driver.js"
     process = Process(["node", script], shop.directory / "driver", shop.env)
     try:

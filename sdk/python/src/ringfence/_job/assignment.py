@@ -205,17 +205,9 @@ class Takeover(LeaseState):
         if job := self.run.job:
             await job.prepare_finish(self._session)
         body = {"withdraw": True} if job and job.should_withdraw and job.has_readiness else {}
-        await self._send_finish(body | (job.undone_work if job else {}))
+        body |= job.undone_work if job else {}
+        await self._session.post(f"{self._path}/finish", body or None)
         self.outcome = "finished"
-
-    async def _send_finish(self, body: Json) -> None:
-        try:
-            await self._session.post(f"{self._path}/finish", body or None)
-        except Error as error:
-            if error.code != "body_too_large" or not (calls := body.get("unapplied_calls")):
-                raise
-            # A node with a lower limit must not keep the job from finishing. The count stays complete.
-            await self._send_finish(body | {"unapplied_calls": calls[: len(calls) // 2]})
 
     async def _pause(self, approvals: list[str]) -> None:
         named = approvals[:MAX_AWAITED_APPROVALS] if self.strict_job.has_readiness else []

@@ -102,13 +102,17 @@ class Conflicts:
     def note_read(self, subjects: Collection[str], read: Positions) -> list[str]:
         """Return the receipts that a reading call has earned."""
         self.note_new(read)
-        earned = {each for each, own in self._subjects.items() if not own.isdisjoint(subjects)}
-        earned -= self._unread.keys()
+        related = {each for each, own in self._subjects.items() if not own.isdisjoint(subjects)}
+        earned = related - self._unread.keys()
 
         for receipt, conflict in list(self._unread.items()):
             service = conflict.unread_service
             left = [each for each in conflict.resources if not read.has_read_directly(each)]
-            if left and not (service and read.header(service).general):
+            # A summary can conflict on a service that gives no positions, where no read is direct.
+            has_read_service = service and (
+                read.header(service).general if read.oldest else receipt in related
+            )
+            if left and not has_read_service:
                 self._unread[receipt] = PositionConflict(left, service)
             else:
                 del self._unread[receipt]

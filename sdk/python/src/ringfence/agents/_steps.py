@@ -248,7 +248,10 @@ class Steps:
         if not ((write := writing.failed) and write.conflict):
             return ()
         operation = (await operations_by_step(self._job, session, [record])).get(write.step, {})
-        return write.reads_before_asking(operation["resource"]) if operation.get("approval") else ()
+        # With a summary, the guard checks the whole write before it asks, and shows the present data.
+        if not operation.get("approval") or operation.get("summary"):
+            return ()
+        return write.reads_before_asking(operation["resource"])
 
     def _stored_kind(self, kind: str) -> str:
         return kind

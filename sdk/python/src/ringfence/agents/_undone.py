@@ -1,17 +1,13 @@
 """Converts unapplied calls to the form in which a job stores them. This module does no I/O."""
 
 from collections.abc import Callable, Sequence
-from itertools import accumulate
 
 from .._common.types import Json, present
-from .._transport.session import encode
 from ._calls import MAX_REASON_BYTES, UnappliedCall, shorten
 
 MAX_CALLS = 100
 MAX_TOOL_BYTES = 256
 MAX_ARGUMENTS_BYTES = 1000
-MAX_TOTAL_BYTES = 192 << 10
-"""Escaped text can exceed the 256 KiB that a node accepts, and the job could then not finish."""
 
 
 def undone_work(calls: Sequence[UnappliedCall], is_private: Callable[[UnappliedCall], bool]) -> Json:
@@ -21,10 +17,8 @@ def undone_work(calls: Sequence[UnappliedCall], is_private: Callable[[UnappliedC
 
     # If not all calls fit, those that a later write may have replaced matter least.
     first = sorted(calls, key=lambda call: bool(call.later_writes))[:MAX_CALLS]
-    stored = [_stored(call, is_private(call)) for call in first]
-    totals = accumulate(len(encode(each)) for each in stored)
     return {
-        "unapplied_calls": stored[: sum(total <= MAX_TOTAL_BYTES for total in totals)],
+        "unapplied_calls": [_stored(call, is_private(call)) for call in first],
         "unapplied_count": sum(not call.later_writes for call in calls),
     }
 
