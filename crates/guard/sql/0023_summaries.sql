@@ -575,10 +575,11 @@ CREATE FUNCTION ringfence.describe_rows(protected ringfence.protected_tables, ro
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
         WHEN noun IS NULL OR NOT protected.is_parent THEN ringfence.count_of(row_count, 'row') || ' of ' || (parse_ident(protected.table_name))[2]
-        WHEN row_count > 1 OR coalesce(name, resource) IS NULL THEN ringfence.count_of(row_count, noun)
-        WHEN name IS NULL THEN noun || ' ' || substring(resource FROM '[^/]*$')
-        ELSE noun || ' ' || CASE WHEN length(name) > 64 THEN left(name, 61) || '...' ELSE name END END
-    FROM translate(substring(protected.family FROM '(?:^|/)([^/{}]+)/[{][}]$'), '_-', '  ') AS noun
+        WHEN row_count > 1 THEN ringfence.count_of(row_count, noun)
+        WHEN ringfence.count_of(2, noun) = '2 ' || noun THEN coalesce(short_name || ' in ', 'row ' || key || ' of ', '1 row of ') || noun
+        ELSE coalesce(noun || ' ' || coalesce(short_name, key), '1 ' || noun) END
+    FROM (SELECT translate(substring(protected.family FROM '(?:^|/)([^/{}]+)/[{][}]$'), '_-', '  '), substring(resource FROM '[^/]*$'),
+        CASE WHEN length(name) > 64 THEN left(name, 61) || '...' ELSE name END) AS words (noun, key, short_name)
 $$;
 
 CREATE FUNCTION ringfence.list_of(items text[], last_separator text) RETURNS text LANGUAGE sql IMMUTABLE AS $$

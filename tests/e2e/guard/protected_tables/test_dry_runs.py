@@ -297,3 +297,24 @@ def test_only_the_writer_of_the_dry_run_may_change_its_resources_meanwhile(inven
 def test_a_summary_needs_a_write_that_the_database_checks(inventory, fields):
     with pytest.raises(psycopg.DatabaseError, match="a summary needs compare"):
         inventory.run(inventory.attempt(**fields), PRICE)
+
+
+def test_a_restart_between_the_dry_run_and_the_write_needs_a_new_approval(inventory):
+    attempt = inventory.approve(inventory.attempt("device/**"), PRICE)
+    # PostgreSQL empties this table in a crash recovery.
+    inventory.database.execute("DELETE FROM ringfence.last_recovery")
+    result = inventory.run(attempt, PRICE)
+    assert result["outcome"] == STALE and "the database restarted" in result["detail"]
+
+
+def test_a_write_in_more_than_64_collections_must_be_split(inventory):
+    inventory.database.execute("""CREATE TABLE items (kind integer PRIMARY KEY);
+        INSERT INTO items SELECT generate_series(1, 65);
+        SELECT ringfence.protect('items', 'kind{kind}/item')""")
+    attempt = inventory.attempt()
+    attempt["grant"]["scopes"] += [{"s": f"kind{n}/item", "m": "x", "apr": ["*"]} for n in range(1, 66)]
+    attempt["grant"]["rules"] = [{"s": "kind1/item", "p": "*/item", "apr": True}]
+
+    result = inventory.run(attempt, "DELETE FROM items")
+    assert result["outcome"] == FORBIDDEN and "split it" in result["detail"]
+    assert len(inventory.run(attempt, "DELETE FROM items WHERE kind > 1")["covers"]) == 64

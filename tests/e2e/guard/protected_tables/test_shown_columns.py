@@ -9,7 +9,7 @@ from ringfence.guard import migrate
 
 from guard.sql.support import migrations, value
 
-from .inventory import DELETE, HELD, INVENTORY, PRICE, Inventory, counts
+from .inventory import DELETE, HELD, INVENTORY, MISMATCH, PRICE, Inventory, counts
 from .support import OK, dsn_of, owned_database, version
 
 SCHEMA_0_1_7 = migrations("000[1-9]*") + migrations("001*") + migrations("0020*")
@@ -92,3 +92,15 @@ def test_a_person_leaves_no_notes(agent, person):
 
     result = inventory.run(inventory.attempt("device/**"), PRICE)
     assert (result["outcome"], counts(result["summary"])) == (HELD, {"devices": (0, 1, 0)})
+
+
+def test_a_new_key_voids_open_approvals(agent):
+    inventory = Inventory(agent)
+    attempt = inventory.approve(inventory.attempt("device/**"), PRICE)
+    agent.execute("DELETE FROM ringfence.seal_key")
+    with pytest.raises(psycopg.DatabaseError, match="no key for summaries"):
+        inventory.summary(PRICE)
+
+    agent.execute("SELECT ringfence.refresh_protections()")
+    assert inventory.run(attempt, PRICE)["outcome"] == MISMATCH
+    assert inventory.run(inventory.approve(attempt | {"approval": None}, PRICE), PRICE)["outcome"] == OK

@@ -159,6 +159,23 @@ def test_any_text_is_cut_and_sealed_as_the_cluster_hashes_it(inventory):
     assert inventory.run(approved(attempt, result), DELETE)["outcome"] == OK
 
 
+@pytest.mark.parametrize(
+    ("noun", "titles"),
+    [
+        ("address", ["Delete address a", "Delete address 2", "Create 1 address", "Delete 2 addresses"]),
+        ("ip_entry", ["Delete ip entry a", "Delete ip entry 2", "Create 1 ip entry", "Delete 2 ip entries"]),
+        ("fans", ["Delete a in fans", "Delete row 2 of fans", "Create 1 row of fans", "Delete 2 fans"]),
+    ],
+)
+def test_a_title_takes_its_noun_from_the_template(inventory, noun, titles):
+    inventory.database.execute(f"""CREATE TABLE items (id integer PRIMARY KEY, name text);
+        INSERT INTO items VALUES (1, 'a'), (2, NULL);
+        SELECT ringfence.protect('items', 'port/{noun}/{{id}}', show => '{{name}}')""")
+    delete = "DELETE FROM items"
+    handlers = [f"{delete} WHERE id = 1", f"{delete} WHERE id = 2", "INSERT INTO items VALUES (3)", delete]
+    assert [inventory.summary(handler)["title"] for handler in handlers] == titles
+
+
 def test_a_write_without_protected_rows_says_so(inventory):
     summary = inventory.summary("INSERT INTO audit VALUES ('a')")
     assert summary["title"] == "Change no protected row, but possibly rows in 1 unprotected table"

@@ -122,6 +122,12 @@ def test_an_edit_during_the_wait_needs_a_new_approval_even_if_the_handler_saves_
     assert (response.status, json.loads(response.body)["resources"]) == (412, [note.resource])
 
 
+def test_a_dry_run_that_bypasses_its_transaction_is_not_retried(note, grants):
+    headers = holding(grants, note.headers(versioned=False), note.resource)
+    response = note.write(headers, lambda write: note.sql(EDIT), summary=True, versioned=False)
+    assert result(response) == (409, "outcome_unknown")
+
+
 def test_a_handlers_commit_is_not_durable_in_a_dry_run(note, child, grants):
     def handler(write):
         write.db.execute(CASCADE.format(id=note.id))

@@ -100,7 +100,7 @@ class OpenWrite:
             "its `effect`": route.effect and not (is_same_operation and route.effect == outer.effect),
             "its `business_key`": business_key
             and not (is_same_operation and business_key == attempt.business_key),
-            "no dry run, because it lacks `summary`": outer.summary and not route.summary,
+            "an outer route without `summary`": outer.summary and not route.summary,
             "`alone`": route.alone and not outer.alone,
             "its `command_headers`": _lowercase(route) - _lowercase(outer),
             "its `covers`": not all(
