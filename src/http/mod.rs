@@ -30,6 +30,7 @@ mod response;
 mod router;
 mod routes;
 mod signing;
+mod write_grant;
 
 pub use crate::config::limits::Limits;
 pub use app::{App, Settings, SettingsError};

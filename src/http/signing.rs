@@ -8,14 +8,13 @@ use super::{
     extract::call::{Call, Consistency},
     middleware::RequestMetadata,
     response::ApiError,
+    write_grant::Decision,
 };
 use crate::{ids, stages::Stage};
-use ringfence_core::{Now, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
+use ringfence_core::{Now, PolicyEvaluator, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
 use ringfence_protocol::{
-    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, Mode, ResourceId, Timestamp,
-    api::{
-        Actions, Approval, ApprovalState, Lease, Policies, Run, Step, StepKeys, StepStatement, WriteSetEntry,
-    },
+    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
+    api::{Approval, ApprovalState, Lease, Policies, Run, Step, StepKeys, StepStatement, WriteSetEntry},
     claims::{
         APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantRule, GrantScope,
         RUN_TYPE, RunClaims, StatementPayload,
@@ -30,8 +29,8 @@ use std::sync::Arc;
 pub(crate) struct GrantInput {
     pub(crate) granted: GrantedLease,
     pub(crate) wanted: Vec<Vec<Action>>,
-    /// A rule that precedes the policy's, because the cluster has decided about one gateway write by itself.
-    pub(crate) first_rule: Option<GrantRule>,
+    /// Set for the grant of one gateway write.
+    pub(crate) decision: Option<Decision>,
 }
 
 impl GrantInput {
@@ -42,10 +41,18 @@ impl GrantInput {
         lease
     }
 
+    /// Makes this the grant of one gateway write.
+    pub(crate) fn for_write(mut self, decision: Option<Decision>) -> Self {
+        if let Some(policies) = decision.as_ref().and_then(Decision::policies) {
+            self.wanted = PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
+        }
+        Self { decision, ..self }
+    }
+
     /// Reads a lease and its approval requirements from the state.
     pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
         let granted = state.granted(lease, now)?;
-        Some(Self { wanted: state.required_approvals(&granted), granted, first_rule: None })
+        Some(Self { wanted: state.required_approvals(&granted), granted, decision: None })
     }
 }
 
@@ -72,43 +79,10 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
     Ok(lease)
 }
 
-/// Puts a rule before the others. A grant without rules applies each `apr` to its whole entry, so those become rules.
-fn with_first_rule(
-    first: Option<&GrantRule>,
-    mut rules: Vec<GrantRule>,
-    (write_set, wanted): (&[WriteSetEntry], &[Vec<Action>]),
-) -> Vec<GrantRule> {
-    let Some(first) = first else { return rules };
-    if rules.is_empty() {
-        for (entry, actions) in write_set.iter().zip(wanted).filter(|(_, actions)| !actions.is_empty()) {
-            let actions = Actions::new(actions.clone()).unwrap_or(Actions::ANY);
-            rules.push(GrantRule::new(entry.scope.clone(), actions, true));
-        }
-    }
-    rules.insert(0, first.clone());
-    rules
-}
-
-/// Completes the grant of a held gateway write. A guard consults the rules only for an action in an entry's `apr`.
-fn require_statement(claims: &mut GrantPayload, rule: &GrantRule) {
-    claims.denials = true;
-    for entry in claims.base.scopes.iter_mut().filter(|entry| entry.s.overlaps(&rule.s)) {
-        let missing = rule.a.list().into_iter().flatten().filter(|action| !entry.apr.contains(action));
-        entry.apr.extend(missing.cloned().collect::<Vec<_>>());
-    }
-
-    // A guard confirms a lookup only for a grant with an exclusive scope, so this one gets a private scope, like a job's.
-    if claims.base.scopes.iter().all(|entry| entry.m != Mode::Exclusive)
-        && let Ok(s) = format!("ringfence-job/{}", claims.base.lease).parse()
-    {
-        claims.base.scopes.push(GrantScope { s, m: Mode::Exclusive, a: rule.a.clone(), apr: Vec::new() });
-    }
-}
-
 /// Signs the grant for a lease.
 pub(crate) fn sign_grant(
     Issuer { app, cluster, entry, compact }: &Issuer,
-    GrantInput { granted, wanted, first_rule }: &GrantInput,
+    GrantInput { granted, wanted, decision }: &GrantInput,
 ) -> Result<String, ApiError> {
     let received = entry.received;
     let GrantedLease { lease, tenant, principal, authority } = granted;
@@ -136,27 +110,35 @@ pub(crate) fn sign_grant(
     let mut claims = GrantPayload::from(claims);
     claims.denials = !wanted.is_empty();
     let rules = |select: fn(&Policies, &[WriteSetEntry]) -> Vec<GrantRule>| {
-        let rules =
-            app.consensus.read(|state, _| state.policies(tenant).map(|it| select(it, &lease.write_set)));
-        with_first_rule(first_rule.as_ref(), rules.unwrap_or_default(), (&lease.write_set, wanted))
+        let own = decision.as_ref().and_then(Decision::policies);
+        app.consensus
+            .read(|state, _| own.or_else(|| state.policies(tenant)).map(|it| select(it, &lease.write_set)))
     };
-    claims.rules = rules(grant_rules);
-    if let Some(rule) = first_rule.as_ref().filter(|rule| rule.apr) {
-        require_statement(&mut claims, rule);
-    }
-    let mut token = sign(app, GRANT_TYPE, &claims)?;
+    claims.rules = rules(grant_rules).unwrap_or_default();
+    let sign_claims = |claims: &GrantPayload, compacts: bool| {
+        if decision.is_none() && !compacts {
+            return sign(app, GRANT_TYPE, claims);
+        }
+        let mut claims = claims.clone();
+        decision.iter().for_each(|decision| decision.apply(&mut claims));
+        if compacts {
+            claims.compact();
+        }
+        sign(app, GRANT_TYPE, &claims)
+    };
+
+    let mut token = sign_claims(&claims, false)?;
     // A long policy must not make every grant of its tenant too large for a proxy.
     if token.len() > MAX_PORTABLE_GRANT_BYTES && !claims.rules.is_empty() {
-        let leased = rules(leased_grant_rules);
+        let leased = rules(leased_grant_rules).unwrap_or_default();
         if leased != claims.rules {
             entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
             claims.rules = leased;
-            token = sign(app, GRANT_TYPE, &claims)?;
+            token = sign_claims(&claims, false)?;
         }
     }
     if token.len() > MAX_PORTABLE_GRANT_BYTES && *compact {
-        claims.compact();
-        token = std::cmp::min_by_key(token, sign(app, GRANT_TYPE, &claims)?, String::len);
+        token = std::cmp::min_by_key(token, sign_claims(&claims, true)?, String::len);
     }
     if token.len() > MAX_PORTABLE_GRANT_BYTES {
         entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(GRANT_WARNING));

@@ -157,8 +157,9 @@ impl<S: Transaction> Write<S> {
                 let checked = self.transaction.check_created_rows(&self.record.id).await;
                 let code = checked.as_ref().err().map(GuardError::code);
                 let has_changed = matches!(code, Some(ErrorCode::StaleVersion | ErrorCode::Busy));
-                // A route with a summary has promised to write only in this transaction.
-                if has_changed && self.wrote_nothing && !(self.attempt.preview || self.attempt.has_summary) {
+                // An approved write also conflicts with a change from between its summary and its admission.
+                let is_summarized = self.attempt.has_summary && self.attempt.approval.is_some();
+                if has_changed && self.wrote_nothing && !(self.attempt.preview || is_summarized) {
                     return self.leave_unknown().await;
                 }
                 checked.map(|(version, created)| {

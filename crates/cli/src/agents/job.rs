@@ -234,7 +234,7 @@ impl Rows for AssignedJob {
                 self.status().as_str(),
                 if self.is_ready { " (ready)" } else { "" },
                 if self.is_stuck() { " (stuck)" } else { "" },
-                self.unapplied_count.map(|count| format!(" ({count} undone)")).unwrap_or_default()
+                self.unapplied_count.map(|count| format!(" ({count} not applied)")).unwrap_or_default()
             ),
             if self.strict { "yes" } else { "no" }.to_owned(),
             self.attempts.last().map_or(0, |attempt| attempt.number).to_string(),

@@ -10,7 +10,7 @@ use crate::{
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
     OperationId, RunId, Tenant,
-    api::{ApprovalRule, Operation, PolicyRule},
+    api::{ApprovalRule, Operation, Policies, PolicyRule},
 };
 
 /// Identifies a rule's budget, whatever else changes in the policy.
@@ -122,6 +122,20 @@ impl State {
     #[must_use]
     pub fn is_counted(&self, id: OperationId) -> bool {
         self.calls.get(id).is_some_and(|call| !call.charges.is_empty())
+    }
+
+    /// Returns the tenant's policy without the approval of those rules on whose budget a write has started.
+    #[must_use]
+    pub fn policies_within_budget(&self, operation: &Operation) -> Option<Policies> {
+        let charges = &self.calls.get(operation.id)?.charges;
+        let mut policies = self.policies(&operation.tenant)?.clone();
+        let is_charged = |rule: &PolicyRule| {
+            rule.approval_after.is_some() && charges.iter().any(|(key, _)| *key == key_of(rule))
+        };
+        for rule in policies.rules.iter_mut().filter(|rule| is_charged(rule)) {
+            (rule.approval, rule.approval_after) = (Some(ApprovalRule::None), None);
+        }
+        Some(policies)
     }
 
     /// Uncounts a write that had no effect, because its retry starts again.

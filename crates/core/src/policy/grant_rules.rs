@@ -1,5 +1,5 @@
 //! Agreement between the cluster and its targets on which writes need approval, and which are denied.
-use super::matching::{DELETE, guarded_actions};
+use super::matching::{DELETE, guarded_actions, of_guarded_action};
 use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
@@ -134,5 +134,13 @@ impl State {
         let rules = self.policies(tenant).into_iter().flat_map(|policies| &policies.rules);
         let rules: Vec<_> = rules.flat_map(|rule| grant_forms(rule, [resource.scope()].iter())).collect();
         GrantRule::require_approval(&rules, resource, action)
+    }
+
+    /// Whether they require approval of an action in any part of a scope.
+    pub(crate) fn requires_approval_within(&self, tenant: &Tenant, scope: &Scope, action: &Action) -> bool {
+        self.policies(tenant).is_some_and(|policies| {
+            let matches = of_guarded_action(policies, scope, action);
+            matches.iter().any(|found| policies.rules[found.index].holds_writes())
+        })
     }
 }

@@ -259,6 +259,14 @@ impl PolicyEvaluator<'_> {
         ))
     }
 
+    /// Like [`State::required_approvals`].
+    #[must_use]
+    pub fn required_approvals(&self, write_set: &[WriteSetEntry]) -> Vec<Vec<Action>> {
+        let wanted: Vec<_> =
+            write_set.iter().map(|entry| actions_requiring_approval(self.0, entry)).collect();
+        if wanted.iter().all(Vec::is_empty) { Vec::new() } else { wanted }
+    }
+
     /// Returns the index of each shadowed rule, paired with that of the earlier rule that shadows it.
     #[must_use]
     pub fn unreachable(&self) -> Vec<(usize, usize)> {
@@ -343,10 +351,8 @@ impl State {
     /// any.
     #[must_use]
     pub fn required_approvals(&self, granted: &GrantedLease) -> Vec<Vec<Action>> {
-        let Some(policies) = self.policies(&granted.tenant) else { return Vec::new() };
-        let wanted: Vec<_> =
-            granted.lease.write_set.iter().map(|entry| actions_requiring_approval(policies, entry)).collect();
-        if wanted.iter().all(Vec::is_empty) { Vec::new() } else { wanted }
+        let policies = self.policies(&granted.tenant).map(PolicyEvaluator);
+        policies.map(|it| it.required_approvals(&granted.lease.write_set)).unwrap_or_default()
     }
 
     pub(crate) fn put_policies(

@@ -82,7 +82,13 @@ pub(super) fn settings(
 
 fn write_settings(declared: &Value, path: &str) -> Result<String, &'static str> {
     let action = declared["action"].as_str().ok_or("the guard does not declare its action")?;
-    let resource = declared["resource"].as_str().and_then(|template| resource_of(template, path));
+    let template = declared["resource"].as_str();
+    if template.is_some_and(|template| !template.contains(['/', '{'])) {
+        return Err(
+            "its resource has only one segment; give the service's resources a prefix, as in `shop/products`",
+        );
+    }
+    let resource = template.and_then(|template| resource_of(template, path));
     let resource = resource.ok_or("its resource does not follow from the request")?;
 
     let kind = if declared["creates"] == true {

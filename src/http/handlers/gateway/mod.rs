@@ -12,22 +12,20 @@ use crate::{
         middleware::auth,
         response::{ApiError, ApiResponse},
         signing::{self, GrantInput},
+        write_grant::Decision,
     },
     ids,
     raft::Unavailable,
 };
 use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation, level};
 use ringfence_protocol::{
-    Action, ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
-    api::{Actions, Operation},
-    claims::GrantRule,
+    ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
         DETAILS, ForRun, GatewayBegin, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
-        GatewayStatement, GatewayStatus, GuardedAttempt, MARKER, ObjectState,
+        GatewayStatement, GatewayStatus, MARKER, ObjectState,
     },
     idempotency::IdempotencyKey,
 };
-use std::slice;
 
 /// A report can have the earlier states of 1,000 objects.
 const MAX_REPORT_BYTES: usize = 4 << 20;
@@ -147,53 +145,14 @@ pub(crate) async fn start(
     Ok(response)
 }
 
-/// Makes a write's grant state what the cluster has decided by itself. The grant goes only to the upstream.
-///
-/// A guard cannot count a budget, and does not know every reason for which policy holds a gateway write.
-fn state_decision(
-    grant: &mut GrantInput,
-    operation: &Operation,
-    guard: Option<GuardedAttempt>,
-    is_counted: bool,
-) {
-    let rule = |actions: Vec<Action>, needs_approval| {
-        Some(GrantRule::new(operation.resource.scope(), Actions::new(actions)?, needs_approval))
-    };
-    match guard {
-        Some(GuardedAttempt { is_held: true }) => {
-            grant.first_rule = rule(vec![operation.action.clone()], true)
-        }
-        Some(_) if is_counted => {
-            let actions = [slice::from_ref(&operation.action), &operation.further_actions].concat();
-            grant.first_rule = rule(actions, false);
-        }
-        // The guard may be too old for rules. A budget for this action says nothing about a command's further ones.
-        None if is_counted => {
-            let is_waived = |action: &Action| {
-                action.is_any() || action.as_str().eq_ignore_ascii_case(operation.action.as_str())
-            };
-            grant.wanted.iter_mut().for_each(|actions| actions.retain(|action| !is_waived(action)));
-            if grant.wanted.iter().all(Vec::is_empty) {
-                grant.wanted.clear();
-            }
-        }
-        Some(_) | None => {}
-    }
-}
-
 async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiError> {
     if let Some(executor) = status.operation.as_ref().and_then(|operation| operation.executor) {
         let read = call.read(Consistency::Linearizable, |state, _, now| {
-            Ok(GrantInput::read(state, executor.lease, now))
+            let sending = status.operation.as_ref().filter(|_| status.fence.is_some());
+            let decision = sending.and_then(|operation| Decision::of(state, operation, status.guard));
+            Ok(GrantInput::read(state, executor.lease, now).map(|lease| lease.for_write(decision)))
         });
-        let (mut lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
-        if let Some((lease, operation)) =
-            lease.as_mut().zip(status.operation.as_ref()).filter(|_| status.fence.is_some())
-        {
-            let is_counted = operation.approval.is_none()
-                && call.app.consensus.read(|state, _| state.is_counted(operation.id));
-            state_decision(lease, operation, status.guard, is_counted);
-        }
+        let (lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
 
         // A guard that has a say in the approval can read the compact form.
         let mut issuer = call.issuer();

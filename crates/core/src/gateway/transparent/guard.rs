@@ -7,6 +7,7 @@
 use super::Step;
 use crate::state::{State, gateway_calls::GuardRecord};
 use alloc::{boxed::Box, vec::Vec};
+use core::iter::once;
 use ringfence_protocol::{
     Action, OperationId, Scope,
     api::{Json, Operation},
@@ -131,6 +132,22 @@ impl State {
         is_conclusive
     }
 
+    /// The grant of a held copy requires approval everywhere, so its summary covers rows that no rule holds. The statement
+    /// must still name every scope that the route declares.
+    fn needed_covers(&self, operation: &Operation, mut covers: Vec<Scope>) -> Vec<Scope> {
+        let declares_none = self
+            .guard_record(operation.id)
+            .and_then(|record| record.route.as_ref())
+            .is_some_and(|route| route.scopes.is_empty());
+        if declares_none && operation.summary.is_some() {
+            let actions = || once(&operation.action).chain(&operation.further_actions);
+            covers.retain(|scope| {
+                actions().any(|action| self.requires_approval_within(&operation.tenant, scope, action))
+            });
+        }
+        covers
+    }
+
     fn meet_demand(&mut self, operation: &mut Operation, demand: GuardDemand) {
         match demand {
             GuardDemand::Lease(scopes) => self.update_guard(operation.id, |record| {
@@ -142,8 +159,8 @@ impl State {
             GuardDemand::Approval(_) if operation.approval.is_some() => {}
             GuardDemand::Approval(GuardRequest { command, further_actions, covers, summary }) => {
                 self.update_guard(operation.id, |record| record.asks_first = false);
-                (operation.further_actions, operation.covers) = (further_actions, covers);
-                operation.summary = summary;
+                (operation.further_actions, operation.summary) = (further_actions, summary);
+                operation.covers = self.needed_covers(operation, covers);
                 if let Some((own, of_guard)) = operation.command.as_ref().zip(command) {
                     operation.command = Some(with_fields(own, &of_guard));
                 }
