@@ -21,9 +21,17 @@ BEGIN
     END IF;
     RETURN summary || jsonb_build_object('rows', (
         SELECT coalesce(jsonb_agg(ringfence.describe_row(item, table_name)
-            ORDER BY (coalesce(old_resource, new_resource) = subject) IS NOT TRUE, NOT is_parent, ordinal), '[]')
+            ORDER BY ringfence.distance_of(item, subject), NOT is_parent, ordinal), '[]')
         FROM unnest(changes) AS item JOIN ringfence.protected_tables ON number = table_number WHERE change IS NOT NULL));
 END $$;
+
+-- Orders rows for a reader: those of the write's own resource, then those below it, as in a bulk write, and then the others.
+CREATE FUNCTION ringfence.distance_of(item ringfence.row_change, subject text) RETURNS integer LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN coalesce(item.old_resource, item.new_resource) = subject THEN 0
+        WHEN starts_with(coalesce(item.old_resource, item.new_resource), subject || '/') THEN 1
+        ELSE 2 END
+$$;
 
 -- Returns the qualified name of a table, as `protected_tables` has it.
 CREATE FUNCTION ringfence.name_of(relation oid) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -69,15 +77,15 @@ DECLARE
 BEGIN
     WITH groups AS (
         SELECT change, table_number, count(*) AS row_count, min(ringfence.row_name(item)) AS name, min(old_resource) AS resource,
-            coalesce(bool_or(coalesce(old_resource, new_resource) = subject), false) AS has_subject
+            min(ringfence.distance_of(item, subject)) AS distance
         FROM unnest(changes) AS item WHERE change IS NOT NULL GROUP BY change, table_number),
     clauses AS (
-        SELECT change, bool_or(has_subject) AS has_subject, bool_or(has_subject AND is_parent) AS has_own_row,
+        SELECT change, min(distance) AS distance, bool_or(distance = 0 AND is_parent) AS has_own_row,
             CASE change WHEN 'inserted' THEN 'create ' WHEN 'updated' THEN 'update ' ELSE 'delete ' END || ringfence.list_of(array_agg(
-                ringfence.describe_rows(protected, row_count, name, resource) ORDER BY NOT has_subject, NOT is_parent, row_count, table_name), ' and ')
+                ringfence.describe_rows(protected, row_count, name, resource) ORDER BY distance, NOT is_parent, row_count, table_name), ' and ')
             AS clause
         FROM groups JOIN ringfence.protected_tables AS protected ON number = table_number GROUP BY change)
-    SELECT ringfence.list_of(array_agg(clause ORDER BY NOT has_own_row, NOT has_subject, change), ', and ') INTO title FROM clauses;
+    SELECT ringfence.list_of(array_agg(clause ORDER BY NOT has_own_row, distance, change), ', and ') INTO title FROM clauses;
 
     IF title IS NULL THEN
         RETURN 'Change no protected row' || replace(caveat, ', and', ', but');

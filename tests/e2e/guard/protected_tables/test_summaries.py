@@ -51,6 +51,13 @@ def test_a_cascade_lists_its_rows(inventory):
     assert "unprotected_tables" not in summary
 
 
+def test_a_bulk_write_leads_with_the_rows_of_its_collection(inventory):
+    handler = "DELETE FROM ports WHERE id = 1; DELETE FROM devices WHERE id > 1"
+    summary = inventory.summary(handler, resource="device")
+    assert summary["title"] == "Delete 2 devices and port eth1"
+    assert [row["name"] for row in summary["rows"]] == ["core-2", "edge", "eth1"]
+
+
 def test_a_cascade_into_an_unprotected_table_is_named(inventory):
     inventory.database.execute("""SELECT ringfence.unprotect('ports');
         CREATE TABLE logs (device integer REFERENCES devices ON DELETE SET NULL) PARTITION BY LIST (device);

@@ -216,7 +216,7 @@ class Execution:
                 await self._add_details(self._db, rejection)
             refused = rejection.problem
         version = self._write.previous_version
-        body = {
+        body: Json = {
             "command": attempt.full_command,
             "fingerprint": attempt.fingerprint,
             "resource": attempt.resource,
