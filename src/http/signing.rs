@@ -8,7 +8,7 @@ use super::{
     extract::call::{Call, Consistency},
     middleware::RequestMetadata,
     response::ApiError,
-    write_grant::Decision,
+    write_grant::WriteGrant,
 };
 use crate::{ids, stages::Stage};
 use ringfence_core::{Now, PolicyEvaluator, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
@@ -30,7 +30,7 @@ pub(crate) struct GrantInput {
     pub(crate) granted: GrantedLease,
     pub(crate) wanted: Vec<Vec<Action>>,
     /// Set for the grant of one gateway write.
-    pub(crate) decision: Option<Decision>,
+    pub(crate) of_write: Option<WriteGrant>,
 }
 
 impl GrantInput {
@@ -42,17 +42,17 @@ impl GrantInput {
     }
 
     /// Makes this the grant of one gateway write.
-    pub(crate) fn for_write(mut self, decision: Option<Decision>) -> Self {
-        if let Some(policies) = decision.as_ref().and_then(Decision::policies) {
+    pub(crate) fn for_write(mut self, of_write: Option<WriteGrant>) -> Self {
+        if let Some(policies) = of_write.as_ref().and_then(WriteGrant::policies) {
             self.wanted = PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
         }
-        Self { decision, ..self }
+        Self { of_write, ..self }
     }
 
     /// Reads a lease and its approval requirements from the state.
     pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
         let granted = state.granted(lease, now)?;
-        Some(Self { wanted: state.required_approvals(&granted), granted, decision: None })
+        Some(Self { wanted: state.required_approvals(&granted), granted, of_write: None })
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
 /// Signs the grant for a lease.
 pub(crate) fn sign_grant(
     Issuer { app, cluster, entry, compact }: &Issuer,
-    GrantInput { granted, wanted, decision }: &GrantInput,
+    GrantInput { granted, wanted, of_write }: &GrantInput,
 ) -> Result<String, ApiError> {
     let received = entry.received;
     let GrantedLease { lease, tenant, principal, authority } = granted;
@@ -110,17 +110,17 @@ pub(crate) fn sign_grant(
     let mut claims = GrantPayload::from(claims);
     claims.denials = !wanted.is_empty();
     let rules = |select: fn(&Policies, &[WriteSetEntry]) -> Vec<GrantRule>| {
-        let own = decision.as_ref().and_then(Decision::policies);
+        let own = of_write.as_ref().and_then(WriteGrant::policies);
         app.consensus
             .read(|state, _| own.or_else(|| state.policies(tenant)).map(|it| select(it, &lease.write_set)))
     };
     claims.rules = rules(grant_rules).unwrap_or_default();
     let sign_claims = |claims: &GrantPayload, compacts: bool| {
-        if decision.is_none() && !compacts {
+        if of_write.is_none() && !compacts {
             return sign(app, GRANT_TYPE, claims);
         }
         let mut claims = claims.clone();
-        decision.iter().for_each(|decision| decision.apply(&mut claims));
+        of_write.iter().for_each(|changes| changes.apply(&mut claims));
         if compacts {
             claims.compact();
         }

@@ -3,12 +3,70 @@
 //! A guard cannot count a budget, and does not know every reason for which policy holds a gateway write.
 use ringfence_core::State;
 use ringfence_protocol::{
-    Action, Mode, Scope,
+    Action, Fence, Mode, Scope,
     api::{Actions, Operation, Policies},
     claims::{GrantPayload, GrantRule, GrantScope},
     gateway::GuardedAttempt,
 };
 use std::{collections::BTreeSet, slice};
+
+/// The changes that make a lease's grant that of one gateway request.
+#[derive(Debug)]
+pub(crate) enum WriteGrant {
+    /// A copy of the write, with its private scope if the guard has a say in the approval.
+    Copy(Option<Decision>, Option<Scope>),
+    /// A lookup. It has only private scopes, so its fence supersedes the earlier copies and nothing else.
+    Lookup(Fence, Vec<Scope>),
+}
+
+fn private_scope(operation: &Operation, attempt: Option<&u64>) -> Option<Scope> {
+    let suffix = attempt.map(|attempt| format!(".{attempt}")).unwrap_or_default();
+    format!("ringfence-job/{}{suffix}", operation.id).parse().ok()
+}
+
+impl WriteGrant {
+    pub(crate) fn of_copy(state: &State, operation: &Operation, guard: Option<&GuardedAttempt>) -> Self {
+        let scope = guard.and_then(|guard| private_scope(operation, Some(guard.attempts.last()?)));
+        Self::Copy(Decision::of(state, operation, guard), scope)
+    }
+
+    /// A guard confirms a lookup only for a grant with an exclusive scope, so there is one even without an earlier copy.
+    pub(crate) fn of_lookup(operation: &Operation, guard: &GuardedAttempt) -> Option<Self> {
+        let (_, earlier) = guard.attempts.split_last()?;
+        let scopes = earlier.iter().map(Some).chain([None]).map(|attempt| private_scope(operation, attempt));
+        Some(Self::Lookup(guard.lookup_fence?, scopes.collect::<Option<_>>()?))
+    }
+
+    /// Returns the policies that replace the tenant's in this grant.
+    pub(crate) fn policies(&self) -> Option<&Policies> {
+        if let Self::Copy(Some(Decision::Counted(_, policies)), _) = self {
+            policies.as_deref()
+        } else {
+            None
+        }
+    }
+
+    /// Changes the claims that the policy has given a lease.
+    pub(crate) fn apply(&self, claims: &mut GrantPayload) {
+        let entry = |scope: &Scope, m| GrantScope { s: scope.clone(), m, a: Actions::ANY, apr: Vec::new() };
+        match self {
+            Self::Copy(decision, scope) => {
+                match decision {
+                    Some(Decision::Held) => hold_everything(claims),
+                    Some(Decision::Approved(rule) | Decision::Counted(rule, _)) => put_first(claims, rule),
+                    None => {}
+                }
+                // With an exclusive scope, a guard would no longer look for the revocation of an optimistic lease.
+                claims.base.scopes.extend(scope.iter().map(|scope| entry(scope, Mode::Optimistic)));
+            }
+            Self::Lookup(fence, scopes) => {
+                claims.base.fence = *fence;
+                claims.base.scopes = scopes.iter().map(|scope| entry(scope, Mode::Exclusive)).collect();
+                claims.rules.clear();
+            }
+        }
+    }
+}
 
 /// The cluster's decision about a write.
 #[derive(Debug)]
@@ -23,7 +81,7 @@ pub(crate) enum Decision {
 }
 
 impl Decision {
-    pub(crate) fn of(state: &State, operation: &Operation, guard: Option<GuardedAttempt>) -> Option<Self> {
+    fn of(state: &State, operation: &Operation, guard: Option<&GuardedAttempt>) -> Option<Self> {
         let rule = |further: &[Action], needs_approval| {
             let actions = Actions::new([slice::from_ref(&operation.action), further].concat())?;
             Some(GrantRule::new(operation.resource.scope(), actions, needs_approval))
@@ -36,19 +94,6 @@ impl Decision {
                 Some(Self::Counted(rule(&operation.further_actions, false)?, policies.map(Box::new)))
             }
             (false, _) => None,
-        }
-    }
-
-    /// Returns the policies that replace the tenant's in this grant.
-    pub(crate) fn policies(&self) -> Option<&Policies> {
-        if let Self::Counted(_, policies) = self { policies.as_deref() } else { None }
-    }
-
-    /// Changes the claims that the policy has given a lease.
-    pub(crate) fn apply(&self, claims: &mut GrantPayload) {
-        match self {
-            Self::Held => hold_everything(claims),
-            Self::Approved(rule) | Self::Counted(rule, _) => put_first(claims, rule),
         }
     }
 }
@@ -68,14 +113,6 @@ fn hold_everything(claims: &mut GrantPayload) {
         claims.rules.extend(roots.into_iter().map(|root| GrantRule::new(root, Actions::ANY, true)));
     } else {
         claims.rules.clear();
-    }
-
-    // A guard confirms a lookup only for a grant with an exclusive scope, so this one gets a private scope, like a job's.
-    if claims.base.scopes.iter().all(|entry| entry.m != Mode::Exclusive)
-        && let Some(first) = claims.base.scopes.first()
-        && let Ok(s) = format!("ringfence-job/{}", claims.base.lease).parse()
-    {
-        claims.base.scopes.push(GrantScope { s, m: Mode::Exclusive, ..first.clone() });
     }
 }
 

@@ -210,9 +210,9 @@ pub(crate) fn granted_of(written: WriteOutcome) -> Result<(GrantInput, u64, Opti
 /// Extracts the lease from a state machine reply. Returns any other reply as the error.
 fn grantable(reply: Reply) -> Result<GrantInput, Reply> {
     match reply {
-        Reply::Lease(granted) => Ok(GrantInput { granted: *granted, wanted: Vec::new(), decision: None }),
+        Reply::Lease(granted) => Ok(GrantInput { granted: *granted, wanted: Vec::new(), of_write: None }),
         Reply::Intent(reply) => match *reply {
-            OperationReply::Lease(granted, wanted) => Ok(GrantInput { granted, wanted, decision: None }),
+            OperationReply::Lease(granted, wanted) => Ok(GrantInput { granted, wanted, of_write: None }),
             other @ (OperationReply::Operation(_)
             | OperationReply::Archived(_)
             | OperationReply::Approval(_)

@@ -2,7 +2,7 @@
 use super::transparent_writes::{CheckRecord, WriteRecord};
 use crate::collections::{OrdMap, OrdSet};
 use alloc::{boxed::Box, vec::Vec};
-use ringfence_protocol::{OperationId, Scope, gateway::GuardedRoute, name::Version};
+use ringfence_protocol::{Fence, Fingerprint, OperationId, Scope, gateway::GuardedRoute, name::Version};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,10 +44,12 @@ pub(crate) struct GuardRecord {
     pub(crate) demanded_scopes: Vec<Scope>,
     /// Whether the grant of the latest copy requires a statement.
     pub(crate) is_held: bool,
-    /// Whether that of every copy does.
-    pub(crate) are_all_held: bool,
-    /// The version of the tenant's policy when the first copy started.
-    pub(crate) first_policy_version: u64,
+    /// Whether the grant of the first copy had a scope of its own, through which a lookup can fence it out.
+    pub(crate) can_fence: bool,
+    /// The fence for the lookup that precedes the latest copy.
+    pub(crate) lookup_fence: Option<Fence>,
+    /// The guard's fingerprint of the command. Without it, the approved write needs a further dry run.
+    pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

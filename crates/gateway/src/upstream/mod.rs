@@ -66,6 +66,8 @@ pub(crate) struct Attempt {
     pub(crate) fence: Fence,
     pub(crate) grant: Option<String>,
     pub(crate) is_approved: bool,
+    /// Whether the cluster has the command as the guard derives it, so that a statement needs no preview.
+    pub(crate) is_command_known: bool,
     pub(crate) is_resend: bool,
     /// The key to send, if it is not the operation's ID.
     pub(crate) upstream_key: Option<String>,

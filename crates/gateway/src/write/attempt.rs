@@ -118,13 +118,19 @@ impl Write<'_> {
                 fence,
                 grant: status.token,
                 is_approved: running.approval.is_some(),
+                is_command_known: status.guard.as_ref().is_some_and(|terms| terms.fingerprint.is_some()),
                 is_resend,
                 upstream_key: running.upstream_key,
                 read_positions: status.read_positions,
                 deadline,
             };
-            let is_held = !attempt.is_approved && status.guard.is_some_and(|guard| guard.is_held);
-            if !is_held || Box::pin(self.is_enforced(&attempt)).await {
+            let may_send = match &status.guard {
+                Some(terms) => {
+                    Box::pin(self.look_up_guard(&attempt, terms, status.lookup_grant.as_deref())).await
+                }
+                None => true,
+            };
+            if may_send {
                 sent = connection.send(context, &attempt).await;
             }
             is_approved = attempt.is_approved;
@@ -139,7 +145,7 @@ impl Write<'_> {
             sent = Sent::NOTHING;
         }
 
-        self.take_demand(&mut sent, is_approved);
+        self.take_demand(&mut sent, &operation, is_approved);
         let status = self.report(&operation, Some(attempt), &sent).await;
         (sent, status)
     }
@@ -186,10 +192,9 @@ impl Write<'_> {
                 None => Vec::new(),
             },
             read_positions: self.written_positions(sent),
-            demand: self
-                .session
-                .and_then(|session| session.with_demands(|demands| demands.unreported.take())),
+            demand: None,
         };
+        self.session.iter().for_each(|session| session.complete_report(&mut report));
         let has_demand = report.demand.is_some();
 
         // An unknown outcome is stored with its cause.

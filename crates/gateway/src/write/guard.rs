@@ -5,8 +5,12 @@ use crate::{
     upstream::{Attempt, Sent},
 };
 use ringfence_protocol::{
-    ErrorCode, OperationState, Scope,
-    gateway::{AttemptOutcome, GatewayClaim, GatewayStatus, GuardDemand, GuardRequest},
+    ErrorCode, Fingerprint, OperationState, Scope,
+    api::Operation,
+    gateway::{
+        AttemptEffect, AttemptOutcome, GatewayReport, GatewayStatus, GuardDemand, GuardRequest,
+        GuardedAttempt,
+    },
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -24,9 +28,11 @@ pub(super) struct Demands {
     extensions: u32,
     has_asked: bool,
     /// The demand for the next report.
-    pub(super) unreported: Option<GuardDemand>,
+    unreported: Option<GuardDemand>,
+    /// Whether a lookup has shown that no earlier copy has had an effect, or can still have one.
+    has_fenced: bool,
     /// Whether the cluster has returned the operation to the queue for a demand.
-    pub(super) is_met: bool,
+    is_met: bool,
 }
 
 impl Demands {
@@ -49,7 +55,7 @@ impl Demands {
 }
 
 /// Returns what a guard's rejection of this write asks for.
-fn demand_in(response: &Buffered, claim: &GatewayClaim, is_approved: bool) -> Option<GuardDemand> {
+fn demand_in(response: &Buffered, operation: &Operation, is_approved: bool) -> Option<GuardDemand> {
     let problem: Value = serde_json::from_slice(&response.decompressed()?).ok()?;
     if problem["error"] == ErrorCode::OutOfScope.as_str() {
         let scopes = Vec::<Scope>::deserialize(&problem["scopes"]).ok()?;
@@ -58,11 +64,15 @@ fn demand_in(response: &Buffered, claim: &GatewayClaim, is_approved: bool) -> Op
 
     // The statement will name the operation's resource and action.
     let is_same_write =
-        problem["resource"] == claim.resource.as_str() && problem["action"] == claim.action.as_str();
+        problem["resource"] == operation.resource.as_str() && problem["action"] == operation.action.as_str();
     if problem["error"] != ErrorCode::ApprovalRequired.as_str() || !is_same_write || is_approved {
         return None;
     }
-    GuardRequest::deserialize(&problem).ok().map(GuardDemand::Approval)
+    let mut request = GuardRequest::deserialize(&problem).ok()?;
+    request.fingerprint =
+        Fingerprint::of(&operation.tenant, &operation.resource, &operation.action, &problem["command"])
+            .filter(|_| request.summary.is_some());
+    Some(GuardDemand::Approval(request))
 }
 
 impl Session {
@@ -73,6 +83,17 @@ impl Session {
 
     pub(super) fn has_met_demand(&self) -> bool {
         self.with_demands(|demands| demands.is_met)
+    }
+
+    /// Adds the guard's demand to the report of an attempt, and whether its rejection holds for every copy.
+    pub(super) fn complete_report(&self, report: &mut GatewayReport) {
+        self.with_demands(|demands| {
+            report.demand = demands.unreported.take();
+            let is_rejected = report.demand.is_some() || report.outcome == AttemptOutcome::Failed;
+            if std::mem::take(&mut demands.has_fenced) && is_rejected {
+                report.effect = Some(AttemptEffect::Rejected);
+            }
+        });
     }
 
     pub(super) fn note_reported_demand(&self, status: &GatewayStatus) {
@@ -86,17 +107,29 @@ impl Session {
 }
 
 impl Write<'_> {
-    /// Returns whether a write that policy holds may go to the upstream before its approval.
+    /// Makes the lookup that the cluster has signed a grant for, and returns whether the copy may follow.
     ///
-    /// Only a guard stops that copy, and the configuration may be outdated. So the guard must first answer a lookup for
-    /// this method and path. If it does not, the approval is requested without its answer.
-    pub(super) async fn is_enforced(&self, attempt: &Attempt) -> bool {
-        let Some((session, http)) = self.session.zip(self.backend.as_http()) else { return false };
+    /// Only a guard stops a copy that policy holds, and the configuration may be outdated. So if no guard answers for this
+    /// method and path, the approval is requested without its answer.
+    pub(super) async fn look_up_guard(
+        &self,
+        attempt: &Attempt,
+        terms: &GuardedAttempt,
+        grant: Option<&str>,
+    ) -> bool {
+        let is_held = terms.is_held && !attempt.is_approved;
+        let Some(((session, http), grant)) = self.session.zip(self.backend.as_http()).zip(grant) else {
+            return !is_held;
+        };
         let call = self.context.call;
 
-        match http.is_guarded(self.context, attempt).await {
-            Some(true) => return true,
-            Some(false) => {
+        match http.ask_guard(self.context, attempt, grant).await {
+            Some(found) if found.fenced => {
+                let is_only_copy = terms.attempts.len() > 1 && found.records.is_empty();
+                session.with_demands(|demands| demands.has_fenced = is_only_copy);
+                return true;
+            }
+            Some(_) if is_held => {
                 warn!(
                     upstream = call.name,
                     route = call.route.path,
@@ -106,19 +139,19 @@ impl Write<'_> {
                 session
                     .with_demands(|demands| demands.accept(GuardDemand::Approval(GuardRequest::default())));
             }
-            None => debug!("the write is not sent: the lookup of its guard has failed"),
+            Some(_) | None => debug!(is_held, "no guard has answered the lookup"),
         }
-        false
+        !is_held
     }
 
     /// Turns a guard's rejection into an attempt without effect, if the cluster can provide what the guard has missed.
-    pub(super) fn take_demand(&self, sent: &mut Sent, is_approved: bool) {
+    pub(super) fn take_demand(&self, sent: &mut Sent, operation: &Operation, is_approved: bool) {
         let Some((session, response)) = self.session.zip(sent.response.as_ref()) else { return };
         if !self.context.call.upstream.guarded || sent.outcome != AttemptOutcome::Failed {
             return;
         }
 
-        let demand = demand_in(response, &session.claim, is_approved).filter(|_| session.takes_demands);
+        let demand = demand_in(response, operation, is_approved).filter(|_| session.takes_demands);
         if demand.is_some_and(|demand| session.with_demands(|demands| demands.accept(demand))) {
             debug!("the write had no effect: its guard needs a larger lease or an approval");
             sent.outcome = AttemptOutcome::NoEffect;

@@ -1,6 +1,6 @@
 //! Messages about a write for which the upstream's guard decides what must be leased and approved.
 use crate::{
-    Action, Scope,
+    Action, Fence, Fingerprint, Scope,
     api::{ChangeSummary, Json},
 };
 use alloc::vec::Vec;
@@ -41,12 +41,20 @@ pub struct GuardRequest {
     pub covers: Vec<Scope>,
     /// The rows that the write changes.
     pub summary: Option<ChangeSummary>,
+    /// The fingerprint of `command`, which the gateway adds to a request with a summary.
+    pub fingerprint: Option<Fingerprint>,
 }
 
 /// The terms of an attempt whose guard has a say in its approval.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GuardedAttempt {
     /// Whether policy holds the write, so that its grant must make the guard require a statement.
     pub is_held: bool,
+    /// The attempts that may reach the guard, ending with this one. The grant of each has a scope of its own.
+    pub attempts: Vec<u64>,
+    /// The fence of a grant for a lookup, which fences out the earlier attempts.
+    pub lookup_fence: Option<Fence>,
+    /// The guard's fingerprint of the command, if it has named one with a summary.
+    pub fingerprint: Option<Fingerprint>,
 }

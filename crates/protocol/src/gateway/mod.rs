@@ -309,7 +309,7 @@ pub struct GatewayRead {
 pub struct GatewayStatement {
     /// A running gateway operation.
     pub operation: OperationId,
-    /// The command as the upstream's guard sees it.
+    /// The command as the upstream's guard sees it. It is ignored if the attempt's `guard` has a fingerprint.
     pub command: Json,
 }
 
@@ -360,6 +360,9 @@ pub struct GatewayStatus {
     /// Set with `fence` if the guard has a say in the write's approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<GuardedAttempt>,
+    /// The grant for the `lookup_fence` of `guard`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lookup_grant: Option<String>,
     /// The description of an unseen change that the write replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

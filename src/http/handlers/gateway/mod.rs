@@ -12,7 +12,7 @@ use crate::{
         middleware::auth,
         response::{ApiError, ApiResponse},
         signing::{self, GrantInput},
-        write_grant::Decision,
+        write_grant::WriteGrant,
     },
     ids,
     raft::Unavailable,
@@ -146,19 +146,25 @@ pub(crate) async fn start(
 }
 
 async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiError> {
-    if let Some(executor) = status.operation.as_ref().and_then(|operation| operation.executor) {
-        let read = call.read(Consistency::Linearizable, |state, _, now| {
-            let sending = status.operation.as_ref().filter(|_| status.fence.is_some());
-            let decision = sending.and_then(|operation| Decision::of(state, operation, status.guard));
-            Ok(GrantInput::read(state, executor.lease, now).map(|lease| lease.for_write(decision)))
-        });
-        let (lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
+    let Some((operation, executor)) = status.operation.as_ref().and_then(|it| Some((it, it.executor?)))
+    else {
+        return Ok(());
+    };
+    let guard = status.guard.as_ref();
+    let read = call.read(Consistency::Linearizable, |state, _, now| {
+        let grant = |changes| Some(GrantInput::read(state, executor.lease, now)?.for_write(changes));
+        let of_copy = grant(status.fence.map(|_| WriteGrant::of_copy(state, operation, guard)));
+        let of_lookup = guard.and_then(|guard| grant(Some(WriteGrant::of_lookup(operation, guard)?)));
+        Ok([of_copy, of_lookup])
+    });
+    let (grants, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
 
-        // A guard that has a say in the approval can read the compact form.
-        let mut issuer = call.issuer();
-        issuer.compact |= status.guard.is_some();
-        status.token = lease.map(|lease| signing::sign_grant(&issuer, &lease)).transpose()?;
-    }
+    // A guard that has a say in the approval can read the compact form.
+    let mut issuer = call.issuer();
+    issuer.compact |= guard.is_some();
+    let [of_copy, of_lookup] =
+        grants.map(|grant| grant.map(|it| signing::sign_grant(&issuer, &it)).transpose());
+    (status.token, status.lookup_grant) = (of_copy?, of_lookup?);
     Ok(())
 }
 
@@ -214,18 +220,21 @@ pub(crate) async fn statement(
         operation
             .approval
             .filter(|_| is_usable)
-            .map(|id| Ok((state.read_approval(&subject, id, now)?, operation)))
+            .map(|id| {
+                Ok((state.read_approval(&subject, id, now)?, state.guarded_attempt(operation.id), operation))
+            })
             .transpose()
     });
     let (found, index) = read.await.map_err(ApiError::of_run)?;
-    let (mut approval, operation) = found.ok_or_else(|| {
+    let (mut approval, guard, operation) = found.ok_or_else(|| {
         ApiError::new(ErrorCode::InvalidTransition, "the operation is not running under an approval")
     })?;
     approval.idempotency_token = Some(operation.id.to_string());
-    approval.fingerprint = Some(
+    let of_command = || {
         Fingerprint::of(&operation.tenant, &operation.resource, &operation.action, &request.command.value())
-            .ok_or_else(inexact)?,
-    );
+    };
+    approval.fingerprint =
+        Some(guard.and_then(|guard| guard.fingerprint).or_else(of_command).ok_or_else(inexact)?);
     let token = signing::with_statement(&call, approval).await?.statement;
     Ok(ApiResponse::ok(GatewayStatus { token, ..GatewayStatus::default() }, index))
 }

@@ -172,7 +172,11 @@ def test_gateway_asks_once_for_what_the_guard_names(bank, binaries, tmp_path, cl
 
     assert [transfer("bob", 1), transfer("bob", 101), transfer("vip", 1)] == [200] * 3
     assert send("DELETE", "/devices/edge") == 200
-    assert bank.approved == [(["large_transfer"], ["account/bob"]), (None, ["account/vip"]), (None, ["port/**"])]
+    assert bank.approved == [
+        (["large_transfer"], ["account/bob"]),
+        (None, ["account/vip"]),
+        (None, ["port/**"]),
+    ]
 
     assert transfer("frozen", 1) == 403
     assert (bank.balances(), bank.ports()) == ({"ann": -103, "bob": 102, "vip": 1}, ["uplink"])

@@ -4,6 +4,9 @@
 //! write therefore goes to the guard before its approval. If policy already holds it, its grant requires a statement
 //! whatever the guard's own view of the rules is, so that copy cannot take effect. The guard's rejection returns the
 //! operation to the queue with what it has named, and the gateway's next step requests the approval as usual.
+//!
+//! If that rejection is lost, the copy may still arrive, and meet other rows. A resend has the same lease, so it cannot fence
+//! that copy out. Each copy's grant therefore has a private scope, which a lookup with a fence of its own takes over.
 use super::Step;
 use crate::state::{State, gateway_calls::GuardRecord};
 use alloc::{boxed::Box, vec::Vec};
@@ -43,10 +46,6 @@ impl State {
         self.calls.update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
     }
 
-    fn policy_version(&self, operation: &Operation) -> u64 {
-        self.tables.policies.get(&operation.tenant).map_or(0, |record| record.version)
-    }
-
     /// Records what a claim states about its route. A gateway that states nothing would not pass on the guard's answer.
     pub(in crate::gateway) fn note_guarded_route(
         &mut self,
@@ -70,62 +69,53 @@ impl State {
         (actions, scopes)
     }
 
-    /// Decides the terms of a copy that is about to start.
-    pub(super) fn prepare_guarded_copy(&mut self, step: &Step<'_>, operation: &Operation) {
-        if self.guard_record(operation.id).is_none() {
-            return;
-        }
-        let is_held = self
-            .requirements_before_guard(operation, step.run)
-            .is_ok_and(|requirements| !requirements.needs_no_approval());
-        let policy_version = self.policy_version(operation);
+    /// Whether policy holds a copy that is about to start. The start charges any budget, which changes the answer.
+    pub(super) fn is_held_at_guard(&self, step: &Step<'_>, operation: &Operation) -> bool {
+        self.guard_record(operation.id).is_some_and(|record| {
+            let requirements = self.requirements_before_guard(operation, step.run);
+            (record.is_held && !operation.has_not_begun())
+                || requirements.is_ok_and(|it| !it.needs_no_approval())
+        })
+    }
 
+    /// Records the terms of a copy that has started. `operation` is from before that.
+    pub(super) fn record_guarded_copy(&mut self, operation: &Operation, is_held: bool) {
+        let Some(record) = self.guard_record(operation.id) else { return };
+        let is_resend = !operation.has_not_begun();
+        let can_fence = !is_resend || record.can_fence;
+
+        let needs_lookup = can_fence && (is_resend || (is_held && operation.approval.is_none()));
+        let lookup_fence = needs_lookup.then(|| self.take_fence());
         self.update_guard(operation.id, |record| {
-            if operation.has_not_begun() {
-                (record.is_held, record.are_all_held) = (is_held, is_held);
-                record.first_policy_version = policy_version;
-            } else {
-                // The first copy has been charged to its budget, which must not release a resend.
-                record.is_held |= is_held;
-            }
+            (record.is_held, record.can_fence, record.lookup_fence) = (is_held, can_fence, lookup_fence);
         });
     }
 
-    pub(in crate::gateway) fn guarded_attempt(&self, id: OperationId) -> Option<GuardedAttempt> {
-        Some(GuardedAttempt { is_held: self.guard_record(id)?.is_held })
+    /// Returns the terms of a write's latest attempt, if its guard has a say in the approval.
+    #[must_use]
+    pub fn guarded_attempt(&self, id: OperationId) -> Option<GuardedAttempt> {
+        let &GuardRecord { is_held, lookup_fence, fingerprint, .. } = self.guard_record(id)?;
+        Some(GuardedAttempt {
+            is_held,
+            attempts: self.calls.get(id)?.attempts.clone(),
+            lookup_fence,
+            fingerprint,
+        })
     }
 
-    /// Whether the guard's rejection of a resend shows that it will reject every earlier copy too.
-    ///
-    /// A late copy meets other rows, so a rejection that depends on them proves nothing.
-    fn rejects_every_copy(&self, operation: &Operation, demand: &GuardDemand) -> bool {
-        let Some(record) = self.guard_record(operation.id) else { return false };
-        let GuardDemand::Approval(request) = demand else {
-            return record.are_all_held && operation.approval.is_none();
-        };
-
-        let requires_approval =
-            |action| self.requires_approval(&operation.tenant, &operation.resource, action);
-        let is_of_command =
-            request.summary.is_none() || request.further_actions.iter().any(requires_approval);
-        let has_same_rules = !record.is_held && record.first_policy_version == self.policy_version(operation);
-        operation.approval.is_none() && (record.are_all_held || (is_of_command && has_same_rules))
-    }
-
-    /// Takes the demand with which a guard has rejected the latest copy. Returns whether the operation may return to the
-    /// queue, because no copy can take effect.
+    /// Takes the demand with which a guard has rejected the latest copy. It is conclusive if no other copy can take
+    /// effect. Returns whether the operation may return to the queue.
     pub(in crate::gateway) fn take_demand(
         &mut self,
         operation: &mut Operation,
         demand: GuardDemand,
-        is_only: bool,
+        is_conclusive: bool,
     ) -> bool {
         if self.write_record(operation.id).is_none() {
             return false;
         }
 
         // With a larger lease, a resend can succeed, and that decides the outcome of every copy.
-        let is_conclusive = is_only || self.rejects_every_copy(operation, &demand);
         if is_conclusive || matches!(demand, GuardDemand::Lease(_)) {
             self.meet_demand(operation, demand);
         }
@@ -157,8 +147,16 @@ impl State {
             }),
             // What a person has approved never changes.
             GuardDemand::Approval(_) if operation.approval.is_some() => {}
-            GuardDemand::Approval(GuardRequest { command, further_actions, covers, summary }) => {
-                self.update_guard(operation.id, |record| record.asks_first = false);
+            GuardDemand::Approval(GuardRequest {
+                command,
+                further_actions,
+                covers,
+                summary,
+                fingerprint,
+            }) => {
+                self.update_guard(operation.id, |record| {
+                    (record.asks_first, record.fingerprint) = (false, fingerprint)
+                });
                 (operation.further_actions, operation.summary) = (further_actions, summary);
                 operation.covers = self.needed_covers(operation, covers);
                 if let Some((own, of_guard)) = operation.command.as_ref().zip(command) {
@@ -181,7 +179,7 @@ impl State {
             return false;
         }
 
-        self.update_guard(operation.id, |record| record.asks_first = true);
+        self.update_guard(operation.id, |record| (record.asks_first, record.fingerprint) = (true, None));
         (operation.further_actions, operation.covers, operation.summary) = (Vec::new(), Vec::new(), None);
         true
     }

@@ -405,8 +405,9 @@ impl State {
             }
             .clone(),
         };
-        self.prepare_guarded_copy(step, operation);
+        let is_held = self.is_held_at_guard(step, operation);
         self.begin_attempt(step.context, operation.clone(), &start, Some(lease), apply)?;
+        self.record_guarded_copy(operation, is_held);
         if operation.has_not_begun() {
             self.record_check(step, id, check);
             self.record_job_write(step, operation);

@@ -17,8 +17,13 @@ use ringfence_protocol::{
 use tokio::time::timeout_at;
 
 impl Http {
-    /// Whether a guard checks the writes to this call's method and path. Returns `None` if the upstream did not say.
-    pub(crate) async fn is_guarded(&self, context: Context<'_>, attempt: &Attempt) -> Option<bool> {
+    /// Asks the guard of this call's method and path about an operation. Returns `None` if the upstream did not say.
+    pub(crate) async fn ask_guard(
+        &self,
+        context: Context<'_>,
+        attempt: &Attempt,
+        grant: &str,
+    ) -> Option<LookupResult> {
         let call = context.call;
 
         // The client's other headers may select a tenant or a version of the API.
@@ -26,20 +31,23 @@ impl Http {
             |name: &str| ["if-", "content-", "ringfence-"].iter().any(|it| name.starts_with(it));
         let kept = call.headers.iter().filter(|(name, _)| !is_of_write(name.as_str()));
         let mut headers: HeaderMap = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
-        let lookup = Lookup { method: call.method.to_string(), keys: Vec::new(), responses: false };
+        let lookup = Lookup {
+            method: call.method.to_string(),
+            keys: vec![attempt.operation.to_string()],
+            responses: false,
+        };
         set(&mut headers, Lookup::HEADER, &serde_json::to_string(&lookup).ok()?);
-        set(&mut headers, GRANT_HEADER, attempt.grant.as_ref()?);
+        set(&mut headers, GRANT_HEADER, &grant);
 
         let fetch =
             self.fetch_whole(context, Method::GET, &call.target, headers, Payload::Memory(Bytes::new()));
         let response = timeout_at(attempt.deadline, fetch).await.ok()?.ok()?;
         if response.headers.get("ringfence-outcome").is_some_and(|outcome| outcome == Lookup::OUTCOME) {
-            let result: LookupResult = serde_json::from_slice(&response.decompressed()?).ok()?;
-            return Some(result.fenced);
+            return serde_json::from_slice(&response.decompressed()?).ok();
         }
         let is_temporary =
             response.status.is_server_error() || matches!(response.status.as_u16(), 408 | 425 | 429);
-        (!is_temporary || response.status == StatusCode::NOT_IMPLEMENTED).then_some(false)
+        (!is_temporary || response.status == StatusCode::NOT_IMPLEMENTED).then(LookupResult::default)
     }
 
     /// Returns the lookup's response if it proves that this operation succeeded. A write that the lookup does not find

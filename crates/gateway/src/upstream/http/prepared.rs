@@ -23,6 +23,7 @@ use ringfence_protocol::{
     APPROVAL_HEADER, PREVIEW_HEADER,
     gateway::{AttemptOutcome, GatewayStatement},
 };
+use serde_json::Value;
 use std::ops::ControlFlow;
 use tokio::time::timeout_at;
 
@@ -116,6 +117,10 @@ impl Prepared<'_> {
         mut headers: HeaderMap,
     ) -> Result<ControlFlow<Sent, String>, SendError> {
         let call = context.call;
+        if attempt.is_command_known {
+            return sign(context, attempt, &Value::Null).await.map(ControlFlow::Continue);
+        }
+
         set(&mut headers, PREVIEW_HEADER, "true");
         let response = self.send_unapproved(context, attempt, headers.clone()).await?;
         let stop =
@@ -145,11 +150,18 @@ impl Prepared<'_> {
                 );
             }
         };
-        let request = GatewayStatement { operation: attempt.operation, command: (&command).into() };
-        let status = timeout_at(attempt.deadline, context.cluster.call(&request)).await;
-        let token = status.ok().and_then(Result::ok).and_then(|status| status.token);
-        token.map(ControlFlow::Continue).ok_or(NotSent(UpstreamError::NoStatement))
+        sign(context, attempt, &command).await.map(ControlFlow::Continue)
     }
+}
+
+async fn sign(context: Context<'_>, attempt: &Attempt, command: &Value) -> Result<String, SendError> {
+    let request = GatewayStatement { operation: attempt.operation, command: command.into() };
+    let status = timeout_at(attempt.deadline, context.cluster.call(&request)).await;
+    status
+        .ok()
+        .and_then(Result::ok)
+        .and_then(|status| status.token)
+        .ok_or(NotSent(UpstreamError::NoStatement))
 }
 
 /// Masks the upstream's secrets, and the tokens that only this request carried.

@@ -157,7 +157,7 @@ record_layout!(with_json GatewayStatus {
         4 => read_positions since 15,
         5 => guard since 15,
     }
-    omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits }
+    omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits, lookup_grant }
 });
 
 #[cfg(feature = "json")]
