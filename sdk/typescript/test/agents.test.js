@@ -224,7 +224,7 @@ function expand(calls) {
 describeVectors("the calls that a job stores", "undone-work", ({ calls, stored, count }) => {
   const unapplied = expand(calls).map(({ later, ...call }) => ({
     ...call,
-    laterWrites: later ? [call] : [],
+    laterWrites: later ? [{ tool: "save" }] : [],
   }));
   const sent = JSON.parse(JSON.stringify(undoneWork(unapplied, ({ tool }) => tool === "private")));
   assert.deepEqual(sent, calls.length > 0 ? { unapplied_calls: expand(stored), unapplied_count: count } : {});

@@ -121,7 +121,7 @@ pub struct UnappliedCall {
     /// The approver's reason for a denial, in at most 256 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Whether the job has written the call's resource later, which may have replaced the call.
+    /// Whether the same tool has written the call's resource later, which may have replaced the call.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_written_later: bool,
 }

@@ -280,7 +280,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         """Return a job with its `state`, its `attempts` and its `history`.
 
         If an agent has finished it with calls that were not applied, it has those in `unapplied_calls`. Their
-        number is in `unapplied_count`, also in lists, without those whose resource the job has written later.
+        number is in `unapplied_count`, also in lists, without those whose resource their tool wrote later.
         """
         return dict(await self._root.get(path_of(assignment)))
 

@@ -18,8 +18,9 @@ export function undoneWork(calls: UnappliedCall[], isPrivate: (call: UnappliedCa
   return { unapplied_calls: stored, unapplied_count: undone.length };
 }
 
+/** A write of another tool does not count: renaming a product does not replace its denied deletion. */
 function isWrittenLater(call: UnappliedCall): boolean {
-  return call.laterWrites.length > 0;
+  return call.laterWrites.some((write) => write.tool === call.tool);
 }
 
 function storedOf(call: UnappliedCall, isPrivate: boolean): StoredCall {

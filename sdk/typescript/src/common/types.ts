@@ -92,7 +92,7 @@ export interface AssignedJob extends Extensible {
   is_ready?: boolean;
   /** The number of attempts in a row without an applied write. Present from 3 on, when the job counts as stuck. */
   idle_attempts?: number;
-  /** The number of calls that the job has finished without, unless it has written their resource later. Absent if 0. */
+  /** The number of calls that the job has finished without, unless their tool wrote the resource later. Absent if 0. */
   unapplied_count?: number;
   /** Up to 100 calls that the job has finished without. Absent in lists, and if there are none. */
   unapplied_calls?: StoredCall[];
@@ -107,7 +107,7 @@ export interface StoredCall extends Extensible {
   state: string;
   /** The approver's reason for a denial. */
   reason?: string;
-  /** Whether the job has written the same resource later, which may have replaced this call. */
+  /** Whether the same tool has written its resource later, which may have replaced this call. */
   is_written_later?: boolean;
 }
 

@@ -68,7 +68,9 @@ def test_undone_work_outlasts_its_worker(tenant, receivers):
         assert worker.api.send("POST", f"/v1/assignments/{jobs['undone']}/finish", invalid).status_code == 400
 
     # The first request stands for one whose response was lost.
-    worker.api.call("POST", f"/v1/assignments/{jobs['undone']}/finish", {"unapplied_calls": [denied, replaced]})
+    worker.api.call(
+        "POST", f"/v1/assignments/{jobs['undone']}/finish", {"unapplied_calls": [denied, replaced]}
+    )
     worker.release("finish", unapplied_calls=[denied, replaced])
     Worker(tenant, jobs["replaced"]).release("finish", unapplied_calls=[replaced])
     Worker(tenant, jobs["whole"]).release("finish")

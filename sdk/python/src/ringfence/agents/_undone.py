@@ -16,11 +16,16 @@ def undone_work(calls: Sequence[UnappliedCall], is_private: Callable[[UnappliedC
         return {}
 
     # If not all calls fit, those that a later write may have replaced matter least.
-    first = sorted(calls, key=lambda call: bool(call.later_writes))[:MAX_CALLS]
+    first = sorted(calls, key=_is_written_later)[:MAX_CALLS]
     return {
         "unapplied_calls": [_stored(call, is_private(call)) for call in first],
-        "unapplied_count": sum(not call.later_writes for call in calls),
+        "unapplied_count": sum(not _is_written_later(call) for call in calls),
     }
+
+
+def _is_written_later(call: UnappliedCall) -> bool:
+    """A write of another tool does not count: renaming a product does not replace its denied deletion."""
+    return any(write.tool == call.tool for write in call.later_writes)
 
 
 def _stored(call: UnappliedCall, is_private: bool) -> Json:
@@ -29,7 +34,7 @@ def _stored(call: UnappliedCall, is_private: bool) -> Json:
         arguments="" if is_private else _fit(call.arguments, MAX_ARGUMENTS_BYTES),
         state=call.state,
         reason=call.reason and _fit(call.reason, MAX_REASON_BYTES),
-        is_written_later=bool(call.later_writes) or None,
+        is_written_later=_is_written_later(call) or None,
     )
 
 
