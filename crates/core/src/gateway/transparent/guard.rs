@@ -155,7 +155,7 @@ impl State {
                 fingerprint,
             }) => {
                 self.update_guard(operation.id, |record| {
-                    (record.asks_first, record.fingerprint) = (false, fingerprint)
+                    (record.asks_first, record.fingerprint) = (false, fingerprint);
                 });
                 (operation.further_actions, operation.summary) = (further_actions, summary);
                 operation.covers = self.needed_covers(operation, covers);
