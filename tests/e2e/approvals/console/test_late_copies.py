@@ -28,7 +28,7 @@ def inventory(cluster, postgres, tmp_path_factory):
 
 
 def test_a_copy_that_arrives_after_the_lookup_is_fenced_out(inventory):
-    """The resend has the same lease, and follows the late copy. So only the lookup can have fenced that out."""
+    """The resend has the same lease and arrives later, so only the lookup can have fenced the copy out."""
     inventory.tenant.set_rules({"scope": "shop/port/1", "approval": "per_operation"})
     inventory.db.execute(ROWS + "; DELETE FROM port WHERE id > 1")
     late = []

@@ -21,7 +21,7 @@ from harness.gateway import Gateway
 from harness.process import environment
 
 from .guards import SERVICES, sdk_guards
-from .tenant import Run, Tenant, outcome
+from .tenant import Run, Tenant
 
 TIMEOUT_S = 120
 POLICIES = 25
