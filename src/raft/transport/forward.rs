@@ -148,7 +148,11 @@ async fn multiplex(
                 }
             }
             // Every iteration polls the same future, so partial reads are not lost.
-            result = &mut read => return result,
+            result = &mut read => {
+                // A leader that stops closes its idle connections, which loses nothing.
+                let is_closed = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
+                return if is_closed && waiting.is_empty() { Ok(()) } else { result };
+            }
             // Cancel safe: `recv_many` takes nothing unless it returns.
             count = questions.recv_many(&mut batch, MAX_BATCH) => {
                 if count == 0 {
@@ -187,7 +191,9 @@ impl<R: tokio::io::AsyncRead + Unpin> ResponseReader<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::Stream;
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use tokio::io::{AsyncReadExt, BufReader};
     use tokio_util::sync::CancellationToken;
     use tracing::{Event, Level, Subscriber};
     use tracing_subscriber::{Layer, layer::Context, prelude::*, registry};
@@ -217,6 +223,31 @@ mod tests {
                 assert!(matches!(refused, Err(Unavailable::NoLeader)));
             }
             assert_eq!(warnings.0.load(Ordering::Relaxed), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn closed_connection_is_an_error_only_with_a_pending_request() {
+        for is_pending in [false, true] {
+            let (stream, mut leader) = tokio::io::duplex(1024);
+            let (reader, writer) = tokio::io::split(Stream::Simulated(stream));
+            let reader = BufReader::new(reader);
+            let connection =
+                Connection { address: String::new(), version: 0, reader, writer, buffer: Vec::new() };
+
+            let (queue, mut questions) = mpsc::channel(1);
+            let stop = async {
+                if is_pending {
+                    let request =
+                        PendingRequest { call: ForwardRequest::ReadPoint, responder: oneshot::channel().0 };
+                    assert!(queue.send(request).await.is_ok());
+                    leader.read_u8().await.unwrap();
+                }
+                leader.shutdown().await.unwrap();
+            };
+            let waiters = WaiterRegistry::default();
+            let (result, ()) = tokio::join!(multiplex(connection, &mut questions, &waiters), stop);
+            assert_eq!(result.is_err(), is_pending);
         }
     }
 }
