@@ -18,6 +18,7 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
     ("CreateAssignment", "wait_ms", 0..=limits::MAX_WAIT_MS),
     ("CreateAssignment", "lifetime_ms", limits::LIFETIME_MS),
     ("CreateRun", "lifetime_ms", limits::LIFETIME_MS),
+    ("FinishAssignment", "unapplied_count", 0..=u32::MAX as u64),
     ("ForRun_GatewayWrite", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
     ("InspectedObject", "position", 0..=u16::MAX as u64),
     ("WriteTarget", "min_rule_segments", 0..=u8::MAX as u64),
@@ -42,6 +43,7 @@ const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
     ("CreateAssignment", "allow", 0..=limits::MAX_ALLOW),
     ("CreateOperation", "steps", 0..=api::MAX_STEPS),
     ("CreateRun", "allow", 0..=limits::MAX_ALLOW),
+    ("FinishAssignment", "unapplied_calls", 0..=limits::MAX_UNAPPLIED_CALLS),
     ("JoinRun", "allow", 0..=limits::MAX_ALLOW),
     ("Job", "write_set", 0..=api::MAX_WRITE_SET),
     ("Plan", "jobs", 0..=api::MAX_JOBS),
@@ -83,6 +85,7 @@ const PATTERNS: &[(&str, &str)] = &[
     ("Reason", r"^[^\x00-\x1f\x7f-\x9f]{0,256}$"),
     ("ResourceId", "^[A-Za-z0-9._~:@+-]{1,128}(/[A-Za-z0-9._~:@+-]{1,128}){0,15}$"),
     ("Scope", r"^[A-Za-z0-9._~:@+-]{1,128}(/[A-Za-z0-9._~:@+-]{1,128}){0,15}(/\*\*)?$"),
+    ("SummaryContent/properties/seal", "^[ -~]{1,4096}$"),
     ("Tenant", "^[A-Za-z0-9._-]{1,64}$"),
     ("Version", LINE),
 ];
@@ -109,7 +112,15 @@ pub(super) fn apply(document: &mut Value) {
         *scope = json!({"type": "string", "pattern": SCOPE_PATTERN, "description": scope["description"]});
     }
     flatten_watch_event(schemas);
-    for name in ["AttemptEffect", "CheckStatus", "HistoryEvent", "LockChange", "ObjectState", "ReadKind"] {
+    for name in [
+        "AttemptEffect",
+        "CheckStatus",
+        "GuardDemand",
+        "HistoryEvent",
+        "LockChange",
+        "ObjectState",
+        "ReadKind",
+    ] {
         close_variants(schemas, name);
     }
     simplify_optional_json(schemas);
