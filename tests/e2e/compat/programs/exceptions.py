@@ -412,16 +412,6 @@ JUSTIFIED = [
         )
         for framework in ("Express", "Fastify", "Hono", "node:http")
     ),
-    *(
-        ExpectedFailure(
-            "0.1.7",
-            f"agents-{suite}",
-            f"sdk_examples.test_agents.test_unknown_outcome_stops_the_agent_until_resolved[{agent}_agent.py]",
-            "IndexError",
-            "The test reads a command that its own release's guide lacks, so it fails with any SDK.",
-        )
-        for suite, agent in (("langgraph", "langgraph"), ("other", "openai"), ("other", "pydantic"))
-    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.

@@ -27,12 +27,16 @@ CURRENT = (
 PRISMA = ("tests/e2e/prisma/stack/node_modules", "tests/e2e/guard/prisma/stack/node_modules")
 _NEW_SECRET = 'self.operator.call("POST", "/v1/tokens", body)["secret"]'
 _PASS_PROBES = "from additions.probes import pass_probes; self.front = pass_probes(front)"
+_OUTCOME_LINK = "agent stops until you [record the outcome](run-once.md#recover-from-an-unknown-outcome)."
+_RESOLVE = """ringfence op resolve op_… succeeded --evidence 'found in pages.txt' --body '"paged on-call"'"""
 # These corrections of a release's harness change no assertion.
 CORRECTED = {
     # If the first response is lost on a busy machine, the replay has no secret.
     "tests/e2e/harness/cluster.py": (_NEW_SECRET, f'wait_until("a token is issued", lambda: {_NEW_SECRET})'),
     "tests/e2e/sdk_python/strict/shop.py": ("self.front = front", _PASS_PROBES),
     "tests/e2e/jobs/shop.py": ("self.front = front", _PASS_PROBES),
+    # A test of 0.1.7 runs this command, which that release's guide lacks.
+    "docs/guides/agent-frameworks.md": (_OUTCOME_LINK, f"{_OUTCOME_LINK}\n\n```sh\n{_RESOLVE}\n```"),
 }
 # A Django project runs as one test, so an entry in exceptions.py would hide its other cases. These lines of
 # 0.1.7 expect the error and the warning that a read by a slug cannot be direct, which it now can.
