@@ -2,11 +2,11 @@
 
 import pytest
 
+from harness.selection import first_in_ci
+
 from .conftest import start_node_driver
 from .shop import Shop
 from .test_undone import hold, stored
-
-pytestmark = pytest.mark.matrix
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def node_driver(shop, cleanup):
 
 @pytest.mark.parametrize(
     ("config", "expected"),
-    [({"cluster.max_feature_level": 14}, (0, 0)), ({"limits.body_bytes": 4096}, (12, 12))],
+    first_in_ci(({"cluster.max_feature_level": 14}, (0, 0)), ({"limits.body_bytes": 4096}, (12, 12))),
     ids=["older", "small-bodies"],
 )
 def test_a_job_finishes_with_the_calls_that_its_cluster_accepts(take, order, expected):

@@ -79,7 +79,6 @@ def test_a_delegation_and_a_credential_stay_out_of_the_cluster(take, shop, order
     assert stored(order) == (2, calls)
 
 
-@pytest.mark.matrix
 def test_only_a_reader_of_the_histories_arguments_gets_those_of_the_calls(take, shop, order):
     assert not hold(take, "add", {"name": "Jane Doe"}).finish().error
     other = shop.cluster.role("orchestrator", "other")
