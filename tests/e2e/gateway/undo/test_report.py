@@ -58,7 +58,7 @@ def test_a_missing_record_has_its_one_cause(make_site, store):
     } == {
         "a": "the upstream `docs` lacks `record_earlier_states`",
         "ann": "this kind of write cannot be undone",
-        "prod-eu": "the write did not go through the gateway",
+        "prod-eu": "the write did not go through the gateway; reverse it at the service",
     }
 
 
