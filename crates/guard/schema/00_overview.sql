@@ -1,8 +1,8 @@
 -- The guard's PostgreSQL schema, with each table, trigger and function in its current form.
 --
--- These files are for reading. Databases are installed and upgraded by the migrations in `../sql/`. To change the schema, add a
--- migration and make the same change here: tests/e2e/guard/sql/test_schema.py fails if the two differ in more than comments and
--- white space. docs/reference/guard-sql.md describes the functions that a service calls.
+-- These files are the source. Databases are installed and upgraded by the migrations in `../sql/`, and scripts/generate-migration
+-- writes the functions of the unreleased one from here. Only a change of a table or type is also written there by hand.
+-- tests/e2e/guard/sql/test_schema.py fails if the results differ. docs/reference/guard-sql.md describes what a service calls.
 --
 -- Contents, by the number of the file
 --   1. Tables

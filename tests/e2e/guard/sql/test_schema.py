@@ -7,6 +7,7 @@ import pytest
 from psycopg import sql
 
 from harness import REPOSITORY
+from lib.migration import newest_migration, tokens, upgrade
 
 from .support import migrations
 
@@ -39,13 +40,6 @@ CATALOG = {
 FUNCTIONS = """SELECT proname, pg_get_functiondef(oid), coalesce(proacl, acldefault('f', proowner))::text
     FROM pg_proc WHERE pronamespace = 'ringfence'::regnamespace ORDER BY oid::regprocedure::text"""
 TABLES = "SELECT tablename FROM pg_tables WHERE schemaname = 'ringfence'"
-# A comment, a string, a quoted name, a word, an operator, or any other character.
-TOKEN = re.compile(r"""--.*|'(?:[^']|'')*'|"[^"]*"|\w+|(?:(?!--)[-+*/<>=~!@#%^&|?:])+|\S""")
-
-
-def tokens(source):
-    """Drop comments and white space, except inside quotes."""
-    return [token for token in TOKEN.findall(source) if not token.startswith("--")]
 
 
 @pytest.fixture(scope="module")
@@ -82,6 +76,27 @@ def differences(left, right):
 
 def test_schema_file_equals_the_migrated_schema(describe, migrated):
     assert differences(describe(SCHEMA), migrated) == []
+
+
+def test_the_newest_migration_is_generated_from_the_schema():
+    file, text = newest_migration()
+    assert file.read_text() == text, "run scripts/generate-migration"
+
+
+def test_a_generated_upgrade_adds_replaces_and_drops_functions(describe):
+    def function(signature, body, options=""):
+        return f"CREATE FUNCTION ringfence.{signature} RETURNS int LANGUAGE sql{options} AS $$ {body} $$;\n"
+
+    same = "CREATE SCHEMA ringfence;\n" + function("same()", "SELECT 1")
+    old = same + "".join(function(f"{name}()", "SELECT 1") for name in ("gone", "edited", "widened"))
+    new = same.replace("SELECT", "-- A comment.\n SELECT") + "SET LOCAL check_function_bodies = off;\n"
+    new += function("edited()", "SELECT ringfence.added()") + function("widened(a int)", "SELECT a")
+    new += function("added()", "SELECT ringfence.widened(2)", " SECURITY DEFINER")
+    new += "REVOKE EXECUTE ON FUNCTION ringfence.added() FROM PUBLIC;\n"
+
+    statements = upgrade(old, new)
+    assert differences(describe(old + statements), describe(new)) == []
+    assert "same" not in statements and "DROP FUNCTION ringfence.edited" not in statements
 
 
 def test_schema_file_defines_each_object_once():
