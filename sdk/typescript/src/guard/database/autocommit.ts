@@ -5,6 +5,8 @@ import { usesSavepoints } from "./statements.js";
 const SAVEPOINT = "SAVEPOINT ringfence_statement";
 /** Keeps the session's advisory locks until the real commit. */
 const RETAIN_LOCKS = "SELECT ringfence.retain_advisory_locks()";
+/** The handler may remove a file after its commit, so it must stop there if the guard is going to reject its changes. */
+export const CHECK_CHANGES = "SELECT ringfence.check_so_far()";
 const UNLOCK = /advisory_unlock/i;
 
 /** Rolls back to the savepoint of a statement that has failed. */
@@ -24,6 +26,18 @@ export class Autocommit {
 
   noteCommit(): void {
     this.#hasCommitted = true;
+  }
+
+  /** Checks the changes after a statement that would have committed. A failure leaves the connection usable. */
+  async checkStatement(): Promise<void> {
+    const position = this.#statements;
+    try {
+      await this.send(asRole(this.role(), CHECK_CHANGES));
+    } catch (error) {
+      if (this.#hasSavepoint && position === this.#statements)
+        await this.send(`ROLLBACK TO ${SAVEPOINT}`).catch(ignore);
+      throw error;
+    }
   }
 
   /**

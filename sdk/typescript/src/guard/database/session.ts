@@ -2,7 +2,7 @@
 import type { ClientBase, PoolClient, QueryResult } from "pg";
 import { override } from "../common/held.js";
 import type { Rejection } from "../common/rejection.js";
-import { Autocommit, asRole, mentionsUnlock } from "./autocommit.js";
+import { Autocommit, CHECK_CHANGES, asRole, mentionsUnlock } from "./autocommit.js";
 import {
   asRejection,
   isFailedNowait,
@@ -13,7 +13,7 @@ import {
 import { withoutInterception } from "./interception.js";
 import { overlay } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
-import { type Control, controlOf, endsTransaction } from "./statements.js";
+import { type Control, controlOf, endsTransaction, hasNestedWrite } from "./statements.js";
 
 type Method = (...parameters: unknown[]) => unknown;
 
@@ -25,8 +25,6 @@ const SAVEPOINT = "SAVEPOINT ringfence_nested";
 const SAVE_ROLE = "SELECT set_config('ringfence.nested_role', current_setting('role'), true)";
 const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence.nested_role'), true)
   WHERE current_setting('ringfence.nested_role') NOT IN ('', current_setting('role'))`;
-/** The handler may remove a file after its commit, so it must stop there if the guard is going to reject its changes. */
-const CHECK_CHANGES = "SELECT ringfence.check_so_far()";
 export const HAS_ENDED = "the guarded write has ended; await every query in the handler";
 const ENDS_TRANSACTION =
   "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
@@ -174,11 +172,18 @@ export class Session {
     const result = (await this.#sendStatement(owner, query, [values])) as QueryResult | QueryResult[];
     const results = [result].flat();
     this.hasRead ||= results.some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
-    if (results.some(({ command }) => WRITING.includes(command))) {
-      this.hasWritten = true;
-      if (this.#autocommits(owner)) this.#autocommit.noteCommit();
-    }
+    const isWrite = results.some(({ command }) => WRITING.includes(command));
+    this.hasWritten ||= isWrite;
+    // A read never raises the rejection, because it may have taken a lock that the handler must release.
+    if (this.#autocommits(owner) && (isWrite || hasNestedWrite(textOf(query)))) await this.#commitStatement();
     return result;
+  }
+
+  async #commitStatement(): Promise<void> {
+    this.#autocommit.noteCommit();
+    this.checkRejection();
+    // After the end, the connection may already serve another request.
+    if (!this.#ended) await this.#autocommit.checkStatement();
   }
 
   #autocommits(owner: object): boolean {

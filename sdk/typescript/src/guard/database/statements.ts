@@ -16,6 +16,8 @@ const TOKEN = new RegExp(
   "gi",
 );
 const MAX_WORDS = 10;
+const WITH = /\bwith\b/i;
+const WRITE = /^(delete|insert|merge|update)$/i;
 const ENDING = /^(commit|end|abort|prepare transaction|rollback(?!( work| transaction)? to ))\b/;
 const SESSION_SETTING =
   /^set (session )?(?!(local|session|transaction|constraints|characteristics|authorization)\b)/;
@@ -51,6 +53,14 @@ export function usesSavepoints(sql: string): boolean {
   return openings(sql).some((words) => /^(savepoint|release|rollback)\b/.test(words));
 }
 
+/** Returns whether a query has a write in a `WITH` clause, which its command tag does not show. */
+export function hasNestedWrite(sql: string): boolean {
+  if (!WITH.test(sql)) return false;
+  return firstWords(sql, Infinity).some(
+    (words) => WITH.test(words[0]![0]) && words.some(([word]) => WRITE.test(word)),
+  );
+}
+
 /** If a query only changes settings of the session, returns the one that changes them for the transaction. */
 export function asLocalSettings(sql: string): string | undefined {
   const found = openings(sql);
@@ -77,7 +87,7 @@ function openings(sql: string): string[] {
   );
 }
 
-function firstWords(sql: string): RegExpExecArray[][] {
+function firstWords(sql: string, limit = MAX_WORDS): RegExpExecArray[][] {
   let words: RegExpExecArray[] = [];
   const statements = [words];
   const tokens = new RegExp(TOKEN);
@@ -86,7 +96,7 @@ function firstWords(sql: string): RegExpExecArray[][] {
     if (token === ";") statements.push((words = []));
     else if (token === "/*") tokens.lastIndex = endOfComment(sql, tokens.lastIndex);
     else if (token.startsWith("$")) tokens.lastIndex = endOf(token, sql, tokens.lastIndex);
-    else if (!token.startsWith("--") && words.length < MAX_WORDS) words.push(match);
+    else if (!token.startsWith("--") && words.length < limit) words.push(match);
   }
   return statements.filter((each) => each.length > 0);
 }

@@ -238,8 +238,10 @@ export class Execution {
   /** Runs the database's last checks. A conflict that they find may be the handler's own write past the guard. */
   async #settle<Result>(checks: () => Promise<Result>): Promise<Result> {
     const { protection, effect, checkPositions, summary, approval } = this.attempt;
-    // A claim keeps a retry from repeating the write. So do read positions, because such a change has no writer.
-    const mayRepeat = protection && !effect && !checkPositions;
+    // A claim keeps a retry from repeating the write. Read positions do so only until the agent reads again, so they
+    // excuse only a handler that has used the transaction, or whose statements are redirected to it.
+    const isExcused = checkPositions && (this.#session.hasQueries || this.services.settings.redirect);
+    const mayRepeat = protection && !effect && !isExcused;
     // An approved write conflicts with any change since its dry run, which would have shown a write past the guard.
     const isSuspect = mayRepeat && !(summary && approval);
     const wroteNothing = isSuspect && !this.#session.hasWritten && (await this.#record.isUnchanged());
@@ -248,7 +250,7 @@ export class Execution {
     } catch (error) {
       const code = raisedRefusal(error)?.error;
       if (wroteNothing && (code === "stale_version" || code === "busy"))
-        throw new EscapedWrite(CHANGED_OUTSIDE, IF_NOTHING_TO_SAVE);
+        throw new EscapedWrite(CHANGED_OUTSIDE, checkPositions ? "" : IF_NOTHING_TO_SAVE);
       throw error;
     }
   }

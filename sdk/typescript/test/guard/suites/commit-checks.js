@@ -36,6 +36,26 @@ export default function commitChecks() {
   for (const form of FORMS)
     test(`${form}: a stale handler stops at its commit`, (t) => assertStopsAtCommit(t, form, {}, update));
 
+  for (const form of FORMS) {
+    test(`${form}: a stale handler stops at a statement that would commit`, (t) =>
+      assertStopsAtCommit(t, form, {}, (db, id) => db.query(UPDATE, [id, "agent"])));
+  }
+
+  test("a write inside a query is checked too", (t) =>
+    assertStopsAtCommit(t, "guard.db", {}, (db, id) =>
+      db.query(`WITH saved AS (${UPDATE} RETURNING id) SELECT FROM saved`, [id, "agent"]),
+    ));
+
+  test("a handler that catches the rejection of a statement can read, but not write", async (t) => {
+    let reads = 0;
+    await assertStopsAtCommit(t, "guard.db", {}, async (db, id) => {
+      await db.query(UPDATE, [id, "agent"]).catch(ignore);
+      reads += (await db.query("SELECT 'update'")).rowCount;
+      await db.query("INSERT INTO notes VALUES ($1, 'new')", [`${id}-new`]);
+    });
+    assert.equal(reads, 2);
+  });
+
   test("Drizzle stops at its commit", (t) =>
     assertStopsAtCommit(t, "guard.db", { open: (pool) => drizzle(pool) }, (db, id) =>
       db.transaction((tx) => tx.execute(`UPDATE notes SET text = 'agent' WHERE id = '${id}'`)),

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FORMS, notesPool, serveForm, serveNotes } from "../support/notes.js";
+import { POSITION } from "../support/products.js";
 import { PREVIEW, newKey } from "../support/service.js";
 
 const APPEND = "UPDATE notes SET text = text || '!' WHERE id = $1";
@@ -46,6 +47,20 @@ export default function escapes() {
     const old = await read();
     assert.deepEqual([await save(old), await save(old)], ["503 busy", "412 stale_version"]);
     assert.equal(await save(await read()), "200 created");
+  });
+
+  test("with `positions`, a handler that forgets `guard.db` is unknown, and writes once", async (t) => {
+    const pool = await notesPool();
+    const work = async (_db, id) => void (await pool.query(APPEND, [id]));
+    const route = { positions: true };
+    const { id, lease, path, send, text } = await serveForm(t, "guard.db", work, { route });
+    const key = newKey();
+    for (let attempt = 0; attempt < 2; attempt++) {
+      const position = (await send("GET", path, lease())).headers[POSITION];
+      const { result, json } = await send("POST", path, { ...lease(), ...key, [POSITION]: position }, {});
+      assert.deepEqual([result, await text(id)], ["409 outcome_unknown", "a!"]);
+      assert.doesNotMatch(json.detail, /`positions: true`/);
+    }
   });
 
   test("a preview reports a write through the pool", async (t) => {

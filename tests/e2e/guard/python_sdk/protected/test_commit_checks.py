@@ -84,6 +84,18 @@ async def test_a_shared_handlers_block_is_checked_without_the_option(handler):
     await handler.assert_stops_only_if_stale(handler.block, commits=False)
 
 
+@pytest.mark.parametrize("db", ["autocommit"], indirect=True)
+@pytest.mark.parametrize("commits", [True, False])
+async def test_a_stale_handler_stops_at_a_statement_that_would_commit(handler, commits):
+    async def script():
+        for query in (EDIT, "INSERT INTO notes DEFAULT VALUES"):
+            with suppress(Exception):
+                await handler.sql(query)
+                handler.removed.append("file")
+
+    await handler.assert_stops_only_if_stale(script, commits=commits)
+
+
 @pytest.mark.parametrize("db", ["session"], indirect=True)
 async def test_a_session_is_flushed_before_the_check(handler, db: Session, note):
     async def script():

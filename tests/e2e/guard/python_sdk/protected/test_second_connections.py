@@ -128,6 +128,18 @@ def test_a_retry_does_not_repeat_a_write_that_the_guard_cannot_see(guard, note, 
     assert result(note.write(headers, handler, versioned=versioned)) == (200, "replayed")
 
 
+def test_a_new_read_position_does_not_repeat_such_a_write(guard, note, second, monkeypatch):
+    def send():
+        headers = note.headers(versioned=False) | key | {"Ringfence-Read-Position": guard.read_position()}
+        hidden = f"DO $$ BEGIN {APPEND.format(id=note.id)}; END $$"
+        return result(note.write(headers, lambda _: second.execute(hidden).close(), positions=True))
+
+    monkeypatch.setattr(guard._services, "uses_positions", True)
+    key = {"Idempotency-Key": f"hidden-write-of-note-{note.id}"}
+    assert send() == send() == (409, "outcome_unknown")
+    assert note.text == "old!"
+
+
 def test_a_handler_with_nothing_to_save_during_an_edit_blocks_no_later_write(note):
     assert result(note.write(note.headers(), lambda _: note.sql(APPEND))) == (409, "outcome_unknown")
     assert result(note.write(note.headers())) == CREATED

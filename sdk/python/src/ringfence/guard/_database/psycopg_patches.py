@@ -13,7 +13,7 @@ from psycopg.rows import tuple_row
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
 from .commit_check import CHECK_COMMIT
-from .confinement import Confinement, controls_transaction
+from .confinement import Confinement, controls_transaction, written_tables
 from .database import ErrorListener, resolved, run_blocking
 from .second_connections import current_watch
 
@@ -25,6 +25,8 @@ Method = Callable[..., Any]
 _CONFINEMENT = "x_ringfence_confinement"
 # The attribute of a connection whose handler expects autocommit.
 _AUTOCOMMIT = "x_ringfence_autocommit"
+# The attribute of a connection whose handler relies on its commits.
+_BLOCKS = "x_ringfence_blocks"
 _QUERY_METHODS = ("execute", "executemany", "copy", "stream")
 _STATEMENT = "SAVEPOINT ringfence_statement"
 _SET = "SAVEPOINT ringfence_handler"
@@ -96,7 +98,10 @@ def _confined_cursor(plain: type) -> type:
 async def _execute(connection: Connection, confinement: Confinement, query: str, send: Method) -> object:
     await confinement.prepare(query, is_idle(connection), functools.partial(_run_unchecked, connection))
     autocommit: _Autocommit | None = getattr(connection, _AUTOCOMMIT, None)
-    return await (autocommit.execute(confinement, query, send) if autocommit else resolved(send()))
+    result = await (autocommit.execute(confinement, query, send) if autocommit else resolved(send()))
+    if blocks := getattr(connection, _BLOCKS, None):
+        await blocks.check_statement(query)
+    return result
 
 
 async def _run_unchecked(connection: Connection, statement: str) -> None:
@@ -237,7 +242,14 @@ class Blocks:
         self._settled_queries = 0
 
     def methods(self, is_async: bool) -> dict[str, object]:
-        return {"transaction": self._async_block if is_async else self._block}
+        return {"transaction": self._async_block if is_async else self._block, _BLOCKS: self}
+
+    async def check_statement(self, query: str) -> None:
+        """Check the changes after a write that would have committed by itself."""
+        connection = self._connection
+        commits = connection.autocommit and open_blocks(connection) == self._outer_blocks
+        if commits and connection.pgconn.pipeline_status == PipelineStatus.OFF and written_tables(query):
+            await self._check(f"RELEASE {_CHECK}")
 
     async def _commit(self) -> None:
         # A pipeline takes one statement at a time, and reports its errors later.

@@ -31,6 +31,7 @@ class Watch:
     connection: object
     is_own_database: Callable[[str], bool]
     has_own_write: bool = False
+    has_second_statement: bool = False
     has_second_lock: bool = False
     has_ended: bool = False
     error: ConfigurationError | None = None
@@ -41,6 +42,7 @@ class Watch:
             self.has_own_write = self.has_own_write or bool(written_tables(statement))
             return None
 
+        self.has_second_statement = True
         self.has_second_lock = self.has_second_lock or unlocks(statement)
         tables = [_TABLE.format(name.encode().hex()) for name in written_tables(statement)]
         return _FIND_PROTECTED.format(", ".join(tables)) if tables else None

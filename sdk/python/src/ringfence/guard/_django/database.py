@@ -8,7 +8,6 @@ import psycopg
 from django.db import connections, transaction
 
 from ...errors import ConfigurationError
-from .._common.overrides import overridden
 from .._database import psycopg_patches
 from .._database.confinement import Confinement
 from .._database.database import Database, run_blocking
@@ -55,8 +54,7 @@ class Django(Database):
         return self.native.execute_wrapper(check)
 
     def absorbing_commits(self, confinement: Confinement) -> Any:
-        savepoints = django_patches.Savepoints(self.native, confinement, self._expects_autocommit)
-        return overridden(self.native, **savepoints.attributes())
+        return django_patches.absorbing_commits(self.native, confinement, self._expects_autocommit)
 
     def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         if not self._expects_autocommit:

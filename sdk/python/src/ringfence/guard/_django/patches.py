@@ -15,7 +15,7 @@ from django.http import HttpRequest
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
 from .._database.commit_check import CHECK_COMMIT
-from .._database.confinement import Confinement, controls_transaction
+from .._database.confinement import Confinement, controls_transaction, written_tables
 from .._database.psycopg_patches import text_of
 
 if TYPE_CHECKING:
@@ -86,6 +86,23 @@ class Savepoints:
         with self._connection.wrap_database_errors, driver.transaction():
             driver.execute(CHECK_COMMIT, prepare=False)
 
+    def execute(self, plain: Callable[..., object], query: object, *arguments: object) -> object:
+        """Check a write that would commit by itself, unless `_Autocommit` does."""
+        result = plain(query, *arguments)
+        is_unchecked = self.is_at_depth(0) and not hasattr(self._connection, _AUTOCOMMIT)
+        if is_unchecked and written_tables(text_of(query, self._connection.connection)):
+            self.commit_block()
+        return result
+
+    @contextmanager
+    def marking_for_rollback(self, plain: AbstractContextManager[None]) -> Iterator[None]:
+        """The guard's rejection must not doom the transaction, or the view could not release its locks."""
+        try:
+            yield
+        except Exception:
+            with nullcontext() if self._confinement.failure else plain:
+                raise
+
     def _set_autocommit(self, autocommit: bool, **_: object) -> None:
         # In autocommit mode, the handler takes each of its statements for committed.
         if autocommit:
@@ -117,10 +134,20 @@ class Savepoints:
         self._committed_hooks = len(self._connection.run_on_commit)
 
 
+@contextmanager
+def absorbing_commits(
+    connection: BaseDatabaseWrapper, confinement: Confinement, expects_autocommit: bool
+) -> Iterator[None]:
+    savepoints = Savepoints(connection, confinement, expects_autocommit)
+    with overridden(connection, **savepoints.attributes()), connection.execute_wrapper(savepoints.execute):
+        yield
+
+
 class _Autocommit:
     """Gives a savepoint to each statement or outermost `atomic` block that would commit by itself.
 
-    A failure then undoes only that part. Deferred constraints, such as foreign keys, are checked at its end.
+    A failure then undoes only that part. Its end checks the deferred constraints, such as foreign keys, and
+    raises the guard's rejection of its changes.
     """
 
     def __init__(self, connection: BaseDatabaseWrapper, confinement: Confinement) -> None:
@@ -153,13 +180,18 @@ class _Autocommit:
         self._is_manual = not autocommit
 
     def execute(self, plain: Callable[..., object], query: object, *arguments: object) -> object:
+        text = text_of(query, self._connection.connection)
         # Releasing our savepoint would also release one that the statement sets.
-        if not self.is_at_depth(0) or controls_transaction(text_of(query, self._connection.connection)):
+        if not self.is_at_depth(0) or controls_transaction(text):
             return plain(query, *arguments)
 
         self._run(_STATEMENT)
         try:
             result = plain(query, *arguments)
+            # A read never raises the rejection, because it may have taken a lock that the view must release.
+            if written_tables(text):
+                self._confinement.raise_failure()
+                self._run(CHECK_COMMIT)
         except Exception as error:
             if not self._connection.connection.closed:
                 log.debug("undoing only the statement that raised %s, as in autocommit", type(error).__name__)
@@ -191,10 +223,14 @@ def _autocommit_at(depth: int, using: str | None) -> _Autocommit | None:
     return autocommit if autocommit and autocommit.is_at_depth(depth) else None
 
 
+def _savepoints_at(depth: int, using: str | None) -> Savepoints | None:
+    savepoints: Savepoints | None = getattr(transaction.get_connection(using), _SAVEPOINTS, None)
+    return savepoints if savepoints and savepoints.is_at_depth(depth) else None
+
+
 def _committer_of_block(using: str | None) -> _Autocommit | Savepoints | None:
     """Return the stand-in for the commit, if the block that is ending would commit without the guard."""
-    savepoints: Savepoints | None = getattr(transaction.get_connection(using), _SAVEPOINTS, None)
-    return _autocommit_at(1, using) or (savepoints if savepoints and savepoints.is_at_depth(1) else None)
+    return _autocommit_at(1, using) or _savepoints_at(1, using)
 
 
 @functools.cache
@@ -231,7 +267,10 @@ def _wrap_atomic() -> None:
         plain_exit(block, kind, error, traceback)
 
     def mark_for_rollback(using: str | None = None) -> AbstractContextManager[None]:
-        return nullcontext() if _autocommit_at(0, using) else plain_mark(using)
+        if _autocommit_at(0, using):
+            return nullcontext()
+        savepoints = _savepoints_at(0, using)
+        return savepoints.marking_for_rollback(plain_mark(using)) if savepoints else plain_mark(using)
 
     for target, name, wrapper in (
         (transaction.Atomic, "__enter__", enter_block),

@@ -409,14 +409,12 @@ class Execution:
                 yield
             if watch.has_second_lock:
                 self._services.warnings.report_second_lock(route)
-            # The claim of an effect already keeps a retry from repeating it. So do read positions,
-            # because a change that has bypassed the transaction has no writer. After a dry run, a conflict
-            # is a change during the wait for the approval.
+            # The claim of an effect already keeps a retry from repeating it. Read positions do so only until
+            # the agent reads again, so they excuse only a handler that has used no second connection. After
+            # a dry run, a conflict is a change during the wait for the approval.
             is_after_dry_run = route.summary and self._attempt.approval
-            if (
-                not (route.effect or route.positions or is_after_dry_run)
-                and not self._write._confinement.ended
-            ):
+            is_excused = route.positions and not watch.has_second_statement
+            if not (route.effect or is_excused or is_after_dry_run or self._write._confinement.ended):
                 self._wrote_nothing = await protection.wrote_nothing(self._db, watch)
 
     async def _finish(self, response: Response, fields: list[str]) -> None:

@@ -3,7 +3,7 @@
 import uuid
 from contextlib import suppress
 
-from django.db import DatabaseError, transaction
+from django.db import DatabaseError, connection, transaction
 from django.http import HttpRequest, HttpResponse
 from django.test import TransactionTestCase, override_settings
 from django.urls import path
@@ -15,6 +15,7 @@ from ringfence.testing import local_grants
 shared_guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"))
 agents_guard = Guard(connect)
 removed = []
+reached = []
 
 
 def edit():
@@ -58,7 +59,26 @@ def undone():
     transaction.atomic(Note.objects.create)(text="other")
 
 
+def caught_statement():
+    with suppress(DatabaseError):
+        edit()
+    # The view can still read, and release its locks.
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_advisory_unlock_all()")
+    reached.append("unlock")
+    Note.objects.create(text="other")
+
+
+def raw():
+    with connection.cursor() as cursor:
+        cursor.execute("/* app */ WITH gone AS (DELETE FROM notes_note RETURNING id) SELECT FROM gone")
+
+
 STEPS = {
+    "save": lambda: Note.objects.get().save(),
+    "update": edit,
+    "raw": raw,
+    "caught_statement": caught_statement,
     "atomic": transaction.atomic(edit),
     "delete": lambda: Note.objects.get().delete(),
     "manual": manual,
@@ -118,6 +138,15 @@ class CommitChecks(TransactionTestCase):
             for step in steps:
                 with self.subTest(route=route, step=step):
                     assert self.put(route, step, is_stale=True) == ("stale_version", [])
+                    assert self.put(route, step, is_stale=False) == ("created", ["file"])
+
+    def test_a_stale_view_stops_at_a_statement_that_would_commit(self):
+        for route in ("shared", "agents", "plain"):
+            for step in ("save", "update", "raw", "caught_statement"):
+                with self.subTest(route=route, step=step):
+                    reached.clear()
+                    assert self.put(route, step, is_stale=True) == ("stale_version", [])
+                    assert reached == (["unlock"] if step == "caught_statement" else [])
                     assert self.put(route, step, is_stale=False) == ("created", ["file"])
 
     def test_a_view_that_catches_the_rejection_of_an_inner_view_cannot_commit(self):
