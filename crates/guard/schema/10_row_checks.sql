@@ -15,6 +15,7 @@
 --   ringfence.last_insert     The start time of the client's last statement that has begun an INSERT.
 --   ringfence.open_key        The idempotency key, until the write has ended. Later changes are checked at the commit.
 --   ringfence.has_unchecked   `on` if the trigger `covered` is due.
+--   ringfence.has_added       `on` once a noted resource has gained a row. It spares a bulk deletion the search for such rows.
 --   ringfence.lock_timeout    The timeout that `yield_to_people` applies.
 
 -- The changes of a guarded transaction to resources other than its subject, and all rows that it has written if it checks read
@@ -225,6 +226,8 @@ DECLARE
     needs_grant boolean;
     is_first boolean;
     removes_old_row boolean;
+    depth integer;
+    earlier_checks integer;
     ignored boolean;
 BEGIN
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
@@ -259,13 +262,20 @@ BEGIN
         SET CONSTRAINTS ringfence.covered DEFERRED;
         ignored := set_config('ringfence.has_unchecked', 'on', true) IS NULL;
     END IF;
+    IF added_rows > 0 THEN
+        ignored := set_config('ringfence.has_added', 'on', true) IS NULL;
+    END IF;
     -- The application's own trigger can change the key of a new row before that row is noted.
-    removes_old_row := added_rows < 0 AND pg_trigger_depth() = 1 AND NOT ringfence.has_added_row(resource, ARRAY[table_number]);
+    removes_old_row := added_rows < 0 AND pg_trigger_depth() = 1
+        AND (current_setting('ringfence.has_added', true) IS DISTINCT FROM 'on' OR NOT ringfence.has_added_row(resource, ARRAY[table_number]));
+    -- PostgreSQL would prepare these expressions again for each row if they were in the INSERT or in a default.
+    depth := current_setting('ringfence.depth');
+    earlier_checks := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0');
     INSERT INTO ringfence.unchecked_changes
-    VALUES (txid_current(), current_setting('ringfence.depth')::integer, table_number, resource, operation, added_rows, is_first, removes_old_row,
-        needs_grant, independent IS NOT NULL);
+    VALUES (txid_current(), depth, table_number, resource, operation, added_rows, is_first, removes_old_row, needs_grant, independent IS NOT NULL,
+        earlier_checks);
 
-    IF needs_grant AND operation <> 'INSERT' THEN
+    IF needs_grant AND operation <> 'INSERT' AND current_setting('ringfence.summary', true) IS DISTINCT FROM 'on' THEN
         ignored := ringfence.check_row(table_number, operation, resource) IS NULL;
     END IF;
 END $$;
@@ -354,7 +364,8 @@ $$;
 -- Returns a rejection unless an admitted attempt may also change this resource. Admission has checked the fence of the whole grant.
 -- An approval extends to the resources below its own and to those in `covers`, unless a rule denies them. Admission has checked the
 -- statement only if the attempt itself needs approval. A write with a summary learns of a missing scope or approval at its end.
-CREATE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text) RETURNS jsonb LANGUAGE plpgsql AS $$
+-- That is then postponed for all of `alike`, the resource's group from `alike_for`.
+CREATE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text, alike text[] DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := ringfence.expand_grant(attempt->'grant');
     of_cluster text := claims->>'iss';
@@ -367,7 +378,7 @@ BEGIN
     IF denial IS NOT NULL THEN
         RETURN denial;
     ELSIF verdict->>'error' = 'out_of_scope' THEN
-        IF ringfence.postpone(attempt, of_resource, 'out_of_scope') THEN
+        IF ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'out_of_scope') THEN
             RETURN NULL;
         END IF;
         problem := 'which no scope of the grant covers; acquire a lease that includes it';
@@ -375,7 +386,7 @@ BEGIN
         problem := format('on which the grant does not allow %s; check its mode and actions',
             coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
     ELSIF verdict->'needs_approval' = 'true' AND NOT (CASE
-        WHEN attempt->'summary' = 'true' AND ringfence.postpone(attempt, of_resource, 'approval_required') THEN true
+        WHEN attempt->'summary' = 'true' AND ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'approval_required') THEN true
         ELSE (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
             AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}' END)
     THEN
@@ -399,6 +410,50 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
+END $$;
+
+-- Groups resources that no scope in `patterns` can tell apart, because they differ only in segments that it does not have. A bulk write
+-- then checks one resource of each group. `patterns` is JSON text. The groups and their members are sorted.
+CREATE FUNCTION ringfence.group_alike(patterns text, resources text[]) RETURNS SETOF text[] LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+DECLARE
+    named jsonb;
+BEGIN
+    IF cardinality(resources) <= 1 THEN
+        RETURN QUERY SELECT resources WHERE resources <> '{}';
+        RETURN;
+    END IF;
+
+    named := (SELECT jsonb_object_agg(segment, true) FROM unnest(string_to_array(translate(patterns, '"', '/'), '/')) AS segment);
+    RETURN QUERY SELECT array_agg(resource ORDER BY resource COLLATE "C") FROM unnest(resources) AS resource
+    GROUP BY ARRAY(SELECT CASE WHEN named ? segment THEN segment END FROM (SELECT unnest(string_to_array(resource, '/'))) AS split (segment))::text COLLATE "C"
+    ORDER BY min(resource COLLATE "C");
+END $$;
+
+-- Groups resources for which `lack_of_cover`, `denial` and `check_summary` decide alike. The attempt's grant must be expanded.
+CREATE FUNCTION ringfence.alike_for(attempt jsonb, resources text[]) RETURNS SETOF text[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    blocked text[];
+BEGIN
+    IF cardinality(resources) > 1 THEN
+        blocked := ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}'
+            AND resource = ANY (resources) AND state IN ('running', 'unknown'));
+    END IF;
+    RETURN QUERY SELECT ringfence.group_alike(jsonb_build_array(attempt #> '{grant,scopes}', attempt #> '{grant,rules}', attempt->'resource',
+        attempt->'covers', attempt #> '{approval,resource}', attempt #> '{approval,covers}', blocked)::text, resources);
+END $$;
+
+-- Raises a rejection unless an attempt may change the `existing` resources, and create the others, which need no lease.
+CREATE FUNCTION ringfence.check_cover(attempt jsonb, existing text[], created text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN
+        SELECT alike, is_new FROM (VALUES (existing, false), (created, true)) AS kinds (resources, is_new), ringfence.alike_for(attempt, resources) AS alike
+        WHERE resources <> '{}' ORDER BY alike[1] COLLATE "C"
+    LOOP
+        PERFORM ringfence.reject(CASE WHEN item.is_new THEN ringfence.denial(attempt, item.alike[1])
+            ELSE ringfence.lack_of_cover(attempt, item.alike[1], item.alike) END);
+    END LOOP;
 END $$;
 
 -- Returns whether a write has inserted a resource, given the columns of its changes. If it has added as many rows as there are now,
@@ -431,7 +486,7 @@ END $$;
 
 -- Raises a rejection unless the current write may make all of its unchecked changes.
 CREATE FUNCTION ringfence.check_changes() RETURNS void
-LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     -- This reads the notes before the loop deletes them. It is raised last, because reading again does not help a write outside its grant.
     conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
@@ -439,48 +494,45 @@ DECLARE
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
     own_id bigint := txid_current();
-    is_create_route boolean := ringfence.is_create_route(state);
+    may_create boolean := ringfence.is_create_route(state) AND current_setting('ringfence.has_added', true) = 'on';
     created_earlier jsonb := coalesce(state->'created', '{}');
-    created text[] := '{}';
-    uses_grant boolean := false;
-    change record;
+    existing text[];
+    created text[];
+    unnamed text[];
     superseded_by jsonb;
 BEGIN
-    FOR change IN
-        WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *)
-        SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows, array_agg(operation) AS operations,
-            array_agg(removes_old_row) AS removes_old_rows
-        FROM taken WHERE needs_grant GROUP BY resource ORDER BY resource NULLS FIRST
-    LOOP
-        CONTINUE WHEN created_earlier ? change.resource;
-        IF change.resource IS NULL THEN
-            PERFORM ringfence.reject_unnamed(change.table_numbers[1], change.operations[1]);
-        ELSIF is_create_route AND 'INSERT' = ANY (change.operations)
-            AND ringfence.is_new_resource(change.resource, change.table_numbers, change.added_rows, change.removes_old_rows)
-        THEN
-            PERFORM ringfence.reject(ringfence.denial(attempt, change.resource));
-            -- A new resource needs no lease, but a dry run can ask for the approval that its rules require.
-            IF attempt->'summary' = 'true' THEN
-                PERFORM ringfence.postpone(attempt, change.resource, 'approval_required')
-                WHERE ringfence.cover(attempt || jsonb_build_object('resource', change.resource, 'covers', NULL))->'needs_approval' = 'true';
-            END IF;
-            created := array_append(created, change.resource);
-        ELSE
-            PERFORM ringfence.reject(ringfence.lack_of_cover(attempt, change.resource));
-            uses_grant := true;
-        END IF;
-    END LOOP;
+    WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
+    changed AS MATERIALIZED (
+        SELECT resource, CASE WHEN may_create AND bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource,
+                array_agg(table_number) FILTER (WHERE may_create), array_agg(added_rows) FILTER (WHERE may_create),
+                array_agg(removes_old_row) FILTER (WHERE may_create)) END AS is_new
+        FROM taken WHERE needs_grant AND NOT created_earlier ? resource GROUP BY resource)
+    SELECT array_agg(resource) FILTER (WHERE is_new IS NOT TRUE) AS existing, array_agg(resource) FILTER (WHERE is_new) AS created,
+        (SELECT ARRAY[table_number::text, operation] FROM taken WHERE needs_grant AND resource IS NULL LIMIT 1) AS unnamed
+    INTO existing, created, unnamed FROM changed;
+
+    IF unnamed IS NOT NULL THEN
+        PERFORM ringfence.reject_unnamed(unnamed[1]::integer, unnamed[2]);
+    END IF;
+    IF coalesce(existing, created) IS NOT NULL THEN
+        PERFORM ringfence.check_cover(attempt, existing, created);
+    END IF;
+    -- A new resource needs no lease, but a dry run can ask for the approval that its rules require.
+    IF created IS NOT NULL AND attempt->'summary' = 'true' THEN
+        PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
+        WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
+    END IF;
     PERFORM ringfence.reject(conflict);
 
     -- The locks of an external effect ended with its claim, which blocks only its own resource.
-    IF uses_grant AND attempt->>'deadline_ms' IS NOT NULL THEN
+    IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN
         superseded_by := ringfence.see(attempt->'grant');
         PERFORM ringfence.reject(ringfence.refusal('stale_fence', jsonb_build_object('fence', attempt #> '{grant,fence}',
             'newer', superseded_by, 'detail', 'the lease was lost during the write; acquire a new lease and reread the resources')))
         WHERE superseded_by IS NOT NULL;
     END IF;
 
-    IF created <> '{}' THEN
+    IF created IS NOT NULL THEN
         PERFORM set_config('ringfence.write', jsonb_set(state, '{created}', created_earlier || jsonb_object(created, created))::text, true);
     END IF;
     IF of_depth = 0 THEN

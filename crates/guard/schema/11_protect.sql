@@ -293,6 +293,12 @@ DECLARE
                 ELSIF operation = 'DELETE' THEN
                     independent := 'also';
                 END IF;$classify$;
+    -- A seal needs the primary key of a row unless its resource has that. The lowercase `old` hides it from `installed_recorders`.
+    read_row_key text := (
+        SELECT 'BEGIN row_key := sha256(record_send(ROW(' || string_agg(format('old.%I', attname), ', ' ORDER BY attnum)
+            || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
+        FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
+        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
     body text := format($body$
         DECLARE
             operation text := TG_OP;
@@ -324,10 +330,12 @@ DECLARE
             ELSIF current_setting('ringfence.summary', true) <> '' THEN
                 DECLARE
                     new_place tid := NEW.ctid;
+                    row_key bytea;
                 BEGIN
                     %8$s
+                    %10$s
                     ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
-                        OLD, NEW, independent IS NOT NULL, shown => %9$L) IS NULL;
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
                     ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
                 END;
             ELSE
@@ -337,7 +345,7 @@ DECLARE
             RETURN NULL;
         END $body$, table_number, family, old_name, new_name, hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
-        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)));
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key);
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);

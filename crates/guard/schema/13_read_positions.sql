@@ -258,13 +258,14 @@ DECLARE
     of_depth integer := current_setting('ringfence.depth');
     -- A deferred trigger can change a new resource again, after the note of its insertion is gone.
     inserted jsonb := coalesce(state->'inserted', '{}');
+    has_added boolean := current_setting('ringfence.has_added', true) = 'on';
     written ringfence.written_resource[];
 BEGIN
     written := ARRAY(
         SELECT (resource, family, CASE
                 WHEN inserted ? resource THEN true
-                WHEN bool_or(operation = 'INSERT')
-                    THEN ringfence.is_new_resource(resource, array_agg(table_number), array_agg(added_rows), array_agg(removes_old_row))
+                WHEN bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource, array_agg(table_number) FILTER (WHERE has_added),
+                    array_agg(added_rows) FILTER (WHERE has_added), array_agg(removes_old_row) FILTER (WHERE has_added))
                 ELSE false END,
             bool_or(sets_independent))::ringfence.written_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
@@ -272,7 +273,7 @@ BEGIN
     PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
     FROM unnest(written) WHERE is_new HAVING count(*) > 0;
 
-    PERFORM ringfence.lock_resources(ARRAY(SELECT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource));
+    PERFORM ringfence.lock_resources(written);
     RETURN ringfence.check_written(state, written);
 END $$;
 
@@ -293,15 +294,31 @@ BEGIN
 END $$;
 
 -- Makes two agents that change different rows of one resource take turns, so that the second sees the record of the first. PostgreSQL
--- has room for few locks, so a large write takes one that excludes all other checked writes.
-CREATE FUNCTION ringfence.lock_resources(resources text[]) RETURNS void LANGUAGE plpgsql AS $$
+-- has room for few locks, so a large write leaves out the resources that have only one row, whose row lock does the same. If many
+-- remain, it takes one lock that excludes all other checked writes.
+CREATE FUNCTION ringfence.lock_resources(written ringfence.written_resource[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    single_rows text[] := '{}';
+    resources text[];
 BEGIN
+    IF cardinality(written) > 64 THEN
+        single_rows := ARRAY(SELECT family FROM ringfence.protected_tables WHERE number > 0 GROUP BY family HAVING count(*) = 1 AND bool_and(is_parent));
+    END IF;
+    resources := ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new AND family <> ALL (single_rows) ORDER BY resource);
+
     IF cardinality(resources) > 64 THEN
-        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subjects', 0));
+        PERFORM ringfence.lock_all_resources();
     ELSIF cardinality(resources) > 0 THEN
         PERFORM pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0));
         PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) FROM unnest(resources) AS resource;
     END IF;
+END $$;
+
+-- Waits for the other large writes, because giving up would repeat a long handler only to meet them again. The short timeout of an agent
+-- is not needed here: the holders are agents, which do not wait long for a person.
+CREATE FUNCTION ringfence.lock_all_resources() RETURNS void LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subjects', 0));
 END $$;
 
 -- Does the work of `lack_of_read` for a write that is declared to leave the independent columns alone, and rejects it if it has not.
@@ -402,6 +419,10 @@ DECLARE
 BEGIN
     resources := '{}';
     has_position := coalesce(sent.general <> '{}', false);
+    IF general IS NOT NULL AND cardinality(written) > 64 THEN
+        written := ringfence.may_conflict(written, general, sent.direct);
+    END IF;
+
     FOR item IN SELECT DISTINCT * FROM unnest(written) ORDER BY resource LOOP
         snapshot := CASE WHEN sent.direct ? item.resource THEN ringfence.snapshot_of(sent.direct->>item.resource, epoch) ELSE general END;
 
@@ -427,6 +448,22 @@ BEGIN
             EXIT WHEN cardinality(resources) > 64;
         END IF;
     END LOOP;
+END $$;
+
+-- Spares a bulk write most of its checks. It returns the resources that have a direct read, or for which `has_unseen_change` could find
+-- a record, also of their family.
+CREATE FUNCTION ringfence.may_conflict(written ringfence.written_resource[], general txid_snapshot, direct jsonb) RETURNS ringfence.written_resource[]
+LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    first_running bigint := txid_snapshot_xmin(general);
+    names text[] := ARRAY(SELECT resource FROM unnest(written) UNION ALL SELECT DISTINCT family FROM unnest(written));
+    suspects jsonb;
+BEGIN
+    SELECT coalesce(jsonb_object_agg(resource, true), '{}') || coalesce(direct, '{}') INTO suspects FROM ringfence.changes
+    WHERE resource = ANY (names) AND transaction_id >= first_running
+        AND (transaction_id IS DISTINCT FROM own_id OR newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0);
+    RETURN ARRAY(SELECT item FROM unnest(written) AS item WHERE suspects <> '{}' AND suspects ?| ARRAY[resource, family]);
 END $$;
 
 -- Returns whether a resource is at a version, apart from the changes of this transaction's writes. A sum or a new layout that this

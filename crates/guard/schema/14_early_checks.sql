@@ -83,13 +83,12 @@ END $$;
 CREATE FUNCTION ringfence.check_grant_so_far(state jsonb, noted ringfence.noted_resource[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
-    item ringfence.noted_resource;
+    is_create_route boolean := ringfence.is_create_route(state);
+    created_earlier jsonb := coalesce(state->'created', '{}');
 BEGIN
-    FOREACH item IN ARRAY noted LOOP
-        CONTINUE WHEN NOT item.needs_grant OR state->'created' ? item.resource;
-        PERFORM ringfence.reject(CASE WHEN item.is_new AND ringfence.is_create_route(state)
-            THEN ringfence.denial(attempt, item.resource) ELSE ringfence.lack_of_cover(attempt, item.resource) END);
-    END LOOP;
+    PERFORM ringfence.check_cover(attempt, array_agg(resource) FILTER (WHERE (is_new AND is_create_route) IS NOT TRUE),
+        array_agg(resource) FILTER (WHERE is_new AND is_create_route))
+    FROM unnest(noted) WHERE needs_grant AND NOT created_earlier ? resource;
 END $$;
 
 -- Takes the locks of `lock_resources` for the first 64 resources of the transaction, and leaves any others to `settle`.

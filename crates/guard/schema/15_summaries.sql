@@ -5,14 +5,16 @@
 -- handler shows whether a write needs approval, so every such attempt is treated alike, and cannot commit until `settle` has passed it.
 --
 -- The dry run is rolled back and can store nothing. What the approved write must respect therefore travels in the summary's seal:
---   POSITION;COUNTS;UNPROTECTED;MAC
+--   POSITION;COUNTS;UNPROTECTED;NAME=VALUE;…;MAC
 --   POSITION      The read position from before the dry run, and the caller's writer ID if it has sent one.
 --   COUNTS        `NUMBER:CHANGE:ROWS` for each protected table and kind of change, which is `i`, `u` or `d`.
 --   UNPROTECTED   The object IDs of the other tables that the write may change.
+--   NAME=VALUE    The fields of sections 17 and 18.
 --
 -- It adds these to the settings of section 10:
 --   ringfence.summary        `on` during the write, and `closed` after one with a seal, when no protected row may change any more.
 --   ringfence.changed_rows   The number of changes that the triggers have noted.
+--   ringfence.lost_rows      The deleted rows minus the inserted ones. It stays at 51, when a summary can no longer list its rows.
 --   ringfence.write          Gains `summary`: the `position`, whether the route itself `needs_approval`, and `earlier_rows`, which is
 --                            the number of changes that enclosing writes had made. If the route needs an approval that the write lacks,
 --                            `earlier_tables` has the result of `written_tables` from before the handler.
@@ -37,11 +39,13 @@ CREATE UNLOGGED TABLE ringfence.row_notes (
     -- False for an update that has only moved the row to another place.
     is_changed boolean NOT NULL,
     sets_independent boolean NOT NULL,
-    -- The remaining columns are null after the first 500 changes, because a summary of so many has only counts.
+    -- The next four columns are null after 500 changes or 50 lost rows, because a summary of so many has only counts.
     shown text[],
     changed_columns text[],
     old_values jsonb,
-    new_values jsonb
+    new_values jsonb,
+    -- A digest of the primary key before the statement, if the resource does not determine that.
+    row_key bytea
 );
 CREATE INDEX row_notes_place ON ringfence.row_notes (transaction_id, old_place);
 
@@ -49,15 +53,16 @@ CREATE INDEX row_notes_place ON ringfence.row_notes (transaction_id, old_place);
 CREATE UNLOGGED TABLE ringfence.postponed_checks (
     transaction_id bigint NOT NULL,
     depth integer NOT NULL,
-    resource text COLLATE "C" NOT NULL,
-    error text NOT NULL
+    error text NOT NULL,
+    -- One group of `alike_for`.
+    resources text[] COLLATE "C" NOT NULL
 );
 CREATE INDEX postponed_checks_transaction ON ringfence.postponed_checks (transaction_id, depth);
 
 -- The net effect of a write on one row. `change` is `inserted`, `updated`, `deleted`, or null if the row was inserted and deleted again.
 CREATE TYPE ringfence.row_change AS (
     ordinal bigint, table_number integer, change text, old_resource text COLLATE "C", new_resource text COLLATE "C", sets_independent boolean,
-    shown text[], changed_columns text[], old_values jsonb, new_values jsonb
+    shown text[], changed_columns text[], old_values jsonb, new_values jsonb, row_key bytea, new_place text COLLATE "C", unbound text[]
 );
 
 -- Does the work of `lack_of_approval` for an attempt with `summary`. Without a statement, only a denial keeps it from its dry run.
@@ -70,7 +75,9 @@ DECLARE
     rejection jsonb;
 BEGIN
     IF attempt->>'approval' IS NULL THEN
-        RETURN ringfence.denial(attempt, attempt->>'resource');
+        -- The caller knows that an approver has denied this command, and needs no summary to report that.
+        RETURN coalesce(ringfence.denial(attempt, attempt->>'resource'), CASE WHEN attempt->>'denied' = attempt->>'fingerprint'
+            THEN ringfence.refusal('approval_required', '{"skips_dry_run": true}') END);
     ELSIF attempt #>> '{approval,summary}' IS NULL THEN
         RETURN ringfence.lack_of_approval(attempt, now_unix_ms);
     END IF;
@@ -139,7 +146,8 @@ BEGIN
         state := jsonb_set(state, '{summary,earlier_tables}', to_jsonb(ARRAY(SELECT oid FROM ringfence.written_tables())));
     END IF;
     PERFORM set_config('ringfence.write', state::text, true), set_config('ringfence.summary', 'on', true),
-        set_config('ringfence.changed_rows', earlier_rows::text, true);
+        set_config('ringfence.changed_rows', earlier_rows::text, true),
+        CASE WHEN earlier_rows = 0 THEN set_config('ringfence.lost_rows', '0', true) END;
     PERFORM ringfence.forbid_commit();
 END $$;
 
@@ -176,36 +184,47 @@ ALTER TABLE ringfence.row_notes ENABLE ALWAYS TRIGGER unsettled;
 -- Notes a row for a table's trigger, which has already given the ignored columns of `new_row` their old values.
 CREATE FUNCTION ringfence.note_row(
     table_number integer, operation text, relation oid, old_place tid, new_place tid, old_resource text, new_resource text,
-    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[]
+    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    note ringfence.row_notes;
+    is_changed boolean := operation <> 'UNCHANGED';
+    ordinal bigint;
+    lost_rows integer;
+    place_before text;
+    place_after text;
+    changed_columns text[];
+    old_values jsonb;
+    new_values jsonb;
     ignored boolean;
 BEGIN
-    note.is_changed := operation <> 'UNCHANGED';
     IF current_setting('ringfence.summary') = 'closed' THEN
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write changes %s after its handler has ended, which its summary could not show; ask the service''s owner to make that '
             'change in the handler', relation::regclass))))
-        WHERE note.is_changed;
+        WHERE is_changed;
         RETURN;
     END IF;
 
-    note.ordinal := current_setting('ringfence.changed_rows')::bigint + 1;
-    IF NOT note.is_changed THEN
-        SELECT '{}', '{}', '{}' INTO note.changed_columns, note.old_values, note.new_values;
+    ordinal := current_setting('ringfence.changed_rows')::bigint + 1;
+    IF NOT is_changed THEN
+        SELECT '{}', '{}', '{}' INTO changed_columns, old_values, new_values;
     ELSE
-        ignored := set_config('ringfence.changed_rows', note.ordinal::text, true) IS NULL;
-        IF note.ordinal <= 500 THEN
-            SELECT * INTO note.changed_columns, note.old_values, note.new_values
-            FROM ringfence.compare_rows(operation, relation, old_row, new_row, shown);
+        ignored := set_config('ringfence.changed_rows', ordinal::text, true) IS NULL;
+        IF ordinal <= 500 AND (operation = 'UPDATE' OR current_setting('ringfence.lost_rows', true)::integer <= 50) THEN
+            lost_rows := current_setting('ringfence.lost_rows', true)::integer + CASE operation WHEN 'DELETE' THEN 1 WHEN 'INSERT' THEN -1 ELSE 0 END;
+            ignored := set_config('ringfence.lost_rows', coalesce(lost_rows, 0)::text, true) IS NULL;
+            SELECT compared.* INTO changed_columns, old_values, new_values
+            FROM ringfence.compare_rows(operation, relation, old_row, new_row, shown) AS compared;
         END IF;
     END IF;
 
-    INSERT INTO ringfence.row_notes VALUES (txid_current(), note.ordinal, table_number,
-        coalesce(relation || old_place::text, '+' || relation || new_place::text), relation || new_place::text, old_resource, new_resource,
-        note.is_changed, sets_independent, CASE WHEN note.changed_columns IS NOT NULL THEN shown END,
-        note.changed_columns, note.old_values, note.new_values);
+    -- PostgreSQL prepares the expressions of an INSERT for each row, and those of an assignment only once.
+    place_before := coalesce(relation::text || old_place::text, '+' || relation::text || new_place::text);
+    place_after := relation::text || new_place::text;
+    shown := CASE WHEN changed_columns IS NOT NULL THEN shown END;
+    row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
+    INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
+        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key);
 END $$;
 
 -- Returns the columns that an update has changed, and the values of the shown ones. A value keeps one character more than a summary
@@ -213,9 +232,10 @@ END $$;
 CREATE FUNCTION ringfence.compare_rows(
     operation text, relation oid, old_row anyelement, new_row anyelement, shown text[],
     OUT changed_columns text[], OUT old_values jsonb, OUT new_values jsonb
-) LANGUAGE plpgsql SET extra_float_digits = 3 SET DateStyle = 'ISO' SET TimeZone = 'UTC' AS $$
+) LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET extra_float_digits = 3 SET DateStyle = 'ISO' SET TimeZone = 'UTC' AS $$
 DECLARE
-    names text[] := ARRAY(SELECT name FROM unnest(ringfence.columns_of(relation)) AS name WHERE operation = 'UPDATE' OR name = ANY (shown));
+    names text[] := ARRAY(SELECT attname FROM pg_attribute
+        WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped AND (operation = 'UPDATE' OR attname = ANY (shown)) ORDER BY attnum);
     olds text[];
     news text[];
 BEGIN
@@ -233,14 +253,14 @@ END $$;
 
 -- Leaves a rejection of `lack_of_cover` to `check_summary`, if the attempt is the current write and has `summary`. Returns whether it has.
 -- Without `denials`, a denial looks like a rule that requires approval, so no approval can cover further scopes.
-CREATE FUNCTION ringfence.postpone(attempt jsonb, resource text, error text) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.postpone(attempt jsonb, resources text[], error text) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF (current_setting('ringfence.summary', true) = 'on' AND current_setting('ringfence.open_key', true) = attempt->>'key'
         AND (error = 'out_of_scope' OR attempt #> '{grant,denials}' = 'true')) IS NOT TRUE
     THEN
         RETURN false;
     END IF;
-    INSERT INTO ringfence.postponed_checks VALUES (txid_current(), current_setting('ringfence.depth')::integer, resource, error);
+    INSERT INTO ringfence.postponed_checks VALUES (txid_current(), current_setting('ringfence.depth')::integer, error, resources);
     RETURN true;
 END $$;
 
@@ -291,12 +311,29 @@ BEGIN
     END IF;
 END $$;
 
+-- Returns the `change` of a row, given its first and its last place.
+CREATE FUNCTION ringfence.change_between(old_place text, new_place text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN starts_with(old_place, '+') THEN CASE WHEN new_place IS NOT NULL THEN 'inserted' END
+        WHEN new_place IS NULL THEN 'deleted' ELSE 'updated' END
+$$;
+
 -- Returns the net effect on each row of the changes after the first `earlier_rows`. It follows each row from its first place to its last.
 CREATE FUNCTION ringfence.row_changes(earlier_rows bigint) RETURNS ringfence.row_change[]
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     own_id bigint := txid_current();
 BEGIN
+    -- Most writes change no row twice.
+    IF NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND new_place IS NOT NULL)
+        OR NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id
+            INTERSECT SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id)
+    THEN
+        RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place), old_resource, new_resource, sets_independent,
+                shown, changed_columns, old_values, new_values, row_key, new_place, NULL)::ringfence.row_change
+            FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows AND is_changed);
+    END IF;
+
     RETURN ARRAY(
         WITH RECURSIVE first_places (place) AS (
             SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows
@@ -310,15 +347,13 @@ BEGIN
                 CASE WHEN note.new_place IS NULL THEN known.new_resource ELSE note.new_resource END,
                 known.is_changed OR note.is_changed, known.sets_independent OR note.sets_independent, known.shown,
                 ARRAY(SELECT DISTINCT unnest(known.changed_columns || note.changed_columns)),
-                note.old_values || known.old_values, known.new_values || note.new_values
+                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key
             FROM followed AS known,
                 LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = known.new_place LIMIT 1) AS note)
         SELECT (ordinal, table_number, change, old_resource, CASE WHEN change IS DISTINCT FROM 'deleted' THEN new_resource END,
-            sets_independent, shown, changed_columns, old_values, new_values)::ringfence.row_change
+            sets_independent, shown, changed_columns, old_values, new_values, row_key, new_place, NULL)::ringfence.row_change
         FROM (
-            SELECT DISTINCT ON (old_place) *, CASE
-                WHEN starts_with(old_place, '+') THEN CASE WHEN new_place IS NOT NULL THEN 'inserted' END
-                WHEN new_place IS NULL THEN 'deleted' ELSE 'updated' END AS change
+            SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place) AS change
             FROM followed ORDER BY old_place, step DESC) AS net
         WHERE is_changed);
 END $$;
@@ -326,16 +361,25 @@ END $$;
 -- Returns the resources of changed rows, and the write's own resource if it exists, because the handler has probably read it.
 CREATE FUNCTION ringfence.resources_of(state jsonb, changes ringfence.row_change[]) RETURNS ringfence.written_resource[]
 LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    written ringfence.written_resource[];
 BEGIN
-    RETURN ARRAY(
-        SELECT (resource, family, CASE WHEN bool_or(added_rows > 0) THEN ringfence.is_new_resource(
-                resource, array_agg(table_number), array_agg(added_rows), array_agg(added_rows < 0 AND change IS NOT NULL)) ELSE false END,
-            bool_or(sets_independent))::ringfence.written_resource
-        FROM unnest(changes) JOIN ringfence.protected_tables ON number = table_number,
-            LATERAL (VALUES (CASE WHEN change IS NULL THEN new_resource ELSE old_resource END, -1), (new_resource, 1)) AS side (resource, sign),
-            LATERAL (SELECT CASE WHEN old_resource = new_resource THEN 0 ELSE sign END) AS effect (added_rows)
-        WHERE resource IS NOT NULL GROUP BY resource, family)
-    || ARRAY(
+    -- Only a resource that has gained a row can be new.
+    IF NOT EXISTS (SELECT FROM unnest(changes) WHERE new_resource IS DISTINCT FROM old_resource AND new_resource IS NOT NULL) THEN
+        written := ARRAY(SELECT (old_resource, family, false, bool_or(sets_independent))::ringfence.written_resource
+            FROM unnest(changes) JOIN ringfence.protected_tables ON number = table_number WHERE old_resource IS NOT NULL GROUP BY old_resource, family);
+    ELSE
+        written := ARRAY(
+            SELECT (resource, family, CASE WHEN bool_or(added_rows > 0) THEN ringfence.is_new_resource(
+                    resource, array_agg(table_number), array_agg(added_rows), array_agg(added_rows < 0 AND change IS NOT NULL)) ELSE false END,
+                bool_or(sets_independent))::ringfence.written_resource
+            FROM unnest(changes) JOIN ringfence.protected_tables ON number = table_number,
+                LATERAL (VALUES (CASE WHEN change IS NULL THEN new_resource ELSE old_resource END, -1), (new_resource, 1)) AS side (resource, sign),
+                LATERAL (SELECT CASE WHEN old_resource = new_resource THEN 0 ELSE sign END) AS effect (added_rows)
+            WHERE resource IS NOT NULL GROUP BY resource, family);
+    END IF;
+
+    RETURN written || ARRAY(
         SELECT (state #>> '{verdict,subject}', family, false, false)::ringfence.written_resource
         FROM jsonb_array_elements_text(state #> '{verdict,families}') AS family
         WHERE state #>> '{verdict,version}' IS NOT NULL AND state #>> '{attempt,action}' <> 'create');
@@ -374,14 +418,15 @@ BEGIN
     RETURN ARRAY(SELECT scope FROM unnest(scopes) AS scope ORDER BY scope COLLATE "C");
 END $$;
 
--- Returns the resources for which the current write has postponed an error.
-CREATE FUNCTION ringfence.postponed(of_error text) RETURNS text[] LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+-- Returns the resources for which the current write has postponed an error, apart from those in the scopes `covered`.
+CREATE FUNCTION ringfence.postponed(of_error text, covered jsonb DEFAULT '[]') RETURNS text[] LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     own_id bigint := txid_current();
     of_depth integer := current_setting('ringfence.depth');
 BEGIN
-    RETURN ARRAY(SELECT DISTINCT resource FROM ringfence.postponed_checks
-        WHERE transaction_id = own_id AND depth = of_depth AND error = of_error ORDER BY resource);
+    RETURN ARRAY(SELECT DISTINCT unnest(resources) FROM ringfence.postponed_checks
+        WHERE transaction_id = own_id AND depth = of_depth AND error = of_error AND NOT covered ?| (ringfence.covering(resources[1]) || resources[1])
+        ORDER BY 1);
 END $$;
 
 -- Returns a rejection unless the current write may commit, given its `ringfence.write`. The other checks of `settle` have passed.
@@ -393,25 +438,32 @@ DECLARE
     -- An approval covers these scopes without naming the changed resources.
     covered jsonb := coalesce(nullif(attempt->'covers', 'null'), '[]') || coalesce(nullif(attempt #> '{approval,covers}', 'null'), '[]')
         || CASE WHEN needs_approval THEN jsonb_build_array((attempt->>'resource') || '/**') ELSE '[]' END;
-    uncovered text[] := ARRAY(SELECT resource FROM unnest(ringfence.postponed('approval_required')) AS resource
-        WHERE NOT covered ?| (ringfence.covering(resource) || resource));
+    uncovered text[] := ringfence.postponed('approval_required', covered);
+    is_clear boolean := unleased = '{}' AND uncovered = '{}'
+        AND CASE WHEN attempt->>'approval' IS NULL THEN NOT needs_approval ELSE attempt #>> '{approval,summary}' IS NULL END;
+    may_hide_deletion boolean := ringfence.may_hide_deletion(attempt);
+    deleted text[] := '{}';
     changes ringfence.row_change[];
     written ringfence.written_resource[];
 BEGIN
-    IF unleased = '{}' AND uncovered = '{}'
-        AND (CASE WHEN attempt->>'approval' IS NULL THEN NOT needs_approval ELSE attempt #>> '{approval,summary}' IS NULL END)
-    THEN
+    IF is_clear AND NOT may_hide_deletion THEN
         RETURN NULL;
     END IF;
     changes := ringfence.row_changes((state #>> '{summary,earlier_rows}')::bigint);
+    IF may_hide_deletion THEN
+        deleted := ringfence.held_deletions(attempt, changes);
+    END IF;
+    IF is_clear AND deleted = '{}' THEN
+        RETURN NULL;
+    END IF;
     written := ringfence.resources_of(state, changes);
 
     IF unleased <> '{}' THEN
         RETURN ringfence.lack_of_scopes(unleased, written);
     ELSIF attempt->>'approval' IS NULL THEN
-        RETURN ringfence.request_approval(state, changes, written, uncovered);
+        RETURN ringfence.request_approval(state, ringfence.mark_unbound(changes), written, uncovered, deleted);
     END IF;
-    RETURN ringfence.exceeds_approval(state, changes, written, uncovered);
+    RETURN ringfence.exceeds_approval(state, changes, written, uncovered, deleted);
 END $$;
 
 -- Builds the rejection for a write that has changed resources outside its grant. It names all of them, so that one more lease is enough.
@@ -436,18 +488,16 @@ RETURNS TABLE (table_number integer, table_name text, change text, code text, ro
     JOIN ringfence.protected_tables ON number = table_number
 $$;
 
--- Builds the rejection that ends a dry run.
-CREATE FUNCTION ringfence.request_approval(state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[])
-RETURNS jsonb LANGUAGE plpgsql AS $$
+-- Builds the rejection that ends a dry run. `deleted` are the resources whose deletion needs approval.
+CREATE FUNCTION ringfence.request_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     attempt jsonb := state->'attempt';
-    read_position text := state #>> '{summary,position}';
-    overtaken text[] := ringfence.changed_after(attempt, read_position, written);
+    overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
     covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
-    unprotected oid[] := ringfence.unprotected_tables();
+    actions text[] := (ringfence.actions_of(attempt))[2:];
     summary jsonb;
-    canonical text;
-    seal text;
 BEGIN
     -- The approved write would be rejected for this change, so nobody is asked.
     IF overtaken <> '{}' THEN
@@ -455,37 +505,60 @@ BEGIN
             'detail', format('%s changed during the request; retry with the same key', overtaken[1])));
     END IF;
 
+    IF deleted <> '{}' THEN
+        actions := actions || 'delete'::text;
+        uncovered := ARRAY(SELECT DISTINCT unnest(uncovered || deleted) COLLATE "C");
+    END IF;
     covers := ARRAY(SELECT DISTINCT scope COLLATE "C"
         FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers))) AS scope ORDER BY 1);
-    summary := ringfence.summarize(state, changes, unprotected);
-    canonical := ringfence.canonical_json(summary);
-    IF length(convert_to(canonical, 'UTF8')) > 16384 THEN
-        summary := summary - 'rows';
-        canonical := ringfence.canonical_json(summary);
-    END IF;
-    seal := ringfence.seal(attempt, ringfence.digest_of(canonical), format('%s;%s;%s', read_position,
-        (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ',')));
+    summary := ringfence.sealed_summary(state, changes, written, deletes => deleted <> '{}');
 
-    IF cardinality(covers) > 64 OR length(convert_to(canonical, 'UTF8')) > 16384 OR length(seal) > 4096 THEN
+    IF cardinality(covers) > 64 OR summary IS NULL THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
             'the write changes too many tables or collections for one approval; split it into smaller writes'));
     END IF;
-    RETURN ringfence.refusal('approval_required', jsonb_build_object('summary', summary || jsonb_build_object('seal', seal),
+    RETURN ringfence.refusal('approval_required', jsonb_build_object('summary', summary,
         'detail', 'this write requires an approval; request one with the `summary` and any `covers` and `further_actions` of this response, '
             'and send the statement in `Ringfence-Approval`'))
-        || CASE WHEN covers = '{}' THEN '{}' ELSE jsonb_build_object('covers', covers) END;
+        || jsonb_strip_nulls(jsonb_build_object('covers', nullif(covers, '{}'), 'further_actions', nullif(actions, '{}')));
 END $$;
 
--- Returns a rejection if an approved write has done more than its approver saw. Admission has verified the seal, if there is one.
-CREATE FUNCTION ringfence.exceeds_approval(state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[])
+-- Returns the summary with its seal, and with its rows if the cluster accepts that size. Returns null if even the counts are too large.
+CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], deletes boolean)
 RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    unprotected oid[] := ringfence.unprotected_tables();
+    limits text := format('%s;%s;%s%s', state #>> '{summary,position}',
+        (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ','),
+        CASE WHEN deletes THEN ';deletes=1' END);
+    lists_rows boolean;
+    summary jsonb;
+    canonical text;
+    seal text;
+BEGIN
+    FOREACH lists_rows IN ARRAY CASE WHEN ringfence.can_list(changes) THEN ARRAY[true, false] ELSE ARRAY[false] END LOOP
+        summary := ringfence.summarize(state, changes, unprotected, lists_rows);
+        canonical := ringfence.canonical_json(summary);
+        seal := ringfence.seal(state->'attempt', ringfence.digest_of(canonical),
+            concat(limits, ';', CASE WHEN lists_rows THEN ringfence.seal_rows(changes, written) ELSE ringfence.seal_tables(changes) END));
+        IF length(convert_to(canonical, 'UTF8')) <= 16384 AND length(seal) <= 4096 THEN
+            RETURN summary || jsonb_build_object('seal', seal);
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Returns a rejection if an approved write has done anything that its approver did not see. Admission has verified the seal, if there is one.
+CREATE FUNCTION ringfence.exceeds_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     limits text[] := string_to_array(state #>> '{attempt,approval,summary,seal}', ';');
     resources text[];
     problem text;
 BEGIN
     IF limits IS NOT NULL THEN
-        PERFORM ringfence.lock_resources(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource));
+        PERFORM ringfence.lock_resources(written);
         resources := ringfence.changed_after(state->'attempt', limits[1], written);
         IF resources <> '{}' THEN
             RETURN ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
@@ -495,9 +568,9 @@ BEGIN
         problem := ringfence.excess_over(limits, changes);
     END IF;
 
-    IF problem IS NULL AND uncovered <> '{}' THEN
-        problem := format('the write changes %s, which its approval does not cover', uncovered[1]);
-    END IF;
+    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover',
+        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover',
+        CASE WHEN limits IS NOT NULL THEN ringfence.difference_from(limits, changes, written) END);
     IF problem IS NULL THEN
         RETURN NULL;
     END IF;

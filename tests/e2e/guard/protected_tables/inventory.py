@@ -43,7 +43,7 @@ def approved(attempt: Json, rejection: Json, **changes: Any) -> Json:
     """Return the attempt with the statement that the cluster signs for the request in a rejection."""
     statement = {name: attempt[name] for name in ("key", "resource", "action", "fingerprint")}
     statement |= {"requested_by": "planner", "operation": str(uuid.uuid4()), "exp": 2**40}
-    statement |= {"covers": rejection["covers"]} if "covers" in rejection else {}
+    statement |= {name: rejection[name] for name in ("covers", "further_actions") if name in rejection}
     if "summary" in rejection:
         statement |= summary_claims(attempt["fingerprint"], rejection["summary"])
     return attempt | {"approval": statement | changes}

@@ -183,6 +183,34 @@ def test_a_title_takes_its_noun_from_the_template(inventory, noun, titles):
     assert [inventory.summary(handler)["title"] for handler in handlers] == titles
 
 
+def test_a_plural_in_us_stays_as_it_is(agent):
+    counted = "SELECT array_agg(ringfence.count_of(2, noun)) FROM unnest('{skus, status}'::text[]) AS noun"
+    assert value(agent, counted) == ["2 skus", "2 statuses"]
+
+
+@pytest.mark.parametrize(
+    ("action", "handler", "title"),
+    [
+        ("delete", PRICE, "Delete: update device core-1"),
+        ("send-newsletter.post", "SELECT 1", "Send newsletter: change no protected row"),
+        ("patch", PRICE, "Update device core-1"),
+        ("create", "INSERT INTO devices (name) VALUES ('a')", "Create device a"),
+        ("ports._.delete", "DELETE FROM ports WHERE id = 1", "Delete port eth1"),
+    ],
+)
+def test_a_title_leads_with_an_action_that_its_rows_would_hide(inventory, action, handler, title):
+    assert inventory.run(inventory.attempt("device/**", action=action), handler)["summary"]["title"] == title
+
+
+@pytest.mark.parametrize(
+    ("rows", "columns"), [(51, "cents, name"), (501, "cents, name and possibly other columns")]
+)
+def test_a_title_names_the_columns_of_rows_that_are_not_listed(inventory, rows, columns):
+    inventory.database.execute(f"INSERT INTO devices (id) SELECT generate_series(4, {rows})")
+    summary = inventory.summary("UPDATE devices SET cents = 9, name = nullif(name, 'edge')")
+    assert summary["title"] == f"Update {rows} devices ({columns})"
+
+
 def test_a_write_without_protected_rows_says_so(inventory):
     summary = inventory.summary("INSERT INTO audit VALUES ('a')")
     assert summary["title"] == "Change no protected row, but possibly rows in 1 unprotected table"

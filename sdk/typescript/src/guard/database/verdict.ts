@@ -53,9 +53,12 @@ export interface Refusal {
   resources?: string[];
   version?: number | null;
   detail?: string;
-  /** The next three members come from the end of a write with a summary. */
+  /** Whether the caller has named the command as denied, so that it needs no summary. */
+  skips_dry_run?: true;
+  /** The next four members come from the end of a write with a summary. */
   summary?: object;
   covers?: string[];
+  further_actions?: string[];
   scopes?: string[];
   /** Set by the guard itself, for an attempt's `failure`. */
   rejection?: Rejection;
@@ -99,7 +102,7 @@ export function checkSummarySupport(verdict: Verdict, attempt: Attempt): void {
   const isIgnored =
     verdict.verdict === "permitted"
       ? !verdict.summary
-      : verdict.verdict === "refused" && verdict.error === "approval_required";
+      : verdict.verdict === "refused" && verdict.error === "approval_required" && !verdict.skips_dry_run;
   if (attempt.summary && isIgnored) {
     throw new Rejection(
       "internal",
@@ -161,10 +164,14 @@ function detail({ error, what, withdrawn, newer, other_cluster, other_account }:
   return `the approval is not valid for this request: ${what} does not match; ${advice}`;
 }
 
-/** Returns the members that a dry run adds to those of {@link claimMembers}. Its scopes include the declared ones. */
-export function summaryMembers({ summary, covers }: { summary?: unknown; covers?: unknown }): object {
+/** Returns the members that a dry run adds to those of {@link claimMembers}. Its lists include the declared ones. */
+export function summaryMembers({
+  summary,
+  covers,
+  further_actions,
+}: Partial<Record<"summary" | "covers" | "further_actions", unknown>>): object {
   if (!summary) return {};
-  return covers ? { summary, covers } : { summary };
+  return { summary, ...(covers ? { covers } : {}), ...(further_actions ? { further_actions } : {}) };
 }
 
 /** Returns the members that a client copies from a preview or a rejection to request an approval. */

@@ -38,6 +38,8 @@ export interface Credentials {
   expected?: Expected;
   /** The caller's read positions. It is absent if neither the caller nor the service uses them. */
   positions?: string;
+  /** The fingerprint of a command that the caller knows to be denied. */
+  denied?: string;
   requestId?: string;
 }
 
@@ -150,6 +152,7 @@ export async function authenticate(
     expected,
     // Every route records its writer, or the caller's next write would conflict with this one.
     positions: header(headers, POSITION_HEADER) || (guard.engine.usesPositions ? "" : undefined),
+    denied: header(headers, "Ringfence-Denied"),
     requestId: header(headers, "X-Request-Id"),
   };
 }

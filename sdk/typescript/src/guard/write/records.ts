@@ -253,6 +253,7 @@ export class OperationRecord {
       summary,
       // The seal of a summary binds it, so that another route with the same command cannot use the approval.
       route: summary ? this.attempt.routeId : undefined,
+      denied: summary ? this.attempt.denied : undefined,
       business_key: this.attempt.businessKey,
       account: this.attempt.account,
       // Other routes compare a version column of their own.

@@ -56,6 +56,31 @@ export default function summaries() {
       assertDeletesOnceApproved(t, { framework }));
   }
 
+  test("a held deletion is a further action", async (t) => {
+    const { approve, id, send, state } = await serveDevices(t);
+    const headers = grant({ held: ["other"], deletions: [{ s: "device/**", apr: true }] });
+    for (const preview of [PREVIEW, {}]) {
+      const { json } = await send({ ...headers, ...preview });
+      assert.deepEqual([json.further_actions, json.covers], [["delete"], [`device/${id}`]]);
+    }
+    const approval = approve((await send(headers)).json);
+    assert.deepEqual(
+      [(await send({ ...headers, ...approval })).result, await state()],
+      ["200 created", DELETED],
+    );
+  });
+
+  test("only the denied command gets no dry run", async (t) => {
+    const { runs, send } = await serveDevices(t);
+    const { fingerprint } = (await send(PREVIEW)).json;
+    const { result, json } = await send({ "ringfence-denied": fingerprint });
+    assert.deepEqual(
+      [result, json.action, json.summary, runs()],
+      ["409 approval_required", "edit", undefined, 1],
+    );
+    assert.ok((await send({ "ringfence-denied": "sha256:other" })).json.summary);
+  });
+
   test("a dry run undoes a Drizzle transaction that has committed", (t) =>
     assertDeletesOnceApproved(t, {
       open: (pool) => drizzle(pool),

@@ -11,12 +11,12 @@ from guard.protected_tables.inventory import summary_claims
 from guard.sql.support import Json, claims_of
 
 
-def holding(grants: LocalGrants, headers: dict[str, str], *scopes: str) -> dict[str, str]:
+def holding(grants: LocalGrants, headers: dict[str, str], *scopes: str, **more: Any) -> dict[str, str]:
     """Return the headers with a grant that requires approval for these scopes."""
     token = headers["Ringfence-Grant"]
     claims = claims_of(token)
     claims["scopes"] = [entry | {"apr": ["*"]} for entry in claims["scopes"]]
-    claims |= {"rules": [{"s": scope, "apr": True} for scope in scopes], "denials": True}
+    claims |= {"rules": [{"s": scope, "apr": True} for scope in scopes], "denials": True, **more}
     grant = jwt.encode(claims, grants._key, "EdDSA", jwt.get_unverified_header(token))
     return headers | {"Ringfence-Grant": grant}
 

@@ -88,6 +88,23 @@ def test_a_preview_has_the_same_members_and_its_summary_can_be_approved(note, ch
     assert result(note.write(approving(grants, headers, body), CASCADE, summary=True, **options)) == CREATED
 
 
+def test_a_held_deletion_is_a_further_action(note, grants):
+    headers = holding(grants, note.headers(), "other", deletions=[{"s": "note/**", "apr": True}])
+    for preview in ({}, PREVIEW):
+        body = json.loads(note.write(headers | preview, CASCADE, summary=True, previews=True).body)
+        assert (body["further_actions"], body["covers"]) == (["delete"], [note.resource])
+    assert result(note.write(approving(grants, headers, body), CASCADE, summary=True)) == CREATED
+
+
+def test_only_the_denied_command_gets_no_dry_run(note, grants):
+    headers = holding(grants, note.headers(), note.resource)
+    preview = json.loads(note.write(headers | PREVIEW, EDIT, summary=True, previews=True).body)
+    for denied, has_summary in [(preview["fingerprint"], False), ("sha256:other", True)]:
+        problem = json.loads(note.write(headers | {"Ringfence-Denied": denied}, EDIT, summary=True).body)
+        assert (problem["error"], problem["action"]) == ("approval_required", "edit")
+        assert ("summary" in problem) == has_summary
+
+
 def test_the_handler_runs_before_an_approval_only_with_the_option(note, grants):
     def handler(write):
         calls.append(write.db.execute(EDIT.format(id=note.id)).rowcount)

@@ -45,7 +45,7 @@ CODES = {
     "outcome_uncertain": (503, "unavailable", "wait"),
 }
 
-_VERDICT_MEMBERS = ("fence", "lease", "state", "resources", "scopes", "covers", "summary")
+_VERDICT_MEMBERS = ("fence", "lease", "state", "resources", "scopes", "covers", "further_actions", "summary")
 _VERDICT_DETAILS = {
     "action_not_permitted": "the grant does not allow this action; check its mode, actions and authority",
     "answer_too_large": "the write was processed, but its response was too large to store; read the resource",

@@ -184,7 +184,7 @@ class Attempt:
         if self.disregards_independent:
             document["disregards_independent"] = True
         if self.route.summary:
-            document["summary"] = True
+            document |= {"summary": True, "denied": self.request.headers.get("ringfence-denied")}
         if self.route.protected:
             document["compare"] = True
             if self.expected and self.expected.etag and not self.expected.versions:

@@ -48,6 +48,7 @@ _IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, tr
 OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
 
 _MAX_STORED_BODY_BYTES = 64 * 1024
+_DRY_RUN_MEMBERS = ("covers", "further_actions", "summary")
 
 
 @dataclass
@@ -222,7 +223,7 @@ class Execution:
             "resource": attempt.resource,
             "action": attempt.route.action,
             **attempt.claim_members(),
-            **{name: refused[name] for name in ("covers", "summary") if refused and name in refused},
+            **{name: refused[name] for name in _DRY_RUN_MEMBERS if refused and name in refused},
             "version": version and str(version),
             "refused": refused,
         }
@@ -274,7 +275,7 @@ class Execution:
         return rejection
 
     def _add_claim_members(self, rejection: Rejection) -> None:
-        """The `covers` of a dry run already include the declared ones."""
+        """The `covers` and `further_actions` of a dry run already include the declared ones."""
         attempt = self._attempt
         members = {"action": attempt.route.action, "command": attempt.full_command, **attempt.claim_members()}
         rejection.problem.update(members | rejection.problem)

@@ -60,7 +60,7 @@ def require_table(attempt: Attempt, verdict: Json) -> None:
 
 def require_summaries(verdict: Json) -> None:
     """Fail if the database has disregarded the attempt's `summary`. One that knows it starts a dry run."""
-    is_held = verdict.get("error") == "approval_required" and "resource" not in verdict
+    is_held = verdict.get("error") == "approval_required" and not {"resource", "skips_dry_run"} & {*verdict}
     if is_held or (verdict["verdict"] == "permitted" and "summary" not in verdict):
         raise ConfigurationError(
             "the `ringfence` schema is too old for `summary`; call `ringfence.guard.migrate(database)`"
