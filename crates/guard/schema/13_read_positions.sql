@@ -146,7 +146,11 @@ LANGUAGE sql IMMUTABLE AS $$
 $$;
 
 -- Parses a header. `general` has the oldest position of each epoch, of which two are enough to show that one is foreign. `direct` maps
--- resources to their positions. Direct reads are general too if the header has no others, so a caller can pass any response's header on.
+-- resources to their positions.
+--
+-- A direct read counts towards `general` too, because its caller can build any write on it. The exception is a header that starts with a
+-- plain position and ends with a writer, as those of a gateway, an SDK and a write's response do. Its sender has already chosen the
+-- oldest position, and can have kept older direct reads from an earlier attempt.
 CREATE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
 LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
 BEGIN
@@ -157,13 +161,24 @@ BEGIN
 
     WITH items AS (SELECT kind, resource, value COLLATE "C" AS value, ordinal FROM ringfence.position_items(header))
     SELECT
-        ARRAY(SELECT min(value) FROM items WHERE kind = (SELECT max(kind) FROM items WHERE kind IN ('general', 'direct'))
+        ARRAY(SELECT min(value) FROM items
+            WHERE kind = 'general' OR (kind = 'direct' AND (
+                SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
+                    AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
             GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
         (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct'),
         (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
         (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
     INTO general, direct, writer, is_valid;
 END $$;
+
+-- Returns the positions of an attempt's approval, in the form whose plain position stands for all other reads. The cluster reorders a
+-- long header when it shortens it, and the write's own header has been checked in full.
+CREATE FUNCTION ringfence.approved_positions(attempt jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT concat_ws(',', min(value COLLATE "C") FILTER (WHERE kind = 'general'), attempt #>> '{approval,read_positions}',
+        'writer=' || min(value) FILTER (WHERE kind = 'writer'))
+    FROM ringfence.position_items(attempt #>> '{approval,read_positions}')
+$$;
 
 -- Maps resources to the versions of their direct reads. `direct` is from `parse_positions`. A client that has limited a read to an older
 -- position has thereby voided its version.
@@ -381,7 +396,7 @@ BEGIN
         RETURN NULL;
     END IF;
 
-    result := ringfence.find_conflicts(attempt #>> '{approval,read_positions}', written, disregards);
+    result := ringfence.find_conflicts(ringfence.approved_positions(attempt), written, disregards);
     -- An approval that names no version would also fit a write that has read a change from during the wait.
     IF NOT result.has_position AND matched = ANY (result.resources)
         AND trim('"' FROM attempt #>> '{approval,expected_version}') = attempt #>> '{matched,version}'
@@ -396,7 +411,7 @@ BEGIN
         RETURN NULL;
     ELSIF result.has_position THEN
         RETURN ringfence.conflict_rejection('stale_version', result.resources,
-            ringfence.describe_change(attempt #>> '{approval,read_positions}', result.resources)
+            ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
                 || ' after the read on which the approval is based, so the write needs a new approval');
     END IF;
     RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',

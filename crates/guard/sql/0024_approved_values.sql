@@ -294,6 +294,27 @@ END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 24 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
+LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+BEGIN
+    IF octet_length(header) > 8192 THEN
+        is_valid := false;
+        RETURN;
+    END IF;
+
+    WITH items AS (SELECT kind, resource, value COLLATE "C" AS value, ordinal FROM ringfence.position_items(header))
+    SELECT
+        ARRAY(SELECT min(value) FROM items
+            WHERE kind = 'general' OR (kind = 'direct' AND (
+                SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
+                    AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
+            GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
+        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct'),
+        (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
+        (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
+    INTO general, direct, writer, is_valid;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.check_positions() RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     state jsonb := ringfence.current_write();
@@ -340,6 +361,52 @@ END $$;
 CREATE FUNCTION ringfence.lock_all_resources() RETURNS void LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subjects', 0));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    disregards boolean := coalesce(attempt->'disregards_independent' = 'true', false);
+    result record := ringfence.find_conflicts(attempt->>'positions', written, disregards);
+    matched text := attempt #>> '{matched,resource}';
+    has_changed boolean := attempt #> '{matched,present}' <> attempt #> '{matched,version}';
+BEGIN
+    IF NOT result.has_position AND matched = ANY (result.resources) THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
+    IF result.resources <> '{}' AND NOT result.has_position THEN
+        RETURN ringfence.conflict_rejection('precondition_required', result.resources,
+            'the write changes %s, but has no `Ringfence-Read-Position` from a read');
+    ELSIF result.resources <> '{}' THEN
+        RETURN ringfence.conflict_rejection('stale_version', result.resources,
+            ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based');
+    ELSIF attempt->>'approval' IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    result := ringfence.find_conflicts(ringfence.approved_positions(attempt), written, disregards);
+    IF NOT result.has_position AND matched = ANY (result.resources)
+        AND trim('"' FROM attempt #>> '{approval,expected_version}') = attempt #>> '{matched,version}'
+    THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
+    IF result.resources = '{}' THEN
+        RETURN NULL;
+    ELSIF result.has_position THEN
+        RETURN ringfence.conflict_rejection('stale_version', result.resources,
+            ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
+                || ' after the read on which the approval is based, so the write needs a new approval');
+    END IF;
+    RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
+        'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`, '
+        'or for a write with only `If-Match`, with that version in `expected_version`'));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.find_conflicts(
@@ -959,6 +1026,12 @@ BEGIN
     END IF;
     RETURN EXISTS (SELECT FROM ringfence.row_notes WHERE transaction_id = own_id AND old_resource IS NOT NULL AND old_resource IS DISTINCT FROM new_resource);
 END $$;
+
+CREATE FUNCTION ringfence.approved_positions(attempt jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT concat_ws(',', min(value COLLATE "C") FILTER (WHERE kind = 'general'), attempt #>> '{approval,read_positions}',
+        'writer=' || min(value) FILTER (WHERE kind = 'writer'))
+    FROM ringfence.position_items(attempt #>> '{approval,read_positions}')
+$$;
 
 CREATE FUNCTION ringfence.listed_rows(changes ringfence.row_change[]) RETURNS TABLE (place bigint, item ringfence.row_change, entry jsonb)
 LANGUAGE sql STABLE AS $$

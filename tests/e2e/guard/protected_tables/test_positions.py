@@ -1,6 +1,7 @@
 """Every resource that a write touches is checked against the position from which its caller has read it."""
 
 import pytest
+from psycopg.types.json import Jsonb
 from psycopg import DatabaseError
 
 from guard.sql.grants import observe
@@ -319,3 +320,28 @@ def test_migration_updates_the_tables_of_0_1_6_and_keeps_their_versions(empty):
     seen = position(empty)
     empty.execute(EDIT)
     assert outcome(empty, "UPDATE products SET price = price", seen) == STALE
+
+
+@pytest.mark.parametrize("items", ["parent,list", "list,parent", "parent,list,writer", "list,writer,parent"])
+def test_direct_read_counts_as_the_oldest_of_joined_positions(agent, person, seen, items):
+    person.execute("UPDATE products SET price = 1 WHERE id = 2")
+    named = {"parent": f"product/1={seen}", "list": position(agent), "writer": WRITER}
+    joined = [named[each] for each in items.split(",")]
+
+    assert outcome(agent, EDIT + "UPDATE products SET price = 2 WHERE id = 2", *joined) == STALE
+    assert outcome(agent, EDIT, *joined) == OK
+
+
+def test_direct_read_that_a_job_has_inherited_counts_only_for_its_resource(agent, person, seen):
+    person.execute("UPDATE products SET price = 1 WHERE id < 3")
+    sent = [position(agent), f"product/1={seen}", WRITER]
+    assert outcome(agent, EDIT, *sent) == STALE
+    assert outcome(agent, "UPDATE products SET price = 2 WHERE id = 2", *sent) == OK
+
+
+def test_shortened_positions_of_an_approval_keep_their_plain_position(agent, person, seen):
+    person.execute(EDIT)
+    later = position(agent)
+    attempt = Jsonb({"approval": {"read_positions": f"product/2={seen},{later},{WRITER},product/2;1={seen}"}})
+    query = "SELECT general FROM ringfence.parse_positions(ringfence.approved_positions(%s))"
+    assert agent.execute(query, [attempt]).fetchone() == ([later],)
