@@ -55,18 +55,18 @@ oldest_and_newest_in_ci = pytest.mark.parametrize(
 )
 
 
-def _releases_since(version: str) -> list[Release]:
+def releases_since(version: str) -> list[Release]:
     return RELEASES[[release.version for release in RELEASES].index(version) :]
 
 
 def since(version: str) -> pytest.MarkDecorator:
     """Limit a test's `release` fixture to this release and the later ones."""
-    return pytest.mark.parametrize("release", _releases_since(version), ids=str)
+    return pytest.mark.parametrize("release", releases_since(version), ids=str)
 
 
 def matrix_since(version: str) -> pytest.MarkDecorator:
     """Like `since`, but only the newest release is tested on every commit."""
-    return _matrix(_releases_since(version))
+    return _matrix(releases_since(version))
 
 
 def matrix_with(name: str) -> pytest.MarkDecorator:

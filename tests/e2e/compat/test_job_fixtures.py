@@ -11,10 +11,17 @@ from .clock import SOON_AFTER_S, backdated
 from .levels import HOLD, wait_level_raised
 from .releases import matrix_since, matrix_with
 from .transparent.continued_jobs import ContinuedJobs
+from .transparent.guarded_writes import GuardedWrites
 from .transparent.ready_jobs import ReadyJobs
 from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import PAUSED, WaitingJobs
 
+# Each with the first feature level whose fixtures have its file.
+LATER_KINDS = [
+    (13, ContinuedJobs, "continued-jobs.json"),
+    (14, ReadyJobs, "ready-jobs.json"),
+    (15, GuardedWrites, "guarded-writes.json"),
+]
 each_location = pytest.mark.parametrize("location", ["archived", "recent"])
 
 
@@ -61,7 +68,7 @@ def assert_canceled(orchestrator, job):
 @matrix_since("0.1.5")
 def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, records, release, resume):
     histories = [(WaitingJobs, record) for record in records.values()]
-    for level, kind, name in ((13, ContinuedJobs, "continued-jobs.json"), (14, ReadyJobs, "ready-jobs.json")):
+    for level, kind, name in LATER_KINDS:
         if release.level >= level:
             histories += [
                 (kind, each) for each in json.loads((cluster.directory / name).read_text()).values()

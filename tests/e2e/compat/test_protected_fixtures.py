@@ -6,12 +6,12 @@ import psycopg
 import pytest
 from ringfence.guard import migrate
 
+from guard.protected_tables.inventory import PRICE, Inventory
 from guard.protected_tables.support import OK, edit, request, version, write
 from guard.sql.support import judge
 
 from .releases import matrix_since
-
-pytestmark = matrix_since("0.1.5")
+from .state import assert_preserved
 
 
 @pytest.fixture
@@ -30,6 +30,7 @@ def db(postgres, release):
         yield db
 
 
+@matrix_since("0.1.5")
 def test_versions_keys_and_checks_are_kept(db, written):
     versions = written["versions"]
     db.execute("UPDATE notes SET last_seen = '2024-01-02'")
@@ -49,6 +50,7 @@ def test_versions_keys_and_checks_are_kept(db, written):
 
 
 @pytest.mark.matrix
+@matrix_since("0.1.5")
 def test_deleted_and_unprotected_rows_repeat_no_version(db, written):
     db.execute("INSERT INTO notes VALUES (3)")
     db.execute("SELECT ringfence.protect('drafts', 'draft/{id}')")
@@ -57,6 +59,7 @@ def test_deleted_and_unprotected_rows_repeat_no_version(db, written):
 
 
 @pytest.mark.matrix
+@matrix_since("0.1.5")
 def test_a_create_does_not_overwrite_a_row_with_a_slash_in_its_key(db):
     resource, handler = "file/site/blog/a.txt", "UPDATE files SET body = 'new' WHERE path = 'blog/a.txt'"
     assert write(db, request(None, resource), handler)["outcome"] == "stale_version"
@@ -64,8 +67,28 @@ def test_a_create_does_not_overwrite_a_row_with_a_slash_in_its_key(db):
 
 
 @pytest.mark.matrix
+@matrix_since("0.1.5")
 def test_unprotect_removes_the_triggers_of_the_release(db):
     triggers = "SELECT tgname FROM pg_trigger WHERE tgrelid = 'files'::regclass"
     assert db.execute(triggers).fetchall()
     db.execute("SELECT ringfence.unprotect('files')")
     assert not db.execute(triggers).fetchall()
+
+
+@matrix_since("0.1.8")
+def test_shown_columns_are_kept(db, written):
+    summary = {name: member for name, member in written["summary"].items() if name in ("tables", "rows")}
+    assert_preserved(summary, Inventory(db, creates=False).summary(PRICE))
+
+
+@pytest.mark.matrix
+@matrix_since("0.1.8")
+def test_a_write_with_an_approved_summary_asks_once_more(db, written):
+    """Loading the dump counts as a restore, which outdates a summary."""
+    inventory = Inventory(db, creates=False)
+    for each in written["approved"]:
+        attempt, handler = each["attempt"], each["handler"]
+        with db.transaction(force_rollback=True):
+            assert inventory.run(attempt, handler)["outcome"] != OK
+            del attempt["approval"]
+            assert inventory.run(inventory.approve(attempt, handler), handler)["outcome"] == OK

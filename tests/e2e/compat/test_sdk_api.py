@@ -7,7 +7,7 @@ import pytest
 
 from harness import REPOSITORY
 
-from .releases import matrix_since, only
+from .releases import matrix_since, only, releases_since
 from .sdk_api import python_changes, typescript_changes
 
 # Reported changes that break no caller of 0.1.1, as {glob pattern: reason}.
@@ -74,19 +74,22 @@ ACCEPTED_0_1_7 = {
     "*Routes: removed or changed: etag(*": "Its `resource` can also be null.",
     "RouteTable: removed or changed: *direct?: string): *": "`direct` can also be true.",
 }
+ACCEPTED_0_1_8: dict[str, str] = {}
+# An entry also holds for the earlier releases.
 ACCEPTED = {
-    "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
-    "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
-    "0.1.3": ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
-    "0.1.4": ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
+    "0.1.1": ACCEPTED_0_1_1,
+    "0.1.2": ACCEPTED_0_1_2,
+    "0.1.3": ACCEPTED_0_1_3,
+    "0.1.4": ACCEPTED_0_1_4,
     "0.1.5": ACCEPTED_0_1_5,
+    "0.1.6": ACCEPTED_0_1_6,
+    "0.1.7": ACCEPTED_0_1_7,
+    "0.1.8": ACCEPTED_0_1_8,
 }
 
 
 def assert_accepted(release, changes):
-    accepted = ACCEPTED_0_1_7
-    if release.version != "0.1.7":
-        accepted = accepted | ACCEPTED_0_1_6 | ACCEPTED.get(release.version, {})
+    accepted = [glob for each in releases_since(release.version) for glob in ACCEPTED[each.version]]
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 

@@ -12,6 +12,7 @@ from .releases import matrix_since, only
 from .shop import Write
 from .stored import at_both_levels
 from .transparent.continued_jobs import ContinuedJobs
+from .transparent.guarded_writes import GuardedWrites
 from .transparent.history import History
 from .transparent.jobs import StrictJobs
 from .transparent.owners import Owners
@@ -75,6 +76,23 @@ def test_jobs_keep_their_ids_budgets_approvals_and_private_scopes(resume, releas
 @at_both_levels
 def test_ready_jobs_keep_their_options_and_approvals_keep_their_positions(resume, release):
     resume(ReadyJobs, release.read_json("ready-jobs.json.xz"))
+
+
+@matrix_since("0.1.8")
+@at_both_levels
+def test_read_positions_summaries_and_unapplied_calls_are_kept(resume, release):
+    resume(GuardedWrites, release.read_json("guarded-writes.json.xz"))
+
+
+@pytest.mark.matrix
+@matrix_since("0.1.8")
+def test_a_run_from_before_positions_still_gets_none(recent, release, written, tmp_path, cleanup):
+    run = release.read_json("run-without-positions.json")
+    upstreams = Upstreams(recent, cleanup, tmp_path)
+    gateway = upstreams.gateway("gateway", written["config"], run["tenant"]).start()
+    write = Write("/guarded/orders/earlier", method="PUT")
+    write.send(gateway, Api(recent.urls, run["token"])).raise_for_status()
+    assert "ringfence-read-position" not in upstreams.shop.writes[-1].headers
 
 
 @only("0.1.7")

@@ -15,6 +15,7 @@ from .sdks import AGENTS
 from .shop import assert_replays
 from .transparent.actors import new_record
 from .transparent.continued_jobs import ContinuedJobs
+from .transparent.guarded_writes import GuardedWrites
 from .transparent.history import History
 from .transparent.jobs import StrictJobs
 from .transparent.load import TransparentLoad
@@ -35,6 +36,7 @@ KINDS = {
     WaitingJobs: 12,
     ContinuedJobs: 13,
     ReadyJobs: 14,
+    GuardedWrites: 15,
 }
 
 

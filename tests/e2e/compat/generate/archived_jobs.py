@@ -8,6 +8,7 @@ from harness import Cluster
 from ..replication import CONFIG, append_entries
 from ..transparent.actors import Actors, new_record
 from ..transparent.continued_jobs import ContinuedJobs
+from ..transparent.guarded_writes import GuardedWrites
 from ..transparent.ready_jobs import ReadyJobs
 from ..transparent.upstreams import Upstreams
 from ..transparent.waiting_jobs import WaitingJobs
@@ -20,6 +21,7 @@ KINDS: dict[str, type[Actors]] = {
     "jobs": WaitingJobs,
     "continued-jobs": ContinuedJobs,
     "ready-jobs": ReadyJobs,
+    "guarded-writes": GuardedWrites,
 }
 # A test build then archives a job when it ends, and not after a thousand others that would fill the fixture.
 SMALL_CACHE = "RINGFENCE_SMALL_ARCHIVE_CACHE"

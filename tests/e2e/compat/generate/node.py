@@ -9,13 +9,15 @@ from harness.gateway import MockUpstream
 
 from .. import client_frames
 from ..framing import frame, varint
+from ..levels import HOLD, levels
 from ..mcp import Mcp
 from ..replication import CONFIG, append_entries, snapshots
 from ..sdks import SDKS, run_agent, run_worker
 from ..state import replay, visible_state
 from ..targets import approve_release
+from ..waiters import Waiters
 from ..webhooks import send_webhooks
-from ..workload import Workload
+from ..workload import HOUR_MS, Workload
 from . import features, guards
 from .build import Build
 from .files import pack, pack_node, write_bytes, write_json
@@ -30,7 +32,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         gateways, transparent = GatewayFixtures(cluster, stack), TransparentFixtures(cluster, stack)
         node = cluster.nodes[0]
         send_webhooks(node, receiver)
-        cluster.start()
+        _write_run_without_positions(cluster, output)
         write_bytes(output / "openapi.json.xz", node.get("/openapi.json").content)
         # The workload runs twice, so that its results are in the snapshot and in the log.
         in_snapshot = Workload(cluster.operator, "snapshot").run().recover().assign().replace().resolve()
@@ -74,12 +76,27 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         requests = [r | {"retry": replay(cluster.urls, r)} for each in workloads.values() for r in each.keyed]
         write_json(output / "keyed-requests.json.xz", requests)
         _write_client_frames(node, in_log, output)
-        in_log.enqueue("app/eu/waiting")
+        waiters = stack.enter_context(closing(Waiters(cluster)))
+        waiters.leave("queue")
         cluster.cli("cluster", "backup", output / "cluster.backup")
 
 
 def wait_signed(node: Node) -> None:
     wait_until("all audit records are signed", lambda: node.metric("ringfence_audit_unsigned_records") == 0)
+
+
+def _write_run_without_positions(cluster: Cluster, output: Path) -> None:
+    """Start the cluster with a run that was active when level 15 began."""
+    [node], tenant = cluster.nodes, "snapshot-transparent"
+    node.config[HOLD] = 14
+    body = {"name": "earlier", "lifetime_ms": 24 * HOUR_MS}
+    run = cluster.start().role("orchestrator", tenant=tenant).call("POST", "/v1/runs", body)
+    write_json(output / "run-without-positions.json", {"tenant": tenant, "token": run["token"]})
+
+    node.stop()
+    del node.config[HOLD]
+    node.start().wait_ready()
+    wait_until("the level has risen", lambda: min(levels(cluster)) > 14)
 
 
 def _write_audit_export(cluster: Cluster, auditor: Api, archive: Path) -> None:

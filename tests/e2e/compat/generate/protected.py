@@ -6,6 +6,7 @@ from pathlib import Path
 import psycopg
 
 from guard.protected_tables import support
+from guard.protected_tables.inventory import DELETE, PRICE, Inventory
 from guard.protected_tables.support import edit, request, version
 from guard.sql.support import value
 from harness import Postgres
@@ -62,6 +63,13 @@ def write(build: Build, _scratch: Path, output: Path) -> None:
             versions = {resource: version(db, resource) for resource in resources}
             assert all(versions.values()) and all(retired.values()), (versions, retired)
 
+            inventory = Inventory(db)
+            approved = [
+                {"handler": handler, "attempt": inventory.approve(inventory.attempt(held), handler)}
+                for handler, held in ((PRICE, "device/**"), (DELETE, "port/**"))
+            ]
+            summary = inventory.summary(PRICE)
+
         write_bytes(output / "protected.sql.xz", dump(postgres, dsn))
     written = {"attempt": attempt, "escaped": escaped, "versions": versions, "retired": retired}
-    write_json(output / "protected.json", written)
+    write_json(output / "protected.json", written | {"approved": approved, "summary": summary})

@@ -7,6 +7,7 @@ from harness import Cluster
 
 from ..transparent.actors import Actors, new_record
 from ..transparent.continued_jobs import ContinuedJobs
+from ..transparent.guarded_writes import GuardedWrites
 from ..transparent.history import History
 from ..transparent.jobs import StrictJobs
 from ..transparent.owners import Owners
@@ -28,6 +29,7 @@ KINDS: dict[str, type[Actors]] = {
     "waiting-jobs": WaitingJobs,
     "continued-jobs": ContinuedJobs,
     "ready-jobs": ReadyJobs,
+    "guarded-writes": GuardedWrites,
 }
 
 

@@ -18,6 +18,7 @@ from .presets import PRESETS, SECRET_FILES
 
 STATEFUL_LEVEL = 11
 GUARDED_LEVEL = 14
+SUMMARIES_LEVEL = 15
 # The fixtures pin the digest of `write`, so its definition must not change.
 TOOLS = [
     {"name": "read", "inputSchema": {"type": "object"}},
@@ -69,6 +70,8 @@ class Upstreams:
             config += Path(__file__).with_name("stateful.toml").read_text()
         if min(levels(self._cluster)) >= GUARDED_LEVEL:
             config += Path(__file__).with_name("guarded.toml").read_text()
+        if min(levels(self._cluster)) >= SUMMARIES_LEVEL:
+            config += Path(__file__).with_name("summaries.toml").read_text()
         for preset in PRESETS:
             text = preset_config(binaries, preset)
             config += text[text.index("\n[upstreams.") :]
