@@ -33,6 +33,7 @@ LONGEST_FIRST = [
     "jobs/soak",
     "jobs/together",
     "docs/guides",
+    "compat/programs",
     "guard/sql",
     "gateway/chaos",
     "gateway/chaos/keyless",

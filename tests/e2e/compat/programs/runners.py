@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from xml.etree import ElementTree
 
-# The check of a release runs four suites at once. On two slow cores, one of them can take a quarter hour.
-TIMEOUT_S = 1800
+# The check of a release runs four suites at once. On two slow cores, a large one can take most of an hour.
+TIMEOUT_S = 7200
 CLEANUP_TIMEOUT_S = 30
 
 

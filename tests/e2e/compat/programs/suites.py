@@ -1,101 +1,96 @@
-"""Divides each release's tests into suites of at most about a minute."""
+"""The suites that run a release's programs, and those that replay the latest release's tests."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..releases import RELEASES, Release
+from ..releases import RELEASES, releases_since
 from .runners import Result, run_node, run_pytest
+from .tree import files
+
+LATEST = RELEASES[-1]
+TYPESCRIPT = "sdk/typescript/test"
 
 
 @dataclass(frozen=True)
 class Suite:
-    """Test files by their glob patterns, separated by spaces. `keyword` is pytest's `-k` expression."""
+    """Test files by their glob patterns in a release's tree, and further options of pytest."""
 
     name: str
-    directory: str
-    patterns: str
-    keyword: str = ""
-    # 0.1.0 had no SDKs.
-    since: str = "0.1.1"
-    until: str = RELEASES[-1].version
-
-    def releases(self) -> list[Release]:
-        versions = [release.version for release in RELEASES]
-        return RELEASES[versions.index(self.since) : versions.index(self.until) + 1]
-
-    def files(self, tree: Path) -> list[Path]:
-        directory = tree / self.directory
-        return sorted({file for pattern in self.patterns.split() for file in directory.glob(pattern)})
+    patterns: Sequence[str]
+    options: Sequence[str] = ()
 
     def run(self, tree: Path, bin_dir: Path) -> list[Result]:
-        files = self.files(tree)
-        assert files, f"no file in {self.directory} matches {self.patterns}"
-        if self.directory == TYPESCRIPT:
-            return [result for file in files for result in run_node(tree, file, bin_dir)]
-        keyword = " and ".join(filter(None, [self.keyword, f"not ({SOAKS})"]))
-        return run_pytest(tree, [*files, "-k", keyword], bin_dir)
+        found = sorted({file for pattern in self.patterns for file in tree.glob(pattern)})
+        assert found, f"no file matches {self.patterns}"
+        if found[0].is_relative_to(tree / TYPESCRIPT):
+            return [result for file in found for result in run_node(tree, file, bin_dir)]
+        return run_pytest(tree, [*found, *self.options], bin_dir)
 
 
-# These paths are in a release's tree. Up to 0.1.7, its tests were not grouped by the manual's parts.
-ADDITIONS = "tests/e2e/additions"
-CLIENT = "tests/e2e/sdk_python"
-CONFORMANCE = "tests/e2e/conformance"
-EXAMPLES = "tests/e2e/sdk_examples"
-GUARD = "tests/e2e/sdk_guard"
-GUIDES = "tests/e2e/docs/guides"
-TYPESCRIPT = "sdk/typescript/test"
-# Each keyword selects one to three of the conformance services.
-ADAPTERS = "django fastapi_sql fastapi python express prisma fastify typescript"
-JOB_MODULES = "test_property test_clients test_python test_routes test_steps test_stale test_takeover"
-# These cases run thousands of jobs, which exceeds a suite's time limit. The current long suite has them too.
-SOAKS = "test_property and long"
+# `test_harness.py` tests the fixture that runs the programs.
+_GUIDES, _NO_HARNESS = ["tests/e2e/docs/guides/test_*.py"], ["-k", "not test_harness"]
+# The cases that the release itself ran on every commit.
+GUIDES = Suite("guides", _GUIDES, [*_NO_HARNESS, "-m", "not long"])
+# Up to 0.1.7, the tests were not grouped by the manual's parts.
+_AGENTS = ["tests/e2e/sdk_examples/test_*.py", "tests/e2e/jobs/examples/test_*.py"]
+_SERVICES = ["tests/e2e/sdk_guard/test_*.py", "tests/e2e/guard/python_sdk/test_*.py"]
 
+_READMES, _QUICKSTART = "tests/e2e/additions/test_readmes.py", "tests/e2e/docs/test_quickstart.py"
+# From 0.1.8, the README does not show the output of `takeover.py`, and the release's own test has it.
+_OWN_TAKEOVER = ["-k", "(test_readmes and not test_takeover) or prints_what or takeover_example"]
 
-def _split(name: str, directory: str, patterns: str, keywords: str, **releases: str) -> list[Suite]:
-    """Return a suite for each keyword, and one for the remaining tests. Each test is in exactly one."""
-    suites = []
-    earlier: list[str] = []
-    for keyword in keywords.split():
-        expression = " and ".join([*earlier, keyword])
-        suites.append(Suite(f"{name}-{keyword}", directory, patterns, expression, **releases))
-        earlier.append(f"not {keyword}")
-    return [*suites, Suite(f"{name}-other", directory, patterns, " and ".join(earlier), **releases)]
+# A release's own tests start its programs and check their output. 0.1.0 had no SDKs.
+PROGRAMS = {
+    (release.version, suite.name): (release, suite)
+    for suite, releases in [
+        (GUIDES, [LATEST]),
+        (Suite("guides-long", _GUIDES, [*_NO_HARNESS, "-m", "long"]), [LATEST]),
+        (Suite("guides", _GUIDES, _NO_HARNESS), releases_since("0.1.2")[:-1]),
+        (Suite("guides-types", ["tests/e2e/docs/test_programs.py"]), releases_since("0.1.2")),
+        (Suite("guides-fragments", ["tests/e2e/additions/test_fragments.py"]), releases_since("0.1.1")[:1]),
+        (
+            Suite("readmes", [_READMES]),
+            [each for each in RELEASES[1:] if each not in releases_since("0.1.8")],
+        ),
+        (Suite("readmes", [_READMES, _QUICKSTART], _OWN_TAKEOVER), releases_since("0.1.8")),
+        (Suite("example-agents", _AGENTS), releases_since("0.1.1")),
+        (Suite("example-services", _SERVICES), releases_since("0.1.1")),
+    ]
+    for release in releases
+}
 
-
-SUITES = [
-    Suite("python-once", CLIENT, "test_once*.py"),
-    Suite("python-leases", CLIENT, "test_leases.py test_asyncio.py test_jobs.py"),
-    Suite("python-api", CLIENT, "test_api.py test_adapters.py test_transparent.py"),
-    Suite("python-failures", CLIENT, "test_failures.py test_processes.py"),
-    Suite("python-concurrency", CLIENT, "test_concurrency.py", since="0.1.2"),
-    Suite("python-assignments", CLIENT, "test_assignments.py test_redeliveries.py", since="0.1.3"),
-    Suite("python-retries", CLIENT, "test_retries.py", since="0.1.3"),
-    Suite("python-revocations", CLIENT, "test_revocations.py", since="0.1.7"),
-    Suite("python-uploads", CLIENT, "test_uploads.py", since="0.1.4"),
-    *_split(
-        "python-strict", CLIENT, "strict/test_*.py", "test_property test_steps", since="0.1.4", until="0.1.4"
+# The directories whose tests use the SDKs, the guards or the API. Each subdirectory is a suite.
+REPLAYED = [
+    "sdk/python/tests",
+    *(
+        f"tests/e2e/{name}"
+        for name in ("leases", "guard", "jobs", "approvals/rules", "operating/sdk_rotation")
     ),
-    *_split("jobs", "tests/e2e/jobs", "test_*.py", JOB_MODULES, since="0.1.5"),
-    *_split("agent-jobs", "tests/e2e/agent_jobs", "test_*.py", "test_rule test_adapters", since="0.1.5"),
-    Suite("sql-protect", "tests/e2e/protect", "test_*.py", since="0.1.5"),
-    *_split("python-protected", GUARD, "protected/test_*.py", "django", since="0.1.5"),
-    Suite("python-stacks", GUARD, "differential/test_*.py", since="0.1.6"),
-    *_split("together", "tests/e2e/together", "test_*.py", "test_table", since="0.1.6"),
-    Suite("habits", "tests/e2e/habits", "test_*.py", since="0.1.7"),
-    Suite("queues", "tests/e2e/queues", "test_*.py", since="0.1.7"),
-    Suite("python-guard", GUARD, "library/test_*.py"),
-    Suite("python-pytest", EXAMPLES, "test_pytest_plugin.py"),
-    Suite("python-frameworks", EXAMPLES, "test_frameworks.py", since="0.1.2"),
-    Suite("typescript-client", TYPESCRIPT, "*.test.js"),
-    Suite("typescript-guard", TYPESCRIPT, "guard/*.test.js"),
-    Suite("typescript-prisma", TYPESCRIPT, "guard/prisma.js", since="0.1.2"),
-    Suite("typescript-tenants", "tests/e2e/prisma", "test_tenants.py", "(matrix or not long)", since="0.1.6"),
-    Suite("rotation", "tests/e2e/sdk_rotation", "test_*.py", since="0.1.3"),
-    *_split("services", GUARD, "test_*.py", "fastapi django"),
-    *_split("agents", EXAMPLES, "test_agents.py", "langgraph"),
-    *_split("conformance", CONFORMANCE, "test_*.py", ADAPTERS, since="0.1.2"),
-    *_split("guides", GUIDES, "test_*.py", "guard_python guard_ typescript run_once", since="0.1.2"),
-    Suite("guides-types", "tests/e2e/docs", "test_programs.py", since="0.1.2"),
-    Suite("guides-fragments", ADDITIONS, "test_fragments.py", until="0.1.1"),
-    Suite("readmes", ADDITIONS, "test_readmes.py"),
 ]
+NOT_REPLAYED = {
+    "tests/e2e/guard/applications": "It installs whole applications.",
+    "tests/e2e/guard/applications/python": "It installs whole applications.",
+    "tests/e2e/guard/python_sdk": "It is the suite `example-services`.",
+    "tests/e2e/guard/python_sdk/protected/django_project": "Its parent runs it with Django's test runner.",
+    "tests/e2e/guard/python_sdk/protected/django_shop": "Its parent runs it with Django's test runner.",
+    "tests/e2e/jobs/examples": "It is the suite `example-agents`.",
+}
+# This leaves out the soaks, and the cases that need more tools than CI has.
+_SHORT = ["-m", "matrix or not long"]
+
+
+def _replayed_suites() -> list[Suite]:
+    paths = [Path(path) for area in REPLAYED for path in files(LATEST, area)]
+    directories = {str(path.parent) for path in paths if path.match("test_*.py")} - NOT_REPLAYED.keys()
+    return [
+        *(
+            Suite(each.removeprefix("tests/e2e/"), [f"{each}/test_*.py"], _SHORT)
+            for each in sorted(directories)
+        ),
+        Suite("sdk/typescript", [f"{TYPESCRIPT}/*.test.js"]),
+        Suite("sdk/typescript/guard", [f"{TYPESCRIPT}/guard/*.test.js"]),
+    ]
+
+
+TESTS = {suite.name: suite for suite in _replayed_suites()}

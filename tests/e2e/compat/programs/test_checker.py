@@ -3,6 +3,7 @@
 import pytest
 
 from .exceptions import ExpectedFailure, problems
+from .moves import follow_moves
 from .runners import Result, run_node, run_pytest
 
 PASSED = Result("other", None)
@@ -80,3 +81,15 @@ def test_node_reports_failed_tests_and_hooks(tmp_path):
 def test_early_exit_of_node_is_a_failure(tmp_path):
     with pytest.raises(AssertionError, match="did not complete"):
         node(tmp_path, NODE_TESTS + 'it("exits", () => process.exit(0));')
+
+
+def test_a_move_changes_whole_module_paths_in_tests_only(tmp_path):
+    source = "from ringfence._log import a\nfrom ringfence._logic import b\n"
+    test, example = tmp_path / "tests/e2e/test_a.py", tmp_path / "examples/a.py"
+    for file in (test, example):
+        file.parent.mkdir(parents=True)
+        file.write_text(source)
+
+    follow_moves(tmp_path, {"ringfence._log": "ringfence._common.log"})
+    assert test.read_text() == "from ringfence._common.log import a\nfrom ringfence._logic import b\n"
+    assert example.read_text() == source
