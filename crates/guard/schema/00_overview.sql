@@ -23,6 +23,7 @@
 --  16. The content of a summary
 --  17. The rows and values in a seal
 --  18. Rules on deletions
+--  19. Protecting a schema
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

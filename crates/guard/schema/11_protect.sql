@@ -70,7 +70,8 @@ BEGIN
     FROM ringfence.history;
     UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
     PERFORM ringfence.ensure_seal_key();
-    PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected WHERE number = table_number;
+    PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
+    WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
 END $$;
 
 -- Removes a table's triggers and functions, and the change records that no other table needs. It takes a name, so that it also works

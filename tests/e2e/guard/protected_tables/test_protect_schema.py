@@ -1,0 +1,134 @@
+"""`protect_schema` derives every table's protection from the catalog."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from guard.sql.grants import await_block
+from guard.sql.support import value
+
+from .support import version, warnings_of
+
+SHOP = """
+    SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables; DROP TABLE notes, comments;
+    CREATE TABLE orders (region text, id integer, state text, seen date, sold integer, PRIMARY KEY (region, id));
+    CREATE TABLE lines (id integer PRIMARY KEY, number integer NOT NULL, area text NOT NULL,
+        FOREIGN KEY (number, area) REFERENCES orders (id, region) ON DELETE CASCADE, UNIQUE (id, number, area));
+    CREATE TABLE taxes (id integer PRIMARY KEY, line integer NOT NULL, n integer, a text,
+        FOREIGN KEY (line, n, a) REFERENCES lines (id, number, area) ON DELETE CASCADE);
+    CREATE TABLE remarks (id integer PRIMARY KEY, line integer NOT NULL REFERENCES lines ON DELETE CASCADE);
+    CREATE TABLE "Tag" (id uuid PRIMARY KEY, parent uuid REFERENCES "Tag") PARTITION BY HASH (id);
+    CREATE TABLE all_tags PARTITION OF "Tag" FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+    CREATE TABLE related (tag uuid REFERENCES "Tag", other uuid REFERENCES "Tag");
+    CREATE TABLE log (line text); CREATE VIEW open_orders AS TABLE orders;
+    INSERT INTO orders VALUES ('eu', 1)"""
+PARTS = ["lines.number", "taxes.line", "remarks.line", "related.tag"]
+ORDER = "shop/orders/eu/1"
+
+
+@pytest.fixture
+def shop(person):
+    person.execute(SHOP)
+    return person
+
+
+def call(**arguments):
+    arguments = {"parts": PARTS, "exclude": ["log"]} | arguments
+    named = (f"{name} => {psycopg.sql.quote(each)}" for name, each in arguments.items())
+    return f"SELECT * FROM ringfence.protect_schema('shop', {', '.join(named)})"
+
+
+def changed(database, **arguments):
+    rows = database.execute(call(**arguments))
+    return [name.removeprefix("public.") for name, _, is_changed in rows if is_changed]
+
+
+def test_each_table_gets_its_own_template_or_that_of_its_parent(shop):
+    notice = "public.remarks has its own resources, because its foreign key lacks the key of shop/orders/{area}/{number}"
+    assert warnings_of(shop, call()) == notice
+    assert [row[:2] for row in shop.execute(call())] == [
+        ('public."Tag"', "shop/Tag/{id}"),
+        ("public.lines", "shop/orders/{area}/{number}"),
+        ("public.orders", "shop/orders/{region}/{id}"),
+        ("public.related", "shop/Tag/{tag}"),
+        ("public.remarks", "shop/remarks/{id}"),
+        ("public.taxes", "shop/orders/{a}/{n}"),
+    ]
+
+    seen = version(shop, ORDER)
+    shop.execute("INSERT INTO lines VALUES (1, 1, 'eu'); INSERT INTO taxes VALUES (1, 1, 1, 'eu')")
+    assert version(shop, ORDER) == seen + 2
+
+
+def test_a_cascade_into_an_excluded_table_gets_a_warning(shop):
+    warnings = warnings_of(shop, call(parts=["related.tag"], exclude=["log", "taxes"]))
+    assert "cascade to public.taxes," in warnings and "public.remarks" not in warnings
+
+
+def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
+    options = {
+        "ignore": ["orders.seen"],
+        "independent": ["orders.sold"],
+        "show": ["orders.state", "orders.id"],
+    }
+    assert len(changed(shop)) == 6 and changed(shop, **options) == ["orders"]
+    installed = "SELECT ignore, independent, show FROM ringfence.installed_recorders() WHERE show <> '{}'"
+    assert shop.execute(installed).fetchall() == [(["seen"], ["sold"], ["state", "id"])]
+
+    seen = version(shop, ORDER)
+    shop.execute("ALTER TABLE orders ADD note text")
+    assert changed(shop, **options) == [] and version(shop, ORDER) == seen
+
+    shop.execute("""CREATE TABLE new (id integer PRIMARY KEY); ALTER TABLE remarks ALTER id TYPE text;
+        ALTER TABLE lines DISABLE TRIGGER ringfence_record; DROP TABLE taxes""")
+    assert changed(shop, parts=["lines.number", "related.tag"], **options) == ["lines", "new", "remarks"]
+    assert version(shop, ORDER) > seen
+
+
+def test_only_the_named_schema_is_protected(shop):
+    shop.execute("CREATE SCHEMA other; CREATE TABLE other.items (id integer PRIMARY KEY)")
+    with shop.transaction(force_rollback=True):
+        assert changed(shop, parts=[], exclude=[], schema="other") == ["other.items"]
+    assert "other.items" not in changed(shop)
+    shop.execute("DROP SCHEMA other CASCADE")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"parts": [], "exclude": []}, r"log \(no foreign key\); related \(related.other or related.tag\)"),
+        ({"exclude": ["log", "logs"]}, "no table logs"),
+        ({"show": ["orders.name", "log.line"]}, "no column log.line or orders.name"),
+        ({"parts": [*PARTS, "related.other"]}, "exactly one resource"),
+        ({"parts": [*PARTS, "orders.state"]}, "state is not a foreign key"),
+        ({"parts": [*PARTS, "Tag.parent"]}, "parent can be null"),
+        ({"ignore": ["taxes.n"]}, "a column of the template cannot be ignored"),
+        ({"schema": "none"}, "no schema none"),
+        ({"ignore": None}, "an argument is null"),
+    ],
+)
+def test_an_invalid_call_gets_advice_and_changes_nothing(shop, arguments, message):
+    with pytest.raises(psycopg.DatabaseError, match=message) as error:
+        shop.execute(call(**arguments))
+    assert error.value.sqlstate == "RF400"
+    assert value(shop, "SELECT count(*) FROM ringfence.protected_tables") == 0
+
+
+def test_resources_are_never_renamed(shop):
+    shop.execute("SELECT ringfence.protect('remarks', 'remark/{id}')")
+    with pytest.raises(psycopg.DatabaseError, match=r"already protected as remark/\{id\}"):
+        changed(shop)
+    assert "remarks" not in changed(shop, parts=["related.tag"], exclude=["log", "remarks"])
+
+
+def test_people_write_to_other_tables_while_one_is_busy(shop, connect):
+    slow, person = connect(), connect()
+    with ThreadPoolExecutor(1) as threads:
+        with slow.transaction():
+            slow.execute("DELETE FROM taxes")
+            protecting = threads.submit(changed, shop)
+            await_block(slow, shop.info.backend_pid)
+            person.execute("SET lock_timeout = '20s'; UPDATE orders SET state = 'paid'")
+            assert not protecting.done()
+        assert len(protecting.result()) == 6
