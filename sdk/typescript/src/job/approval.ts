@@ -10,18 +10,23 @@ import {
   Forbidden,
   hasCode,
   LeaseLost,
+  RingfenceError,
   Stale,
   STOP_ATTEMPT,
 } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import { quoted } from "../common/text.js";
 import { now, sleep } from "../common/time.js";
+import type { Operation } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
 import { isRunOver } from "../lease/keeper.js";
 import { problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
+import { findByKey } from "../transport/operations.js";
 
 export const STATEMENT = "Ringfence-Approval";
+/** Has the fingerprint of a denied command, for which a guard need not make another summary. */
+export const DENIED = "Ringfence-Denied";
 const ONE_VERSION = /^(?:W\/)?"?([^",*\s]+)"?$/;
 const RETRY_MS = 250;
 
@@ -71,6 +76,37 @@ export async function claimFor(
     read_positions,
   };
   return withSummary ? { ...claim, summary: problem.summary } : claim;
+}
+
+/** Returns the key's request for approval, if it has a summary. */
+export async function summarizedRequest({ run }: TakenLease, key: string): Promise<Operation | undefined> {
+  const operation = await findByKey(run, key).catch(ignoreClusterError);
+  return operation?.summary ? operation : undefined;
+}
+
+/** Starts an approved operation by repeating its claim, and returns its statement. */
+export async function startApproved({ run }: TakenLease, operation: Operation): Promise<string | undefined> {
+  const { key, resource, action, command, expected_version, further_actions, covers } = operation;
+  const { read_positions, summary } = operation;
+  const claim = {
+    resource,
+    action,
+    command,
+    expected_version,
+    further_actions,
+    covers,
+    read_positions,
+    summary,
+  };
+
+  const claimed = await run.createOperation(key, claim).catch(ignoreClusterError);
+  if (claimed?.state !== "running" || !claimed.approval) return undefined;
+  return (await run.getApproval(claimed.approval).catch(ignoreClusterError))?.statement ?? undefined;
+}
+
+/** A failure only costs a dry run, after which the usual claim reports it. */
+function ignoreClusterError(error: unknown): undefined {
+  if (!(error instanceof RingfenceError)) throw error;
 }
 
 /** Requests an approval, or continues the key's request. Throws `ApprovalPending` or `ApprovalDenied`. */

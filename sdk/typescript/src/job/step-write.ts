@@ -1,13 +1,21 @@
 import { ApprovalDenied, ApprovalPending, hasCode, OutcomeUnknown, StepError } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import { now, sleep } from "../common/time.js";
-import type { HistoryEntry } from "../common/types.js";
+import type { HistoryEntry, Operation } from "../common/types.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import { findByKey } from "../transport/operations.js";
 import { addAdvice } from "./advice.js";
-import { claimFor, obtain, STATEMENT } from "./approval.js";
+import {
+  type Claim,
+  claimFor,
+  DENIED,
+  obtain,
+  startApproved,
+  STATEMENT,
+  summarizedRequest,
+} from "./approval.js";
 import { type Finding, findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
 import type { Access } from "./lookup.js";
 import type { Resend } from "./observer.js";
@@ -33,6 +41,8 @@ export class StepWrite {
   #isKeyUsed = false;
   /** Whether the last request to a guard may have taken effect, although no response has shown it. */
   #isUnanswered = false;
+  /** Whether the request has the statement of an earlier send, whose command may have been another. */
+  #hasEarlierStatement = false;
 
   constructor(
     private readonly recorder: Recorder,
@@ -47,15 +57,29 @@ export class StepWrite {
     const wait = { deadline: now() + (adapter.approvalWaitMs ?? 0), signal };
     const mayAsk = hasGuardApprovals && adapter.approvalWaitMs !== undefined && !headers.has(STATEMENT);
     let roundsLeft = mayAsk ? MAX_APPROVAL_ROUNDS : 0;
+    this.#hasEarlierStatement = false;
+    const earlier = mayAsk && hasSummaries ? await this.#skipKnownDryRun(request) : undefined;
 
     for (;;) {
       const response = await this.#sendUntilAnswered(adapter, request);
+      if (this.#rejectsEarlierStatement(response) && this.finding?.kind === "rejected") {
+        // A 412 would end the approval. The dry run shows first whether a larger request must replace it.
+        this.finding = findingOf(this.entry!, "rejected");
+        this.#hasEarlierStatement = false;
+        headers.delete(STATEMENT);
+        await response.arrayBuffer().catch(() => undefined);
+        continue;
+      }
       const claim =
         roundsLeft-- > 0 &&
         this.finding?.kind === "rejected" &&
         (await claimFor(request, response, hasSummaries));
       if (!claim) return response;
 
+      // A guard that skips its dry run does not find the actions that depend on the rows.
+      if (headers.has(DENIED) && !claim.summary)
+        claim.further_actions = earlier?.further_actions as Claim["further_actions"];
+      headers.delete(DENIED);
       await this.#report();
       const { kind, statement } = await obtain(lease, this.entry!.key, claim, wait).catch((error) => {
         if (error instanceof ApprovalPending || error instanceof ApprovalDenied)
@@ -68,6 +92,34 @@ export class StepWrite {
       if (kind === "approved") roundsLeft = 0;
       if (statement) headers.set(STATEMENT, statement);
     }
+  }
+
+  /**
+   * Prepares a write whose earlier send has led to a request with a summary, and returns that request. Only the guard can
+   * tell whether the command is still the same, so each case leaves that comparison to it.
+   */
+  async #skipKnownDryRun(request: Prepared): Promise<Operation | undefined> {
+    const [{ entry }, { lease }, { headers }] = [this, this.recorder, request.init];
+    if (this.#isKeyUsed || entry?.outcome !== "not_done" || entry.target !== targetOf(request))
+      return undefined;
+    const earlier = await summarizedRequest(lease, entry.key);
+
+    if (earlier?.cancel_reason === "approval_denied") {
+      headers.set(DENIED, earlier.fingerprint);
+    } else if (earlier?.state === "canceled") {
+      // This key can get no further approval, so the dry run is made under the next one.
+      this.finding = findingOf(entry, "spent");
+    } else if (earlier?.state === "queued") {
+      const statement = await startApproved(lease, earlier);
+      this.#hasEarlierStatement = Boolean(statement);
+      if (statement) headers.set(STATEMENT, statement);
+    }
+    return earlier;
+  }
+
+  /** Returns whether the statement may be for another command or other rows, so that a dry run is needed after all. */
+  #rejectsEarlierStatement({ status }: Response): boolean {
+    return this.#hasEarlierStatement && (status === 409 || status === 412);
   }
 
   /** Resends the write of a tool call, which has no retries of its own, and whose failure costs a reply of the model. */
@@ -177,7 +229,7 @@ export class StepWrite {
     this.#isKeyUsed = true;
     request.init.headers.set("Idempotency-Key", this.entry!.key);
     const response = await adapter.send(request);
-    if (!(await this.resend?.(response))) return response;
+    if (this.#rejectsEarlierStatement(response) || !(await this.resend?.(response))) return response;
 
     await response.arrayBuffer();
     // A rejection by the upstream, unlike one by a guard or the gateway itself, has spent the key.

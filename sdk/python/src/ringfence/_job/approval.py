@@ -6,6 +6,7 @@ approved, and ends it according to the step's events.
 
 import math
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -14,11 +15,15 @@ from .._common.types import Json, present
 from .._lease.lease import RETRY_S
 from .._request.responses import field_of
 from .._transport.api import wait_for_approval
+from .._transport.operations import find
 from .._transport.session import Session
 from ..errors import ApprovalDenied, ApprovalPending, Error, Forbidden, Stale, Unauthorized
 from .job import StrictJob
 
 STATEMENT = "Ringfence-Approval"
+# Has the fingerprint of a denied command, for which a guard need not make another summary.
+DENIED = "Ringfence-Denied"
+_OPTIONAL_FIELDS = ("expected_version", "further_actions", "covers", "read_positions", "summary")
 _ONE_VERSION = re.compile(r'(?:W/)?"?([^",*\s]+)"?')
 
 
@@ -45,6 +50,28 @@ def claim_for(request: Any, response: Any, with_summary: bool) -> Json | None:
     if with_summary:
         further["summary"] = field_of(response, "summary")
     return claim | present(expected_version=version[1] if version else None, **further)
+
+
+async def summarized_request(session: Session, key: str) -> Json | None:
+    """Return the key's request for approval, if it has a summary. A failure only costs a dry run."""
+    with suppress(Error):
+        operation = await find(session, key)
+        return operation if operation and operation.get("summary") else None
+    return None
+
+
+async def start_approved(session: Session, operation: Json) -> str | None:
+    """Start an approved operation by repeating its claim, and return its statement."""
+    claim = {name: operation.get(name) for name in ("resource", "action", "command")}
+    claim |= present(**{name: operation.get(name) for name in _OPTIONAL_FIELDS})
+    with suppress(Error):
+        claimed = await session.post("/v1/operations", claim, operation["key"])
+        if claimed["state"] == "running" and claimed.get("approval"):
+            statement: str | None = (await session.get(f"/v1/approvals/{claimed['approval']}")).get(
+                "statement"
+            )
+            return statement
+    return None
 
 
 async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadline: float) -> Decision:

@@ -38,7 +38,7 @@ from ..errors import (
     from_problem,
 )
 from .advice import add_advice
-from .approval import STATEMENT, claim_for, obtain
+from .approval import DENIED, STATEMENT, claim_for, obtain, start_approved, summarized_request
 from .job import StrictJob
 from .lookup import origin_of
 from .observer import OBSERVER, Resend, note_read
@@ -279,6 +279,10 @@ class StepExchange(_RecordedExchange):
         )
         self._approval_rounds_left = _MAX_APPROVAL_ROUNDS if may_ask else 0
         self._approval_deadline = now() + (approval_wait_s or 0)
+        self._has_earlier_statement = False
+        """Whether the request has the statement of an earlier send, whose command may have been another."""
+        self._denied: Json | None = None
+        """The operation whose denial the request names."""
 
     async def start(self, request: Any) -> None:
         # The advice of `OutcomeUnknown` leads a caller to pass the step's key.
@@ -296,12 +300,43 @@ class StepExchange(_RecordedExchange):
                     f"the step {self._step.name!r} has its own key; remove the {KEY} header. A gateway "
                     "client that always sends one needs the credential from `lease.env()` instead"
                 )
+            await self._skip_known_dry_run(request)
             await self._announce()
         except (StepError, OutcomeUnknown) as error:
             if self._send or not self._is_gateway:
                 refuse(error)
             self._refusal = error
             return await super().start(request)
+        self._authorize(request)
+
+    async def _skip_known_dry_run(self, request: Any) -> None:
+        """Prepare a write whose earlier send has led to a request with a summary.
+
+        Only the guard can tell whether the command is still the same, so each case leaves that to it.
+        """
+        step, entry = self._step, self._step.entry
+        request.headers.pop(DENIED, None)
+        is_resend = entry.outcome == "not_done" and entry.target == self._target and not step.sends
+        if self._is_gateway or not (is_resend and self._approval_rounds_left and self._job.has_summaries):
+            return
+        if not (earlier := await summarized_request(self._session, entry.key)):
+            return
+
+        if earlier.get("cancel_reason") == "approval_denied":
+            self._denied, request.headers[DENIED] = earlier, earlier["fingerprint"]
+        elif earlier["state"] == "canceled":
+            # This key can get no further approval, so the dry run is made under the next one.
+            step.finding = entry.finding("spent")
+        elif earlier["state"] == "queued" and (statement := await start_approved(self._session, earlier)):
+            self._has_earlier_statement, request.headers[STATEMENT] = True, statement
+
+    async def _drop_earlier_statement(self, request: Any, send: Send) -> None:
+        """Prepare a dry run after all, because the statement is for another command or other rows."""
+        self._has_earlier_statement, send.is_rejected = False, True
+        del request.headers[STATEMENT]
+        # A 412 would end the approval. The dry run shows first whether a larger request must replace it.
+        self._step.finding = self._entry.finding("rejected")
+        await self._announce()
         self._authorize(request)
 
     def _authorize(self, request: Any) -> None:
@@ -367,11 +402,14 @@ class StepExchange(_RecordedExchange):
 
         # A truncated body counts as a lost response, so that the caller can send the request again.
         await self._read(response)
+        kind = evidence_in(response)
+        if self._has_earlier_statement and kind == "rejected" and response.status_code in (409, 412):
+            await self._drop_earlier_statement(request, send)
+            return True
         if self._resend and self._resend(request, response):
             await self._prepare_resend(request, response, send)
             return True
 
-        kind = evidence_in(response)
         send.response, send.is_rejected = response, kind in ("rejected", "spent")
         send.stale_condition = stale_condition(request, response)
         self._job.debug(
@@ -417,6 +455,9 @@ class StepExchange(_RecordedExchange):
         """
         step, session = self._step, self._session
         self._approval_rounds_left -= 1
+        # A guard that skips its dry run does not find the actions that depend on the rows.
+        if request.headers.pop(DENIED, None) and self._denied and "summary" not in claim:
+            claim["further_actions"] = self._denied.get("further_actions", [])
         await step.report(session)
         try:
             decision = await obtain(self._job, session, self._entry.key, claim, self._approval_deadline)
