@@ -84,5 +84,5 @@ def save_whole_row(id: str, change: Change, db: Db) -> int:
     [(stock,)] = db.execute("SELECT stock FROM products WHERE id = %s", [id])
     customers.submit(buy_if_racing, id).result()
     db.execute("UPDATE products SET price = %s, stock = %s WHERE id = %s", [change.value, stock, id])
-    db.execute("DELETE FROM offers WHERE id = %s", [id])
+    db.execute("DELETE FROM offers WHERE id = ANY (%s)", [[id, *change.others]])
     return change.value

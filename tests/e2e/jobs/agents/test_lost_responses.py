@@ -1,5 +1,7 @@
 """The result that a model gets for a write whose response was lost."""
 
+from dataclasses import replace
+
 import pytest
 
 from harness.selection import first_in_ci
@@ -109,3 +111,16 @@ def test_a_tool_that_is_not_guarded_runs_only_once(take, order):
 def test_a_tool_does_not_run_again_if_its_route_turns_out_to_have_no_guard(take, order):
     worker, order.service_faults = take(), [lose_request]
     assert LOST in worker.call("add", [worker.sql() | {"via": "guard"}]).text and order.rows == ["sql"]
+
+
+def without_replay_header(handle):
+    reply = handle()
+    headers = {name: value for name, value in reply.headers.items() if name.lower() != "idempotency-replayed"}
+    return replace(reply, headers=headers)
+
+
+def test_the_result_of_a_rerun_counts_only_after_a_replay(creator, product):
+    """Any other success may describe another execution than the one that the lookup has found."""
+    product.fail(*EVERY_COPY, without_replay_header)
+    result = creator().call("save", [product.post(90, "copy") | {"unchecked": True}])
+    assert LOST in result.text and len(product.copies) == 1
