@@ -30,7 +30,7 @@ export type WrappedTool<Tool> = Tool extends { execute?: (...args: infer Args) =
 /** The options of `AgentJob.finish`. */
 export interface FinishOptions {
   /** Returns whether the job can do without a call that blocks it. Default: it cannot. */
-  dismiss?: (call: FailedCall) => boolean;
+  dismiss?: (call: FailedCall) => boolean | PromiseLike<boolean>;
 }
 
 interface ExecuteOptions {

@@ -3,7 +3,8 @@ import { Gone, LeaseLost, NotFound, STOP_ATTEMPT } from "../common/errors.js";
 import type { Operation } from "../common/types.js";
 import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease.js";
-import type { CallRecord } from "./ledger.js";
+import type { UnappliedCall } from "./calls.js";
+import type { CallRecord, Ledger } from "./ledger.js";
 import {
   type ApprovalRequest,
   awaitsApproval,
@@ -51,6 +52,54 @@ export async function operationsByStep(
     }
   }
   return operations;
+}
+
+/**
+ * Drops the later writes of each approved call, unless one by its tool was approved too. A refund of 20 that nobody had to
+ * approve does not replace the approved one of 150. `calls` starts with those of `rows`.
+ */
+export async function withoutUnapprovedReplacements(
+  lease: TakenLease,
+  ledger: Ledger,
+  rows: Row[],
+  calls: UnappliedCall[],
+): Promise<UnappliedCall[]> {
+  const wasApproved = async ({ approval }: Operation) =>
+    Boolean((await lease.run.getApproval(approval!)).approved_by);
+  const hasSucceeded = ({ state }: Operation) => state === "succeeded";
+  const result = [...calls];
+
+  for (const [index, { record }] of rows.entries()) {
+    const call = calls[index]!;
+    const isListed = (write: CallRecord) =>
+      call.laterWrites.some((each) => each.tool === write.tool && each.arguments === write.arguments);
+    const later = ledger
+      .writes("")
+      .filter((each) => each.order > record.order && each.tool === call.tool && isListed(each));
+    if (later.length === 0 || !(await hasRequest(lease, ledger.lastOperations(record), wasApproved)))
+      continue;
+
+    const operations = later.flatMap((each) => ledger.lastOperations(each));
+    if (!(await hasRequest(lease, operations, hasSucceeded))) result[index] = { ...call, laterWrites: [] };
+  }
+  return result;
+}
+
+/** Returns whether one of these operations has an approval, and passes a test. */
+async function hasRequest(
+  lease: TakenLease,
+  ids: string[],
+  test: (operation: Operation) => boolean | Promise<boolean>,
+): Promise<boolean> {
+  for (const id of ids) {
+    try {
+      const operation = await lease.run.getOperation(id);
+      if (operation.approval && (await test(operation))) return true;
+    } catch (error) {
+      throwUnlessEvicted(lease, error);
+    }
+  }
+  return false;
 }
 
 function throwUnlessEvicted(lease: TakenLease, error: unknown): void {

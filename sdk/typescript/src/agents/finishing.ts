@@ -26,7 +26,6 @@ export class Finishing {
       ...[...this.state.waiting].map(summaryOf),
     ];
 
-    // The promise of an `async` function must not dismiss every call.
     const verdicts = failed.map((call) => dismiss?.(call) !== true);
     const isKept = (_: unknown, at: number) => verdicts[at];
     if (verdicts.includes(true)) throw this.#unfinished(failed.filter(isKept), blocking.filter(isKept));

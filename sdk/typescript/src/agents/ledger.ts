@@ -112,7 +112,7 @@ export class Ledger {
   constructor(
     readonly job: string,
     readonly attempt: number,
-    history: HistoryEntry[],
+    private readonly history: HistoryEntry[],
   ) {
     this.unknown = history.filter((entry) => entry.outcome === "unknown" && !entry.resolution);
 
@@ -131,6 +131,14 @@ export class Ledger {
 
   writes(conversation: string): CallRecord[] {
     return this.records.filter((each) => each.hasWritten && each.conversation.startsWith(conversation));
+  }
+
+  /** Returns the last operation of each step of a call, which can belong to a key that is spent. */
+  lastOperations({ entries }: CallRecord): string[] {
+    const operationOf = (entry?: HistoryEntry) => entry?.approval_operation ?? entry?.operation;
+    const last = (step: HistoryEntry) =>
+      this.history.findLast((each) => each.name === step.name && operationOf(each));
+    return entries.flatMap((step) => operationOf(last(step)) ?? []);
   }
 
   openCalls(conversation = ""): CallRecord[] {

@@ -9,7 +9,7 @@ import type { Worker } from "../job/worker.js";
 import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
 import { rejectUnknown } from "../common/options.js";
-import { rowsOf } from "./approvals.js";
+import { rowsOf, withoutUnapprovedReplacements } from "./approvals.js";
 import {
   type Call,
   callOf,
@@ -381,7 +381,7 @@ export class Rule {
   /** `bypassed` names the tools that have a successful result without a receipt in the last run. */
   async finish(
     hasEnded: boolean,
-    dismiss?: (call: FailedCall) => boolean,
+    dismiss?: (call: FailedCall) => boolean | PromiseLike<boolean>,
     bypassed: string[] = [],
   ): Promise<(ToolCall | UnappliedCall)[]> {
     this.check();
@@ -398,11 +398,16 @@ export class Rule {
     if (await this.#steps.reopenUnread?.(ledger, this.#reads.conflicts)) ledger = await this.#ledger();
 
     const rows = await rowsOf(this.#lease, ledger.openCalls());
-    const dismissed = this.#finishing.check(ledger, rows, dismiss);
+    const accepted = new Set<string>();
+    for (const call of this.#finishing.check(ledger, rows, () => true))
+      if ((await dismiss?.(call)) === true) accepted.add(JSON.stringify(call));
+    const dismissed = this.#finishing.check(ledger, rows, (call) => accepted.has(JSON.stringify(call)));
+
     const unapplied = await this.#finishing.unapplied(ledger, rows, (each) => this.#steps.subjectsOf(each));
+    const owed = await withoutUnapprovedReplacements(this.#lease, ledger, rows, unapplied);
 
     this.#worker.shouldWithdraw = !this.#steps.isSuperseded;
-    await this.#worker.finish(undoneWork(unapplied, (call) => this.#isPrivate(call)));
+    await this.#worker.finish(undoneWork(owed, (call) => this.#isPrivate(call)));
     this.dismissed = dismissed;
     return this.#finishing.result(unapplied);
   }

@@ -133,7 +133,7 @@ export class Executor {
 
     const rejection = this.#rejection();
     if (rejection) throw await this.#onRejectedReturn(operation, rejection, value);
-    const [outcome, result] = succeeded(operation, value, this.intent);
+    const [outcome, result] = await succeeded(operation, value, this.intent);
     await this.#record(operation, outcome);
     return result;
   }
@@ -151,7 +151,7 @@ export class Executor {
       await this.#allowRerun(operation, rejection);
       throw error;
     }
-    if (this.#hadNoEffect(error, isNested)) {
+    if (await this.#hadNoEffect(error, isNested)) {
       await this.#undo(operation);
       if (typeof error === "object" && error !== null) raisedAt.set(error, ++raised);
       throw error;
@@ -187,15 +187,15 @@ export class Executor {
       this.hooks?.onRejection(rejection);
       // The store would bind the slot to this input.
       await this.records?.retract(operation);
-      const [outcome] = succeeded(operation, value, this.intent);
+      const [outcome] = await succeeded(operation, value, this.intent);
       await this.#record(operation, { ...outcome, state: "failed", status: EXISTS });
     }
     return rejectionError(this.intent.slot, rejection.response, mayRunAgain);
   }
 
-  #hadNoEffect(error: unknown, isNested: boolean): boolean {
+  async #hadNoEffect(error: unknown, isNested: boolean): Promise<boolean> {
     if (error instanceof NoEffect) return !this.#isRetry && !isNested;
-    if (this.#isDeclared(error)) return true;
+    if (await this.#isDeclared(error)) return true;
     if (!isInterrupt(error) || isNested || this.records) return false;
     if (this.#invocation?.writes || hasLostResponse(error)) return false;
     warn(
@@ -205,9 +205,9 @@ export class Executor {
     return true;
   }
 
-  #isDeclared(error: unknown): boolean {
+  async #isDeclared(error: unknown): Promise<boolean> {
     try {
-      return this.intent.noEffect?.(error) === true;
+      return (await this.intent.noEffect?.(error)) === true;
     } catch (cause) {
       warn("`noEffect` threw, so the outcome is unknown", cause);
       return false;

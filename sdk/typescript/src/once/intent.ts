@@ -24,7 +24,7 @@ export interface Intent {
   waitMs: number;
   approvalWaitMs?: number;
   onApproval?: (approval: Approval) => unknown;
-  noEffect?: (error: unknown) => boolean;
+  noEffect?: (error: unknown) => boolean | PromiseLike<boolean>;
   parse?: (stored: unknown) => unknown;
   signal?: AbortSignal;
   work: (attempt: Attempt) => unknown;

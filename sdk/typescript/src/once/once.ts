@@ -1,3 +1,4 @@
+import { types } from "node:util";
 import { ConfigurationError, InvalidRequest, NoEffect, warn } from "../common/errors.js";
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration } from "../common/time.js";
@@ -51,7 +52,7 @@ export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHol
    * the slot can be called again. `NoEffect` always counts. Without a `store`, so does LangGraph's `interrupt()`, with a
    * warning, unless a write through this package may have taken effect or the error was caused by a timeout.
    */
-  noEffect?: (error: unknown) => boolean;
+  noEffect?: (error: unknown) => boolean | PromiseLike<boolean>;
   /**
    * In a job, the statuses of a rejected write after which the function may return as usual, such as 412 for an object
    * that already exists. After any other, the call throws `WriteRejected`. Default: none.
@@ -91,20 +92,20 @@ export function once<Input, Result>(
   const intents = typeof store === "string" ? new IntentStore(store) : store;
 
   return async (input, { signal } = {}) => {
-    const derive = <Value extends string | undefined>(value: Derived<Input, Value>) =>
-      typeof value === "function" ? value(input) : value;
-    const name = derive(slot);
+    const derive = <Value extends string | undefined>(option: string, value: Derived<Input, Value>) =>
+      typeof value === "function" ? notPromised(option, action, value(input)) : value;
+    const name = derive("slot", slot);
     // An unpaired surrogate would be hashed like any other.
     if (typeof name !== "string" || !name || /\p{Surrogate}/u.test(name))
       throw new InvalidRequest("invalid_field", `the slot of ${action} must be a non-empty Unicode string`);
     const encoded = commandOf({ action, command, store }, input);
     const result = Execution.run(context, {
       request: {
-        resource: derive(resource),
+        resource: derive("resource", resource),
         action,
         command: encoded,
-        expected_version: derive(expectedVersion),
-        business_key: derive(businessKey),
+        expected_version: derive("expectedVersion", expectedVersion),
+        business_key: derive("businessKey", businessKey),
       },
       slot: name,
       store: intents,
@@ -128,11 +129,20 @@ export function once<Input, Result>(
   };
 }
 
+/** These options identify a call at the moment when it is made, before its caller can change the input. */
+function notPromised<Value>(option: string, action: string, value: Value): Value {
+  if (!types.isPromise(value)) return value;
+  // Its own failure would otherwise end the process.
+  value.catch(() => undefined);
+  const message = `the \`${option}\` of ${action} returned a promise; await its value before the call, and pass it in the input`;
+  throw new InvalidRequest("invalid_field", message);
+}
+
 function commandOf<Input>(
   { action, command, store }: Pick<OnceOptions<Input>, "action" | "command" | "store">,
   input: Input,
 ): unknown {
-  const chosen = command ? command(input) : input;
+  const chosen = command ? notPromised("command", action, command(input)) : input;
   // All inputs would have the same command.
   if (chosen === undefined && input !== undefined) {
     const message = `the \`command\` of ${action} returned nothing; return the values that determine the effect, or null`;

@@ -22,7 +22,11 @@ export interface Outcome {
 }
 
 /** Returns the outcome for a function's return value, and the value for the caller, which a replay returns too. */
-export function succeeded(operation: Operation, value: unknown, { parse }: Intent): [Outcome, unknown] {
+export async function succeeded(
+  operation: Operation,
+  value: unknown,
+  { parse }: Intent,
+): Promise<[Outcome, unknown]> {
   const outcome: Outcome = { fingerprint: operation.fingerprint, state: "succeeded", body: null };
   const subject = `the result of operation ${operation.id}`;
   try {
@@ -35,7 +39,7 @@ export function succeeded(operation: Operation, value: unknown, { parse }: Inten
     return [{ ...outcome, omitted: true }, value];
   }
   try {
-    return [outcome, replay(operation, outcome, parse)];
+    return [outcome, await replay(operation, outcome, parse)];
   } catch (error) {
     warn(`\`parse\` rejected ${subject}, so a later call throws`, error);
     return [outcome, value];

@@ -1,6 +1,7 @@
 // Runs the rule for the scenarios in tests/e2e/jobs/agents, whose drivers.py has the same driver for Python.
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
+import { setTimeout } from "node:timers/promises";
 import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";
 import { isRefusal, Refused } from "ringfence/ai";
 import { Rule } from "../../dist/agents/rule.js";
@@ -74,6 +75,9 @@ const OPERATIONS = {
       dismiss.includes("refusals") ? isRefusal : ({ tool }) => dismiss.includes(tool),
     ),
     dismissed: rule.dismissed,
+  }),
+  finishAsync: async ({ dismiss }, { rule }) => ({
+    calls: await rule.finish(true, async ({ tool }) => setTimeout(1, dismiss.includes(tool))),
   }),
   unwrapped: async ({ body }, { lease }) => void (await perform(lease, body)),
   check: (_, { rule }) => rule.check(),

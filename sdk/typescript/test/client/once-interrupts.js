@@ -78,6 +78,29 @@ describe("a run-once function that interrupts", { timeout: 120_000 }, () => {
   });
 });
 
+describe("a run-once function with async options", { timeout: 120_000 }, () => {
+  it("awaits `noEffect`", async () => {
+    assert.deepEqual(await callTwice({ store, noEffect: async () => true }), OPEN);
+    assert.deepEqual(await callTwice({ store, noEffect: async () => false }), CLOSED);
+  });
+
+  it("awaits `parse`, whose failure does not hide the first result", async (t) => {
+    t.mock.method(process, "emitWarning", () => {});
+    const call = client.once({ ...slotOn(), parse: () => Promise.reject(new RangeError()) }, () => 7);
+    assert.equal(await call(), 7);
+    await assert.rejects(call(), RangeError);
+  });
+
+  it("rejects a promise for anything that identifies the call", async () => {
+    const work = mock.fn();
+    for (const option of ["slot", "resource", "command", "expectedVersion", "businessKey"]) {
+      const call = client.once({ ...slotOn(), [option]: async () => "a" }, work);
+      await assert.rejects(call(), { name: "InvalidRequest", message: new RegExp(`${option}.*promise`) });
+    }
+    assert.equal(work.mock.callCount(), 0);
+  });
+});
+
 describe("a run-once function that writes through the gateway", { timeout: 120_000 }, () => {
   it("is warned only if it is the blocker", async (t) => {
     const { mock } = t.mock.method(process, "emitWarning", () => {});

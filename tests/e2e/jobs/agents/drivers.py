@@ -67,6 +67,8 @@ class Python:
                 dismiss = is_refusal if "refusals" in names else lambda call: call.tool in names
                 held = block(rule.finish(True, dismiss))
                 return {"calls": list(map(asdict, held)), "dismissed": list(map(asdict, rule.dismissed))}
+            case "finishAsync":
+                block(rule.finish(True, lambda call: asyncio.sleep(0.001, call.tool in command["dismiss"])))
             case "unwrapped":
                 self._do(lease, command["body"])
             case "check":

@@ -93,3 +93,48 @@ def test_many_calls_with_any_text_do_not_keep_a_job_from_finishing(take, order):
 
     count, calls = stored(order)
     assert count == 110 and len(calls) == 100 and all(each["arguments"].endswith("…") for each in calls)
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "via"),
+    first_in_ci(
+        ("approve", "edit", "guard"),
+        ("approve", "edit", "gateway"),
+        ("approve", "discount", "guard"),
+        ("approve", "discount", "gateway"),
+        ("outdate", "edit", "guard"),
+        ("deny", "edit", "guard"),
+    ),
+)
+def test_only_an_approved_write_replaces_an_approved_call(take, catalog, shop, first, later, via):
+    """A `discount` needs approval, and an `edit` does not."""
+    worker = take(order := Order(shop, "product/{}"))
+    product = Product(catalog, order, via)
+    product.save(worker, 150, read := product.read(worker), action="discount")
+    product.decide("deny" if first == "deny" else "approve")
+    if first == "outdate":
+        product.edit()
+        assert "412" in product.save(worker, 150, read, action="discount").text
+
+    worker = take(order)
+    seen = [notice := product.read(worker), product.read(worker, "price", notice)]
+    if later == "discount":
+        product.save(worker, 20, *seen, action=later)
+        product.decide("approve")
+    seen.append(product.save(worker, 20, *seen, action=later))
+    assert product.price == 20, seen[-1].text
+
+    # The later write can supersede the approval, which the model must be told.
+    worker = take(order)
+    product.read(worker)
+    assert [later_writes for _, later_writes in worker.finish().unapplied] == [1]
+    count, [call] = stored(order)
+    is_undone = first != "deny" and later == "edit"
+    assert (count, call.get("is_written_later", False)) == (is_undone, not is_undone)
+
+
+def test_the_result_of_an_async_dismiss_counts(take, order):
+    worker = take()
+    worker.call("save", [{"raise": "bug"}])
+    assert worker.send("finishAsync", dismiss=["add"]).error == "Unfinished"
+    assert not worker.send("finishAsync", dismiss=["save"]).error and stored(order)[0] == 1

@@ -280,3 +280,16 @@ def test_redis_must_redeliver_before_assignments_expire(orchestrator, redis_addr
     define(visibility_timeout=300)
     with pytest.raises(ringfence.ConfigurationError, match="visibility_timeout"):
         define()
+
+
+def test_a_coroutine_behind_a_plain_wrapper_does_not_finish_the_job(orchestrator, assignment):
+    async def work(lease):
+        return lease.job
+
+    def wrapper(lease):
+        return work(lease)
+
+    task = assigned_task(Celery(broker="memory://", set_as_current=False), orchestrator)(wrapper)
+    with pytest.raises(ringfence.InvalidRequest, match="returned a coroutine"):
+        task(assignment)
+    assert orchestrator.get_job(assignment)["state"] != "finished"

@@ -448,3 +448,14 @@ async def test_misplaced_decorator_is_rejected(client, orchestrator):
     ]:
         with pytest.raises(ringfence.ConfigurationError, match=advice):
             assigned(each)(function)
+
+
+@pytest.mark.matrix
+async def test_a_coroutine_behind_a_plain_wrapper_does_not_finish_the_job(cluster, serve):
+    def wrapper(lease, argument):
+        return succeed(lease, argument)
+
+    with ringfence.Client(cluster.urls, cluster.role("orchestrator", "worker").token) as client:
+        start = await serve(wrapper, client)
+        error = await failure(await start(strict=True, max_attempts=1))
+    assert "returned a coroutine" in str(error.cause)

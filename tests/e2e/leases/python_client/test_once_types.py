@@ -3,6 +3,7 @@
 import enum
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -377,3 +378,21 @@ def test_unusable_annotation_or_option_is_rejected_when_decorating(once):
     for options in ({"no_effect": "ValueError"}, {"store": ""}, {"approval_wait": -1}):
         with pytest.raises(ringfence.InvalidRequest):
             once(**options)
+
+
+@pytest.mark.parametrize("option", ["slot", "expected_version", "business_key", "command"])
+def test_an_async_option_is_rejected_instead_of_naming_the_call_after_its_coroutine(client, once, option):
+    async def derive(slot):
+        return slot
+
+    with pytest.raises(ringfence.InvalidRequest, match="returned a coroutine"):
+        once(**{option: derive})(returning(str, "text"))("T-1")
+    assert list(client.operations()) == []
+
+
+def test_an_argument_that_was_not_awaited_names_no_slot(once):
+    async def next_ticket():
+        return "T-1"
+
+    with closing(next_ticket()) as ticket, pytest.raises(ringfence.InvalidRequest, match="not awaited"):
+        once(command=lambda slot: None)(returning(str, "text"))(ticket)

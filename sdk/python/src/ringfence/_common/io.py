@@ -24,6 +24,14 @@ T = TypeVar("T")
 LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30)
 
 
+def plain_result(result: T, advice: str) -> T:
+    """Return what a user's function has returned, unless it is a coroutine whose work has not even begun."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise InvalidRequest(f"a function returned a coroutine; {advice}")
+    return result
+
+
 def background(name: str, work: Coroutine[Any, Any, Any], daemon: bool = True) -> None:
     """Run a coroutine that uses `BlockingIo` in a new thread."""
     threading.Thread(target=block, args=(work,), name=f"ringfence-{name}", daemon=daemon).start()
@@ -88,11 +96,26 @@ class BlockingIo:
 
     async def call(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a user's function."""
+        return plain_result(function(*args), "use `async def` and AsyncClient")
+
+    async def ask(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Like `call`, but an `async def` runs too, unless it would have to wait in a blocked event loop."""
         result = function(*args)
-        if inspect.iscoroutine(result):
-            result.close()
-            raise InvalidRequest("a function returned a coroutine; use `async def` and AsyncClient")
-        return result
+        if not inspect.isawaitable(result):
+            return result
+        if not has_running_loop():
+            with closing(asyncio.new_event_loop()) as loop:
+                return loop.run_until_complete(result)
+
+        steps = result.__await__()
+        try:
+            next(steps)
+        except StopIteration as done:
+            return done.value
+        steps.close()
+        raise InvalidRequest(
+            "a function must wait, but a blocking call holds the event loop; use AsyncClient"
+        )
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> Any:
         # An executor rejects work once the main thread has ended, although other threads may go on.
@@ -155,6 +178,8 @@ class AsyncIo:
     async def call(self, function: Callable[..., Any], *args: Any) -> Any:
         result = function(*args)
         return await result if inspect.isawaitable(result) else result
+
+    ask = call
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> Any:
         return asyncio.create_task(work)

@@ -1,5 +1,6 @@
 """The run-once decorator, which maps a function's arguments to an operation."""
 
+import asyncio
 import functools
 import inspect
 import string
@@ -11,6 +12,7 @@ from enum import Enum
 from typing import Any, TypeVar, cast
 
 from .._common.dual import block
+from .._common.io import plain_result
 from .._common.time import Duration, millis, seconds
 from .._common.types import Approval, Json, present
 from .._job.assignment import current_takeover
@@ -246,6 +248,8 @@ def _stable(value: Any) -> Any:
     """Reject a value whose text would join unrelated calls, or differ in the next process."""
     if value is None:
         raise ValueError("a value is None")
+    if inspect.iscoroutine(value) or asyncio.isfuture(value):
+        raise ValueError("a value was not awaited")
     kind: Any = type(value)
     is_address = kind.__repr__ is object.__repr__ and kind.__str__ is object.__str__
     if isinstance(value, set | frozenset) or (is_address and kind.__format__ is object.__format__):
@@ -267,7 +271,8 @@ def _portable(value: Any) -> Any:
 def _fill(template: Template | None, arguments: Json, check: Callable[[Any], Any] = _stable) -> str | None:
     if template is None:
         return None
-    filled = None if isinstance(template, str) else template(**arguments)
+    advice = "a template of a run-once function cannot be `async`"
+    filled = None if isinstance(template, str) else plain_result(template(**arguments), advice)
     try:
         if isinstance(template, str):
             return _Formatter(check).vformat(template, (), arguments)

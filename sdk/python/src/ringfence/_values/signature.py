@@ -7,6 +7,7 @@ from contextlib import suppress
 from types import GenericAlias
 from typing import Any, NamedTuple
 
+from .._common.io import plain_result
 from .._common.types import Json
 from ..errors import InvalidRequest
 from .decoding import undecodable
@@ -93,7 +94,8 @@ class Signature:
         try:
             if custom:
                 # The target fingerprints the same JSON, so it has no tags.
-                return Encoder(tags=False).encode(custom(**arguments), Any, "the command")
+                command = plain_result(custom(**arguments), "`command` cannot be `async`")
+                return Encoder(tags=False).encode(command, Any, "the command")
             return self._default_command(arguments)
         except Unencodable as error:
             advice = "make `command` return JSON" if custom else _ADVICE

@@ -2,13 +2,15 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from .._common.types import Json
 from .._job.job import StrictJob
 from .._transport.session import Session, route
 from ..errors import Error, Gone, NotFound
+from ._calls import UnappliedCall
 from ._failures import PENDING
-from ._ledger import Record
+from ._ledger import Ledger, Record
 from ._table import Request, Row, awaits_approval, operations_to_read, request_of, row_of
 
 
@@ -38,6 +40,51 @@ async def operations_by_step(job: StrictJob, session: Session, records: Sequence
         job.lease.raise_if_lost(error)
         raise
     return operations
+
+
+async def without_unapproved_replacements(
+    job: StrictJob, session: Session, ledger: Ledger, rows: Sequence[Row], calls: Sequence[UnappliedCall]
+) -> list[UnappliedCall]:
+    """Drop the later writes of each approved call, unless one by its tool was approved too.
+
+    A refund of 20 that nobody had to approve does not replace the approved one of 150. `calls` starts with
+    those of `rows`.
+    """
+    result = list(calls)
+    try:
+        for index, (record, call) in enumerate(zip((each.record for each in rows), calls, strict=False)):
+            writes = (each for each in ledger.writes("") if each.order > record.order)
+            later = [
+                each for each in writes if each.call.tool == call.tool and each.call in call.later_writes
+            ]
+            if not (later and await _was_approved(session, ledger.last_operations(record))):
+                continue
+            if not await _has_used_approval(
+                session, [id for each in later for id in ledger.last_operations(each)]
+            ):
+                result[index] = replace(call, later_writes=())
+    except Error as error:
+        job.lease.raise_if_lost(error)
+        raise
+    return result
+
+
+async def _was_approved(session: Session, operation_ids: Sequence[str]) -> bool:
+    for operation_id in operation_ids:
+        with suppress(NotFound, Gone):
+            operation = await session.get(route("/v1/operations/{}", operation_id))
+            if operation.get("approval") and (await _approval_of(session, operation)).get("approved_by"):
+                return True
+    return False
+
+
+async def _has_used_approval(session: Session, operation_ids: Sequence[str]) -> bool:
+    for operation_id in operation_ids:
+        with suppress(NotFound, Gone):
+            operation = await session.get(route("/v1/operations/{}", operation_id))
+            if operation.get("approval") and operation["state"] == "succeeded":
+                return True
+    return False
 
 
 async def _request_of(session: Session, operation_id: str, record: Record) -> Request:

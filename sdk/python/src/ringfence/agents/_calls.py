@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from dataclasses import astuple, dataclass, field
 from functools import cached_property
 from typing import Any, Literal
@@ -59,7 +59,7 @@ class FailedCall(ToolCall):
     _is_refusal: bool = field(default=False, repr=False)
 
 
-Dismiss = Callable[[FailedCall], bool]
+Dismiss = Callable[[FailedCall], bool | Awaitable[bool]]
 
 
 @dataclass(frozen=True, eq=False)

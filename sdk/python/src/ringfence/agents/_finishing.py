@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import astuple, replace
 from itertools import compress
 
-from ._calls import Dismiss, Ending, FailedCall, State, ToolCall, UnappliedCall, Unfinished
+from ._calls import Ending, FailedCall, State, ToolCall, UnappliedCall, Unfinished
 from ._conflicts import Conflicts
 from ._decisions import AttemptState
 from ._ledger import Ledger, Record
@@ -24,7 +24,11 @@ class Finishing:
         self._state, self._conflicts = state, conflicts
 
     def check(
-        self, ledger: Ledger, rows: Sequence[Row], ending: Ending, dismiss: Dismiss | None
+        self,
+        ledger: Ledger,
+        rows: Sequence[Row],
+        ending: Ending,
+        dismiss: Callable[[FailedCall], bool] | None,
     ) -> list[FailedCall]:
         """Raise `Unfinished` unless `dismiss` accepts every call that blocks the job, and return those."""
         # Only a reply shows that a model was told, and a run can also end with a tool's result.

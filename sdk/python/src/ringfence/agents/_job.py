@@ -73,7 +73,8 @@ class BaseAgentJob(Generic[L]):
 
         Args:
             result: The result of the framework's last run, which shows whether it only stopped for a person.
-            dismiss: A function that returns whether the job can do without a call that blocks it.
+            dismiss: A function that returns whether the job can do without a call that blocks it. It can be
+                `async`.
 
         Returns:
             Every call of the job that was not applied. Without `allow_unapplied`, only those that this

@@ -134,7 +134,7 @@ class Ledger:
     """The writing calls of a job, in the order in which they last ran."""
 
     def __init__(self, job: str, attempt: int, history: Sequence[Entry]) -> None:
-        self.job, self.attempt = job, attempt
+        self.job, self.attempt, self._history = job, attempt, history
         self.unknown = [entry for entry in history if entry.outcome == "unknown" and not entry.resolution]
         self.records: list[Record] = []
 
@@ -160,6 +160,12 @@ class Ledger:
 
     def writes(self, conversation: str) -> list[Record]:
         return [each for each in self.records if each.has_written and each.is_within(conversation)]
+
+    def last_operations(self, record: Record) -> list[str]:
+        """Return the last operation of each step of a call, which can belong to a key that is spent."""
+        found = ((each.name, each.approval_operation or each.operation) for each in self._history)
+        steps = {each.name for each in record.entries}
+        return list({step: operation for step, operation in found if operation and step in steps}.values())
 
     def open_calls(self, conversation: str = "") -> list[Record]:
         failed = (each for each in self.records if not each.has_succeeded and each.is_within(conversation))

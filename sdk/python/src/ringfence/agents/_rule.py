@@ -6,7 +6,7 @@ This module reads the history, and carries out what `_decisions` and `_finishing
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -15,7 +15,7 @@ from .._job.job import StrictJob
 from .._transport.session import Session
 from ..errors import Conflict, Error, LeaseLost, StepError, WriteLost
 from . import _receipts, _texts
-from ._approvals import rows_of
+from ._approvals import rows_of, without_unapproved_replacements
 from ._calls import (
     Call,
     Dismiss,
@@ -375,10 +375,15 @@ class Rule:
             ledger = await self._ledger(session)
 
         rows = await rows_of(self._job, session, ledger.open_calls())
-        dismissed = self._finishing.check(ledger, rows, ending or Ending(), dismiss)
+        check = partial(self._finishing.check, ledger, rows, ending or Ending())
+        blocking = check(lambda _: True)
+        accepted = [astuple(each) for each in blocking if dismiss and await session.io.ask(dismiss, each)]
+        dismissed = check(lambda call: astuple(call) in accepted)
+
         unapplied = await self._finishing.unapplied(ledger, rows, partial(self._steps.subjects_of, session))
         if self._job.has_summaries:
-            self._job.undone_work = undone_work(unapplied, self._is_private)
+            owed = await without_unapproved_replacements(self._job, session, ledger, rows, unapplied)
+            self._job.undone_work = undone_work(owed, self._is_private)
 
         self._job.finish_refusal, self._job.should_withdraw = None, not self._steps.is_superseded
         await self._job.lease.release(check=True)

@@ -12,6 +12,7 @@ from celery.exceptions import Ignore, Reject, Retry, SoftTimeLimitExceeded
 
 from .._client import Client
 from .._common.dual import block
+from .._common.io import plain_result
 from .._common.log import log
 from .._common.time import now
 from .._common.types import Json
@@ -202,7 +203,7 @@ class Delivery:
 
     def _call_or_pause(self, job: Callable[[TakenLease], Any], lease: TakenLease) -> Any:
         try:
-            return job(lease)
+            return plain_result(job(lease), "Celery cannot await a task, so define it without async")
         except Exception as error:
             if not (self.waits_for_approval and block(pause_if_pending(lease._state, error))):
                 raise

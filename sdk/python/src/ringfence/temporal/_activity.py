@@ -10,6 +10,7 @@ from temporalio import activity
 
 from .._client import AsyncClient, Client
 from .._common.dual import block
+from .._common.io import plain_result
 from .._common.time import Duration
 from .._handles import AsyncTakenLease, TakenLease
 from .._job.approval_waits import pause_if_pending
@@ -131,7 +132,7 @@ def _blocking(function: Function, client: Client, **options: Any) -> Function:
 
             result = None
             try:
-                result = function(lease, *args, **kwargs)
+                result = plain_result(function(lease, *args, **kwargs), "use `async def` and AsyncClient")
             except Exception as error:
                 if not block(_pause_for_approval(lease, error)):
                     raise
