@@ -1,6 +1,7 @@
 import { ConfigurationError, Gone } from "./common/errors.js";
-import { rejectUnknown, type Scopes } from "./common/options.js";
-import type { AssignedJob } from "./common/types.js";
+import { type PooledScopes, rejectUnknown } from "./common/options.js";
+import { now } from "./common/time.js";
+import type { AssignedJob, RunInfo } from "./common/types.js";
 import {
   assign,
   assignJob,
@@ -14,9 +15,9 @@ import { cancel, type CancelOptions, FailedTakes } from "./job/cancel.js";
 import { continueJob, type JobWaitOptions, waitUntilReady } from "./job/readiness.js";
 import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease.js";
-import type { Revocations } from "./lease/revocations.js";
+import { Lifetime } from "./lease/lifetime.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
-import { Run, type Work } from "./run.js";
+import { Run, type RunOrigin, type Work } from "./run.js";
 import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./superseded/run-jobs.js";
 import { Api } from "./transport/api.js";
 import { closedError, Nodes } from "./transport/nodes.js";
@@ -37,7 +38,7 @@ export interface RunOptions {
   labels?: Record<string, string>;
   /** With `propose`, grants allow only previews. Default: `write`. */
   authority?: "write" | "propose";
-  /** Time after which the run and its leases end. Default: 1 hour. */
+  /** Time after which the run and its leases end. Default: 1 hour, plus the time for which its leases wait. */
   lifetimeMs?: number;
   /** Cancels the request that creates the run. */
   signal?: AbortSignal;
@@ -77,22 +78,23 @@ export class Client extends Api {
   run(name: string, options?: RunOptions): Promise<Run>;
   async run<T>(name: string, options: RunOptions | Work<Run, T> = {}, work?: Work<Run, T>): Promise<T | Run> {
     if (typeof options === "function") return this.run(name, {}, options);
-    const { id, token } = await this.#createOrJoin(name, options);
+    const { id, token, lifetime } = await this.#createOrJoin(name, options);
     // `ringfence exec --assignment` names the job of the run that its command joins. If that is strict, its writes are new.
     const job = process.env.RINGFENCE_HISTORY_FILE ? undefined : process.env.RINGFENCE_JOB;
-    const run = this.track(id, token, this.joinedRun && job);
+    const run = this.track(id, token, this.joinedRun && job, { lifetime });
     return work ? run.endAfter(work) : run;
   }
 
   /**
    * Creates a job, reserves its write set, and returns its ID for a worker to `take`. The ID is not a credential.
    *
-   * The worker makes each write in a named step or after `resume()`, and only inside the write set.
+   * The worker makes each write in a named step or after `resume()`, and only inside the write set. With
+   * `oneOf`, the job keeps the member that its first worker gets, which is `job.chosen`.
    *
    * `name` identifies one piece of work. Assigning an open job again returns the same ID. Assigning a finished one
    * throws `AssignmentFinished`, and a canceled one `AssignmentCanceled`.
    */
-  assignJob(name: string, scopes: Scopes, options: AssignJobOptions = {}): Promise<string> {
+  assignJob(name: string, scopes: PooledScopes, options: AssignJobOptions = {}): Promise<string> {
     return assignJob(this, name, scopes, options);
   }
 
@@ -102,7 +104,7 @@ export class Client extends Api {
    * Without `strict`, a retry can skip or repeat a write, and the process gets one warning.
    * See docs/reference/superseded.md#non-strict-assignments.
    */
-  assign(job: string, scopes: Scopes, options: AssignOptions = {}): Promise<string> {
+  assign(job: string, scopes: PooledScopes, options: AssignOptions = {}): Promise<string> {
     return assign(this, job, scopes, options);
   }
 
@@ -213,11 +215,11 @@ export class Client extends Api {
   }
 
   /** Returns a handle for a run, which ends when the client closes. @internal */
-  track(id: string, token: string, job?: string, shared?: Revocations): Run {
+  track(id: string, token: string, job: string | undefined, origin: RunOrigin): Run {
     if (this.#closed) throw closedError();
     const keys = joinedKeys.get(id) ?? new WriteKeys(job);
     if (job && id === this.joinedRun) joinedKeys.set(id, keys);
-    const run = new Run(this, id, token, keys, shared);
+    const run = new Run(this, id, token, keys, origin);
     this.#runs.add(run);
     return run;
   }
@@ -227,17 +229,20 @@ export class Client extends Api {
     this.#runs.delete(run);
   }
 
-  async #createOrJoin(name: string, options: RunOptions): Promise<{ id: string; token: string }> {
+  async #createOrJoin(name: string, options: RunOptions): Promise<{ id: string; token: string } & RunOrigin> {
     const { allow, labels, authority, lifetimeMs, signal, ...rest } = options;
     rejectUnknown(rest);
     const id = this.joinedRun;
     if (!id) {
       const body = { name, allow, labels, authority, lifetime_ms: lifetimeMs };
-      const run = await this.request<{ id: string; token?: string }>("POST", "/v1/runs", { body, signal });
+      const createdAt = now();
+      const run = await this.request<RunInfo & { token?: string }>("POST", "/v1/runs", { body, signal });
       // The response to a resend has no credential if the run has ended since the first request.
       if (!run.token)
         throw new Gone("run_ended", `${run.id} has ended before its start was confirmed; start another run`);
-      return { id: run.id, token: run.token };
+      const lifetime =
+        lifetimeMs == null ? new Lifetime(this.session, run.id, createdAt, run.expires_in_ms) : undefined;
+      return { id: run.id, token: run.token, lifetime };
     }
 
     if (allow || authority)

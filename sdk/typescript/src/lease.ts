@@ -23,6 +23,8 @@ export class Lease {
   readonly id: string;
   /** The fencing token. */
   readonly fence: number;
+  /** The member of the pool that was granted, or `undefined` without a pool. */
+  readonly chosen: string | undefined;
   /** Earlier holders that ended uncleanly, with their unknown operations. */
   readonly previous: readonly PreviousHolder[];
   readonly #run: Run;
@@ -34,6 +36,7 @@ export class Lease {
   constructor(run: Run, holder: Holder, state: LeaseState, info: LeaseInfo) {
     this.id = state.id;
     this.fence = state.fence;
+    this.chosen = info.chosen;
     this.previous = info.previous;
     this.#run = run;
     this.#holder = holder;

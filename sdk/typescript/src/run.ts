@@ -1,19 +1,34 @@
 import type { Client } from "./client.js";
 import { STOP_ATTEMPT, warn } from "./common/errors.js";
-import type { Scopes } from "./common/options.js";
+import type { PooledScopes } from "./common/options.js";
 import type { LeaseInfo } from "./common/types.js";
 import type { Worker } from "./job/worker.js";
 import type { WriteKeys } from "./keys/writes.js";
 import { Lease, TakenLease } from "./lease.js";
 import { Holder, type LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
+import type { Lifetime } from "./lease/lifetime.js";
 import type { Revocations } from "./lease/revocations.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
-import { Api } from "./transport/api.js";
+import { Api, type WriteOptions } from "./transport/api.js";
 import type { Reply } from "./transport/call.js";
 import { Session } from "./transport/session.js";
 
 export type Work<Handle, Result> = (handle: Handle) => Result | PromiseLike<Result>;
+
+const JOB_ADVICE = {
+  usually: STOP_ATTEMPT,
+  afterLifetime:
+    "stop writing; the job's lifetime has ended, so assign it with a longer `lifetimeMs`, or call `extendRun` in time",
+};
+
+/** How the client came by a run. */
+export interface RunOrigin {
+  /** Set for the run of a job's worker. */
+  shared?: Revocations;
+  /** Set if the client credits the run's waits. */
+  lifetime?: Lifetime;
+}
 
 /** One execution of an agent or job. Its calls use the run's credential. */
 export class Run extends Api {
@@ -24,15 +39,19 @@ export class Run extends Api {
   readonly #client: Client;
   readonly #holder: Holder;
   readonly #keys: WriteKeys;
+  readonly #lifetime?: Lifetime;
   #ended?: Promise<void>;
 
   /** @internal */
-  constructor(client: Client, id: string, token: string, keys: WriteKeys, shared?: Revocations) {
+  constructor(client: Client, id: string, token: string, keys: WriteKeys, { shared, lifetime }: RunOrigin) {
     super(new Session(client.session.nodes, token));
     this.id = id;
     this.#client = client;
     this.#keys = keys;
-    this.#holder = new Holder(this.session, shared);
+    this.#lifetime = lifetime;
+    // A worker is not the creator of its run.
+    const polling = shared ? this.session : client.session;
+    this.#holder = new Holder({ session: this.session, polling, lifetime }, shared);
   }
 
   /** The run's credential, for a gateway or a child process. */
@@ -51,12 +70,12 @@ export class Run extends Api {
   }
 
   /** Holds a lease while `work` runs. Throws `LeaseLost` if it was lost before `work` returned. */
-  lease<T>(scopes: Scopes, work: Work<Lease, T>): Promise<T>;
-  lease<T>(scopes: Scopes, options: LeaseOptions, work: Work<Lease, T>): Promise<T>;
+  lease<T>(scopes: PooledScopes, work: Work<Lease, T>): Promise<T>;
+  lease<T>(scopes: PooledScopes, options: LeaseOptions, work: Work<Lease, T>): Promise<T>;
   /** Acquires a lease. End it with `release()` or `await using`. */
-  lease(scopes: Scopes, options?: LeaseOptions): Promise<Lease>;
+  lease(scopes: PooledScopes, options?: LeaseOptions): Promise<Lease>;
   async lease<T>(
-    scopes: Scopes,
+    scopes: PooledScopes,
     options: LeaseOptions | Work<Lease, T> = {},
     work?: Work<Lease, T>,
   ): Promise<T | Lease> {
@@ -72,6 +91,12 @@ export class Run extends Api {
       await lease.release();
       throw error;
     }
+  }
+
+  /** Adds time to the run's lifetime, like `Client.extendRun`. A joined run throws `Forbidden`. */
+  async extend(byMs: number, options?: WriteOptions): Promise<void> {
+    await this.#client.extendRun(this.id, byMs, options);
+    this.#lifetime?.noteExtension(byMs);
   }
 
   /** Like `Client.once`, within this run. */
@@ -97,13 +122,7 @@ export class Run extends Api {
 
   /** Renews the lease that came with this run. @internal */
   adopt(reply: Reply<LeaseInfo>, job: string, options: LeaseOptions): TakenLease {
-    return new TakenLease(
-      job,
-      this,
-      this.#holder,
-      this.#holder.keep(reply, options, STOP_ATTEMPT),
-      reply.body,
-    );
+    return new TakenLease(job, this, this.#holder, this.#holder.keep(reply, options, JOB_ADVICE), reply.body);
   }
 
   /** @internal */

@@ -9,7 +9,7 @@
 from ._adapters import GatewayAuth, GuardAuth
 from ._client import AsyncClient, Client
 from ._common.released_names import keep_module as _keep_module
-from ._common.types import Approval, Operation, Plan, Scope
+from ._common.types import Approval, OneOf, Operation, Plan, Scope
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
 from ._job.history import History, HistoryWrite
 from ._lease.view import LeaseView
@@ -87,6 +87,7 @@ __all__ = [
     "LeaseView",
     "NoEffect",
     "NotFound",
+    "OneOf",
     "Operation",
     "OutcomeUnknown",
     "Plan",

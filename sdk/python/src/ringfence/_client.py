@@ -9,11 +9,11 @@ from typing import Any, Generic, Literal, TypeVar
 from typing_extensions import Self
 
 from ._common.dual import Blocking, dual, dual_iterator
-from ._common.time import Duration, millis, seconds
-from ._common.types import Json, WriteSet, entries, grant_field, present, strings
+from ._common.time import Duration, millis, seconds, wait_seconds
+from ._common.types import Json, PooledWriteSet, grant_field, present, strings, write_set_fields
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Lease, Run, TakenLease
 from ._job import assignment as _assignment
-from ._job import readiness
+from ._job import readiness, reservation
 from ._job.assignment_ids import path_of
 from ._job.cancel import FailedTakes, cancel
 from ._keys.route import RoutingNames
@@ -32,10 +32,11 @@ R = TypeVar("R", bound=BaseRun[Any])
 T = TypeVar("T", bound=BaseTakenLease)
 
 
-def _job_request(name: str, write_set: WriteSet, workers: Sequence[str], allow: Sequence[str] | None) -> Json:
-    return present(
-        job=name, write_set=entries(write_set), workers=strings(workers) or None, allow=strings(allow)
-    )
+def _job_request(
+    name: str, write_set: PooledWriteSet, workers: Sequence[str], allow: Sequence[str] | None
+) -> Json:
+    options = present(workers=strings(workers) or None, allow=strings(allow))
+    return present(job=name) | write_set_fields(write_set) | options
 
 
 class BaseClient(Api, RunsOnce, Generic[R, T]):
@@ -116,7 +117,8 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             allow: The scopes within which the run may work. Default: any.
             labels: Names and values to record with the run.
             authority: With `propose`, the run's grants allow only previews. Default: `write`.
-            lifetime: Time after which the run and its leases end. Default: 1 hour.
+            lifetime: Time after which the run and its leases end. Default: 1 hour, plus the time for
+                which its leases wait.
         """
         request = present(name=name, allow=strings(allow), labels=dict(labels or {}), authority=authority)
         return self._run_class(RunState(self._root, request | millis(lifetime=lifetime)))
@@ -158,15 +160,13 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         handle_sigterm()
         handle = Lease if self._root.blocking else AsyncLease
         fields = millis(ttl=ttl, max_hold=max_hold, stall=stall) | grant_field(grant)
-        return await Scheduler(self._root, handle, max_parallel, fields, seconds("wait", wait)).run(
-            list(jobs)
-        )
+        return await Scheduler(self._root, handle, max_parallel, fields, wait_seconds(wait)).run(list(jobs))
 
     @dual
     async def assign(
         self,
         job: str,
-        write_set: WriteSet,
+        write_set: PooledWriteSet,
         *,
         strict: bool = False,
         redo: bool = False,
@@ -185,13 +185,13 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         request |= millis(expires_in=expires_in, lifetime=lifetime)
         # An older node rejects these fields even if they are false.
         request |= present(strict=strict or None, redo=redo or None)
-        return await _assignment.assign(self._root, request, seconds("wait", wait))
+        return await reservation.assign(self._root, request, wait_seconds(wait))
 
     @dual
     async def assign_job(
         self,
         name: str,
-        write_set: WriteSet,
+        write_set: PooledWriteSet,
         *,
         redo: bool = False,
         workers: Sequence[str] = (),
@@ -206,13 +206,15 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
 
         Args:
             name: A name that no other job of this principal has.
-            write_set: The scopes to reserve. A string is an exclusive scope.
+            write_set: The scopes to reserve. A string is an exclusive scope. With a `OneOf`, the job keeps
+                the member that its first worker gets, which is `job.chosen`.
             redo: Whether to reopen a job that has finished or was canceled, and to let it repeat the writes
                 that a restore of a service's database has lost.
             workers: The names of other orchestrator tokens that may take it. A trailing `*` matches any rest.
             expires_in: Time for which it waits for a worker, also after one has failed. Default: 10 minutes.
-            wait: Time to wait for conflicting leases and jobs to end.
-            lifetime: Time for the whole job. Default: 1 day.
+            wait: Time to wait for conflicting leases and jobs to end. It can be `math.inf`. The job keeps its
+                position in the queue for up to 30 days.
+            lifetime: Time for the whole job, from when its write set is reserved. Default: 1 day.
             allow: The scopes within which a worker's run may work. Default: any.
 
         Returns:
@@ -225,7 +227,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         """
         request = _job_request(name, write_set, workers, allow)
         request |= millis(expires_in=expires_in, lifetime=lifetime) | present(strict=True, redo=redo or None)
-        return await _assignment.assign(self._root, request, seconds("wait", wait))
+        return await reservation.assign(self._root, request, wait_seconds(wait))
 
     def take(
         self,
@@ -314,7 +316,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
 
         Args:
             assignment: Any ID of the job.
-            wait: Time to wait for conflicting leases and jobs to end.
+            wait: As for `assign_job`.
 
         Returns:
             The ID for `take`. If the job is already open, that is its present ID.
@@ -324,7 +326,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             AssignmentFinished: A worker has already finished the job.
             AssignmentCanceled: The job was canceled.
         """
-        return await readiness.continue_job(self._root, assignment, seconds("wait", wait))
+        return await readiness.continue_job(self._root, assignment, wait_seconds(wait))
 
     @dual
     async def cancel_assignment(self, assignment: str, *, only_this_id: bool | None = None) -> None:
@@ -413,7 +415,8 @@ class Client(BaseClient[Run, TakenLease], BlockingApi):
 class AsyncClient(BaseClient[AsyncRun, AsyncTakenLease], AsyncApi):
     """A `Client` for asyncio, with the same arguments.
 
-    Several event loops can share it. Leases are renewed in threads, so a blocked loop loses none.
+    Several event loops can share it. Leases are renewed and waited for in threads, so a blocked loop loses
+    no lease and no position in the queue.
     """
 
     _run_class = AsyncRun

@@ -7,8 +7,8 @@ from typing import Any, Generic, TypeVar, overload
 from typing_extensions import Self
 
 from ._common.dual import block, dual
-from ._common.time import Duration, millis, seconds
-from ._common.types import WriteSet, entries, grant_field, present
+from ._common.time import Duration, millis, seconds, wait_seconds
+from ._common.types import PooledWriteSet, grant_field, present, write_set_fields
 from ._job.assignment import Takeover
 from ._job.call import run_step
 from ._job.history import History
@@ -293,7 +293,7 @@ class BaseRun(Api, RunsOnce, Generic[L]):
 
     def lease(
         self,
-        *scopes: WriteSet,
+        *scopes: PooledWriteSet,
         ttl: Duration = 10,
         wait: Duration = 0,
         purpose: str | None = None,
@@ -308,21 +308,26 @@ class BaseRun(Api, RunsOnce, Generic[L]):
         deadline counts from when that request was sent, less a margin of 5%.
 
         Args:
-            scopes: The write set. A string is an exclusive scope; pass a `Scope` for anything else.
+            scopes: The write set. A string is an exclusive scope; pass a `Scope` for anything else, and a
+                `OneOf` for a pool.
             ttl: Time for which the lease lasts without a renewal.
-            wait: Time to wait for conflicting leases to end, or for an approver to admit the run.
+            wait: Time to wait for conflicting leases to end, or for an approver to admit the run. It can
+                be `math.inf`. The request keeps its position in the queue for up to 30 days.
             purpose: A description for the people who see the lease.
             max_hold: Total lifetime, including renewals. Default: unlimited.
             stall: Time within which the holder must call `progress()` again. Default: no limit.
             lock_delay: Time for which other runs must wait after an unclean end. Default: none.
             grant: Whether the cluster signs grants. If no target checks them, `False` saves that work.
         """
-        request = present(write_set=[entry for each in scopes for entry in entries(each)], purpose=purpose)
+        request = write_set_fields(*scopes) | present(purpose=purpose)
         request.update(millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall, lock_delay=lock_delay))
         request.update(grant_field(grant))
-        return self._lease_class(
-            LeaseState(self._state, request, self._session.blocking), seconds("wait", wait)
-        )
+        return self._lease_class(LeaseState(self._state, request, self._session.blocking), wait_seconds(wait))
+
+    @dual
+    async def extend(self, by: Duration) -> None:
+        """Add time to the run's lifetime, like `Client.extend_run`. A joined run raises `Forbidden`."""
+        await self._state.extend(seconds("by", by))
 
     @dual
     async def end(self) -> None:

@@ -6,14 +6,56 @@ export type Scope = string | { scope: string; mode?: Mode; actions?: readonly st
 /** A write set: one entry, or several that are granted atomically. */
 export type Scopes = Scope | readonly Scope[];
 
+/** A write set that can have one pool. */
+export type PooledScopes = Scope | Pool | readonly (Scope | Pool)[];
+
+/** Scopes of which a lease or a job needs any one. `oneOf` creates it. */
+export interface Pool {
+  /** The members, in order of preference. */
+  readonly oneOf: readonly Scope[];
+}
+
+/**
+ * Returns a pool: 1 to 256 scopes, in order of preference, of which a lease or a job needs any one.
+ *
+ * The cluster grants the first free member together with the other scopes, and `lease.chosen` names it. A semaphore is
+ * a pool of numbered slots.
+ *
+ * @example
+ * await run.lease(["repo/api", oneOf("staging/a", "staging/b")], { waitMs: 3_600_000 }, deploy);
+ */
+export function oneOf(...members: Scopes[]): Pool {
+  return { oneOf: members.flat() };
+}
+
+function isPool(entry: Scope | Pool): entry is Pool {
+  return typeof entry === "object" && entry !== null && "oneOf" in entry;
+}
+
 export function writeSet(scopes: Scopes): WriteSetEntry[] {
-  return [scopes]
-    .flat()
-    .map((entry) =>
-      typeof entry === "string"
-        ? { scope: entry, mode: "exclusive" }
-        : { ...entry, mode: entry.mode ?? "exclusive" },
+  return [scopes].flat().map((entry) => {
+    if (typeof entry === "string") return { scope: entry, mode: "exclusive" };
+    if (!isPool(entry)) return { ...entry, mode: entry.mode ?? "exclusive" };
+    throw new InvalidRequest(
+      "invalid_field",
+      "only a lease or a job can have a pool; name one member instead",
     );
+  });
+}
+
+/** Returns a request's `write_set`, and its `pool` if it has one. */
+export function writeSetFields(scopes: PooledScopes): { write_set: WriteSetEntry[]; pool?: WriteSetEntry[] } {
+  const entries = [scopes].flat();
+  const [pool, ...others] = entries.filter(isPool);
+  if (others.length > 0)
+    throw new InvalidRequest(
+      "invalid_field",
+      `the write set has ${others.length + 1} pools; pass one, and lease the others separately`,
+    );
+  if (pool?.oneOf.length === 0)
+    throw new InvalidRequest("invalid_field", "the pool is empty; pass at least one scope to oneOf");
+  const fixed = entries.filter((entry): entry is Scope => !isPool(entry));
+  return { write_set: writeSet(fixed), pool: pool && writeSet(pool.oneOf) };
 }
 
 /** Rejects the options left after destructuring, so that JavaScript callers notice `ttl` for `ttlMs`. */

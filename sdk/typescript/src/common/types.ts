@@ -58,6 +58,10 @@ export interface LeaseInfo extends Extensible {
   run: string;
   state: "waiting" | "held" | "ended";
   write_set: WriteSetEntry[];
+  /** The scopes of which a waiting lease needs one, besides its write set. */
+  pool?: WriteSetEntry[];
+  /** The member of the pool that was granted. It is also the last entry of the write set. */
+  chosen?: string;
   fence?: number | null;
   grant?: string | null;
   reason?: string | null;

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import type { Client } from "../client.js";
 import { ForeignAssignment, hasCode, InvalidRequest, LeaseLost, STOP_ATTEMPT } from "../common/errors.js";
-import { rejectUnknown, type Scopes, writeSet } from "../common/options.js";
+import { type PooledScopes, rejectUnknown, writeSetFields } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { RunInfo } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
@@ -12,11 +12,10 @@ import type { Work } from "../run.js";
 import { finish, warnNotStrict } from "../superseded/assignments.js";
 import type { Reply } from "../transport/call.js";
 import { noteTakeError } from "./cancel.js";
+import { reserve } from "./reservation.js";
 import { takeovers } from "./takeover.js";
 import { Worker } from "./worker.js";
 
-const MAX_QUEUE_WAIT_MS = 300_000;
-const RETRY_MS = 250;
 const MAX_TAKE_PAUSE_MS = 1000;
 
 /** The options of `assignJob`. */
@@ -30,9 +29,12 @@ export interface AssignJobOptions {
   workers?: readonly string[];
   /** Time for which the job waits for a worker, also after one has failed. At most 1 hour. Default: 10 minutes. */
   expiresInMs?: number;
-  /** Time to wait for the write set. Default: a conflict fails immediately. */
+  /**
+   * Time to wait for the write set. It can be `Infinity`. The job keeps its position in the queue for up to 30 days.
+   * Default: a conflict fails immediately.
+   */
   waitMs?: number;
-  /** Time for the whole job, including its retries. Default: 1 day. */
+  /** Time for the whole job with its retries, from when its write set is reserved. Default: 1 day. */
   lifetimeMs?: number;
   /** The scopes within which the workers may act. Default: any. */
   allow?: readonly string[];
@@ -71,7 +73,7 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
 export async function assignJob(
   client: Client,
   name: string,
-  scopes: Scopes,
+  scopes: PooledScopes,
   options: AssignJobOptions,
 ): Promise<string> {
   // Overriding `strict: false` silently would leave the caller's worker unable to write.
@@ -84,7 +86,7 @@ export async function assignJob(
 export async function assign(
   client: Client,
   job: string,
-  scopes: Scopes,
+  scopes: PooledScopes,
   options: AssignOptions,
 ): Promise<string> {
   const {
@@ -102,7 +104,7 @@ export async function assign(
   if (!strict) warnNotStrict();
   const request = {
     job,
-    write_set: writeSet(scopes),
+    ...writeSetFields(scopes),
     workers,
     expires_in_ms: expiresInMs,
     lifetime_ms: lifetimeMs,
@@ -111,35 +113,7 @@ export async function assign(
     strict: strict || undefined,
     redo: redo || undefined,
   };
-  return reserve(client, "/v1/assignments", request, { totalMs, strict, signal });
-}
-
-/** Sends a request that opens a job until it has the write set, and returns the job's ID. */
-export async function reserve(
-  client: Client,
-  path: string,
-  request: { redo?: boolean },
-  { totalMs, strict, signal }: { totalMs: number; strict?: boolean; signal?: AbortSignal },
-): Promise<string> {
-  const deadline = now() + checkDuration("waitMs", totalMs);
-  for (;;) {
-    const waitMs = Math.ceil(Math.min(Math.max(0, deadline - now()), MAX_QUEUE_WAIT_MS));
-    // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
-    // it must to reopen the job, and the next one continues without `redo`.
-    const isReopening = request.redo && waitMs > 0;
-    const call = { body: { ...request, wait_ms: isReopening ? 1 : waitMs }, waitMs, signal };
-    try {
-      return (await client.session.send<{ id: string }>("POST", path, call)).body.id;
-    } catch (error) {
-      // If the assignment ended while it waited, the next response shows whether it was canceled.
-      const hasEnded = strict && waitMs > 0 && hasCode(error, "run_ended", "canceled");
-      const mayWait = hasCode(error, "write_set_conflict") && (isReopening || now() + RETRY_MS < deadline);
-      if (!hasEnded && !mayWait) throw error;
-
-      if (isReopening) request.redo = undefined;
-      else await sleep(RETRY_MS, signal);
-    }
-  }
+  return reserve(client.session, "/v1/assignments", request, { totalMs, strict, signal });
 }
 
 export async function take<T>(
@@ -164,9 +138,11 @@ export async function take<T>(
 
   // Only a job that is not strict derives its keys by counting its writes.
   const countingJob = attempt ? undefined : body.name;
-  const run = client.track(body.id, body.token, countingJob, Revocations.sharedBy(client.session));
+  const run = client.track(body.id, body.token, countingJob, {
+    shared: Revocations.sharedBy(client.session),
+  });
   return run.endAfter(async () => {
-    const lease = run.adopt({ body: { ...info, waited_ms: 0 }, sentAt }, body.name, options);
+    const lease = run.adopt({ body: info, sentAt }, body.name, options);
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
     const job = () => takeovers.run(takeover, () => lease.during(() => work(lease)));
     if (attempt) run.worker = new Worker(assignment, body.labels, lease, { fetch, declared });

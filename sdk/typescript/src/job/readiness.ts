@@ -14,7 +14,8 @@ import {
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { AssignedJob } from "../common/types.js";
-import { checkId, reserve } from "./assignments.js";
+import { checkId } from "./assignments.js";
+import { reserve } from "./reservation.js";
 
 const MIN_POLL_MS = 50;
 const MAX_POLL_MS = 2000;
@@ -73,7 +74,7 @@ export async function continueJob(
   rejectUnknown(rest);
   const path = `/v1/assignments/${checkId(assignment)}/continue`;
   try {
-    return await reserve(client, path, {}, { totalMs: waitMs, strict: true, signal });
+    return await reserve(client.session, path, {}, { totalMs: waitMs, strict: true, signal });
   } catch (cause) {
     if (!(cause instanceof NotFound)) throw cause;
     // If the job exists, the node lacks the route.

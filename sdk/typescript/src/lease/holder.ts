@@ -1,18 +1,29 @@
 import { randomUUID } from "node:crypto";
-import { Conflict, LeaseLost, RingfenceError, warn } from "../common/errors.js";
-import { rejectUnknown, type Scopes, writeSet } from "../common/options.js";
+import { Conflict, hasCode, LeaseLost, RingfenceError, warn } from "../common/errors.js";
+import { type PooledScopes, rejectUnknown, writeSetFields } from "../common/options.js";
+import { checkDuration, now, sleep } from "../common/time.js";
 import type { LeaseInfo } from "../common/types.js";
 import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 import { isRunOver, Keeper } from "./keeper.js";
+import { ask, RETRY_MS } from "./queueing.js";
 import type { Revocations } from "./revocations.js";
-import { LeaseState } from "./state.js";
+import { LeaseState, type LossAdvice } from "./state.js";
+import { Wait, type WaitingRun } from "./wait.js";
+
+const LEASE_ADVICE = {
+  afterLifetime:
+    "stop writing; its run's lifetime has ended, so give the next run a longer `lifetimeMs`, or call `run.extend` in time",
+};
 
 /** The options of a lease. */
 export interface LeaseOptions {
   /** Lifetime without a renewal. Default: 10 s. */
   ttlMs?: number;
-  /** Time to wait in the queue, at most 5 minutes. Default: a conflict fails immediately. */
+  /**
+   * Time to wait in the queue. It can be `Infinity`. The request keeps its position for up to 30 days. Default: a
+   * conflict fails immediately.
+   */
   waitMs?: number;
   /** Shown to the runs that this lease blocks. */
   purpose?: string;
@@ -35,22 +46,22 @@ export class Holder {
   readonly #releases = new Set<Promise<unknown>>();
   #stopped = false;
 
+  private readonly session: Session;
+
   constructor(
-    private readonly session: Session,
+    private readonly run: WaitingRun,
     shared?: Revocations,
   ) {
-    this.#keeper = new Keeper(session, shared);
+    this.session = run.session;
+    this.#keeper = new Keeper(run.session, shared);
   }
 
-  async acquire(scopes: Scopes, options: LeaseOptions): Promise<[LeaseState, LeaseInfo]> {
+  async acquire(scopes: PooledScopes, options: LeaseOptions): Promise<[LeaseState, LeaseInfo]> {
     const { ttlMs, waitMs, purpose, maxHoldMs, stallMs, lockDelayMs, grant, signal, ...rest } = options;
     rejectUnknown(rest);
-    signal?.throwIfAborted();
-    this.#checkActive();
-    const body = {
-      write_set: writeSet(scopes),
+    const request = {
+      ...writeSetFields(scopes),
       ttl_ms: ttlMs,
-      wait_ms: waitMs,
       purpose,
       max_hold_ms: maxHoldMs,
       stall_ms: stallMs,
@@ -58,15 +69,55 @@ export class Holder {
       // Nodes of 0.1.0 reject the field.
       grant: grant === true ? undefined : grant,
     };
+
+    const totalMs = checkDuration("waitMs", waitMs ?? 0);
+    const wait = new Wait(this.run, now() + totalMs, signal);
+    try {
+      for (let leftMs = totalMs; ; leftMs = wait.leftMs) {
+        try {
+          return await this.#acquireOrCancel(request, options, wait, leftMs);
+        } catch (error) {
+          // The request has ended for certain, so a new key cannot yield a second lease. After an expiry, the last
+          // request does not wait, and so reports the current holders.
+          const mayWait = hasCode(error, "write_set_conflict") && wait.leftMs > 0;
+          if (!mayWait && !(leftMs > 0 && hasExpired(error))) throw error;
+        }
+        await sleep(Math.min(RETRY_MS, wait.leftMs), signal);
+      }
+    } finally {
+      await wait.end();
+    }
+  }
+
+  async #acquireOrCancel(
+    request: { grant?: boolean },
+    options: LeaseOptions,
+    wait: Wait,
+    leftMs: number,
+  ): Promise<[LeaseState, LeaseInfo]> {
+    const { signal } = options;
+    signal?.throwIfAborted();
+    this.#checkActive();
     const key = randomUUID();
+    const send = (waitMs: number) =>
+      this.session.send<LeaseInfo>("POST", "/v1/leases", {
+        body: { ...request, wait_ms: waitMs || undefined },
+        prefer: waitMs ? "respond-async, batch-poll" : undefined,
+        timeoutMs: this.session.nodes.timeoutMs + waitMs,
+        key,
+        signal,
+      });
+
+    let reply: Reply<LeaseInfo> | undefined;
     this.#pendingKeys.add(key);
     try {
-      const reply = await this.session.send<LeaseInfo>("POST", "/v1/leases", { body, key, waitMs, signal });
+      reply = await ask(send, leftMs);
+      if (reply.body.state === "waiting") reply = await wait.forGrant(reply.body, request.grant);
       return [this.keep(reply, options), reply.body];
     } catch (error) {
       this.#checkActive();
       const rejected = error instanceof RingfenceError && !error.inDoubt && !(error instanceof LeaseLost);
-      if (!rejected || signal?.aborted) await this.#cancel(key);
+      if (!rejected || reply || signal?.aborted) await this.#cancel(key);
       throw error;
     } finally {
       this.#pendingKeys.delete(key);
@@ -74,18 +125,9 @@ export class Holder {
   }
 
   /** Starts to renew a granted lease. */
-  keep(
-    reply: Reply<LeaseInfo>,
-    { maxHoldMs, stallMs, grant }: LeaseOptions,
-    lossAdvice?: string,
-  ): LeaseState {
+  keep(reply: Reply<LeaseInfo>, options: LeaseOptions, advice: LossAdvice = LEASE_ADVICE): LeaseState {
     this.#checkActive();
-    const state = new LeaseState(
-      reply,
-      Math.min(maxHoldMs ?? Infinity, stallMs ?? Infinity),
-      grant ?? true,
-      lossAdvice,
-    );
+    const state = new LeaseState(reply, options, options.grant ?? true, advice);
     this.#keeper.add(state);
     const reason = state.reason();
     if (reason) throw state.lossError(reason);
@@ -139,4 +181,10 @@ export class Holder {
       if (!isRunOver(error)) warn("failed to cancel a lease request; it will expire", error);
     });
   }
+}
+
+/** Returns whether a wait has timed out, or its lease has expired before the caller could use it. */
+function hasExpired(error: unknown): boolean {
+  if (error instanceof LeaseLost) return error.reason === "expired";
+  return hasCode(error, "lease_ended") && (error as RingfenceError).problem?.reason === "expired";
 }

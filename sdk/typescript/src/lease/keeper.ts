@@ -115,17 +115,18 @@ export class Keeper implements RevocationListener {
     const request = new AbortController();
     this.#requests.add(request);
     for (const lease of batch) lease.renewing = true;
+    const leases = batch.map(({ id, progress }) => ({ lease: id, progress }));
     try {
       const { body, sentAt } = await this.session.send<{ results: Renewal[] }>("POST", "/v1/leases/renew", {
         body: {
-          leases: batch.map(({ id, progress }) => ({ lease: id, progress })),
+          leases,
           grants: batch.some((lease) => lease.needsGrant),
         },
         timeoutMs: Math.max(0, minimum(batch, (lease) => lease.deadline) - now()),
         signal: request.signal,
         urgent: true,
       });
-      for (const result of body.results) this.#apply(result, sentAt);
+      body.results.forEach((result, index) => this.#apply(result, sentAt, leases[index]?.progress));
     } catch (error) {
       this.#onError(error);
     }
@@ -138,13 +139,13 @@ export class Keeper implements RevocationListener {
     this.#wakeBy(minimum(batch, (lease) => lease.renewAt));
   }
 
-  #apply(result: Renewal, sentAt: number): void {
+  #apply(result: Renewal, sentAt: number, progress?: number): void {
     const lease = this.#leases.get(result.lease);
     if (!lease) return;
     if (result.error) {
       if (FINAL_ERRORS.includes(result.error)) this.remove(lease, result.reason ?? result.error);
     } else if (result.fence === lease.fence && result.expires_in_ms && (result.grant || !lease.needsGrant)) {
-      lease.renewed(sentAt, result.expires_in_ms, result.grant);
+      lease.renewed(sentAt, result.expires_in_ms, result.grant, progress);
     }
   }
 

@@ -2,12 +2,17 @@ import { LeaseLost } from "../common/errors.js";
 import { now } from "../common/time.js";
 import type { LeaseInfo } from "../common/types.js";
 import type { Reply } from "../transport/call.js";
+import { Limits } from "./limits.js";
 
 /** The share of the TTL by which the local deadline precedes the cluster's. */
 const MARGIN = 0.05;
-/** The share of a queue wait that is discounted, because the cluster's clock may run faster. */
-const WAIT_DRIFT = 0.001;
 const MIN_RENEWAL_INTERVAL_MS = 50;
+
+/** The next step after a loss. */
+export interface LossAdvice {
+  usually?: string;
+  afterLifetime: string;
+}
 
 /** The local validity of one lease. A loss is final. */
 export class LeaseState {
@@ -22,25 +27,24 @@ export class LeaseState {
   /** The number of callbacks that are running under the lease. */
   callbacks = 0;
   progress?: number;
-  readonly #marginMs: number;
+  readonly #limits: Limits;
   #reason?: string;
   // Created on demand: aborting and capturing a stack would dominate the cost of a short lease.
   #controller?: AbortController;
 
-  /** `limitMs` is the shorter of the stall and hold limits, either of which can be below the TTL. */
   constructor(
     { body, sentAt }: Reply<LeaseInfo>,
-    limitMs: number,
+    { maxHoldMs, stallMs }: { maxHoldMs?: number; stallMs?: number },
     readonly needsGrant: boolean,
-    private readonly lossAdvice?: string,
+    private readonly advice: LossAdvice,
   ) {
     if (body.state !== "held" || (needsGrant && !body.grant) || !body.fence)
-      throw new LeaseLost(body.id, body.reason ?? "ended", lossAdvice);
+      throw new LeaseLost(body.id, body.reason ?? "ended", advice.usually);
     this.id = body.id;
     this.fence = body.fence;
     this.requestedAt = sentAt;
-    this.#marginMs = Math.min(body.ttl_ms, limitMs) * MARGIN;
-    this.#extend(sentAt + body.waited_ms * (1 - WAIT_DRIFT), body.expires_in_ms, body.grant);
+    this.#limits = new Limits(sentAt, body.ttl_ms, maxHoldMs ?? undefined, stallMs ?? undefined);
+    this.#extend(sentAt, body.expires_in_ms, body.grant);
   }
 
   /** Returns the cause of the loss, if any. Reads the clock, because timers do not fire in a blocked loop. */
@@ -59,7 +63,8 @@ export class LeaseState {
   }
 
   lossError(reason: string): LeaseLost {
-    return new LeaseLost(this.id, reason, this.lossAdvice);
+    const isLifetime = reason === "deadline_passed" && this.#limits.endsWithRun;
+    return new LeaseLost(this.id, reason, isLifetime ? this.advice.afterLifetime : this.advice.usually);
   }
 
   lose(reason: string): void {
@@ -68,15 +73,19 @@ export class LeaseState {
     this.#controller?.abort(this.lossError(reason));
   }
 
-  renewed(sentAt: number, expiresInMs: number, grant: string | null): void {
-    if (!this.reason()) this.#extend(sentAt, expiresInMs, grant);
+  renewed(sentAt: number, expiresInMs: number, grant: string | null, progress?: number): void {
+    if (this.reason()) return;
+    this.#limits.noteRenewal(expiresInMs, sentAt, progress);
+    this.#extend(sentAt, expiresInMs, grant);
   }
 
   #extend(from: number, expiresInMs: number, grant?: string | null): void {
     // A batch has grants for all of its leases or for none.
     if (this.needsGrant && grant) this.grant = grant;
-    this.deadline = Math.max(this.deadline, from + expiresInMs - this.#marginMs);
-    this.intervalMs = Math.max(expiresInMs / 3, MIN_RENEWAL_INTERVAL_MS);
+    const usableMs = expiresInMs - this.#limits.shortestMs * MARGIN;
+    this.deadline = Math.max(this.deadline, from + usableMs);
+    // Near the run's end, the margin takes most of the time. Renewals go on, because the run can still be extended.
+    this.intervalMs = Math.max(Math.min(expiresInMs / 3, usableMs / 2), MIN_RENEWAL_INTERVAL_MS);
     this.renewAt = from + this.intervalMs;
   }
 }

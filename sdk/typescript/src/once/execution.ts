@@ -19,7 +19,6 @@ import { EXISTS, hasFoundExistingObject, rejectionError } from "./rejections.js"
 import { report } from "./report.js";
 
 const POLL_MS = 250;
-const MAX_QUEUE_WAIT_MS = 300_000;
 const DEFAULT_TTL_MS = 10_000;
 
 /** One call of a run-once function. It continues from whatever state the operation is in. */
@@ -186,8 +185,7 @@ export class Execution {
     const { request, signal } = this.intent;
     const inRun = async (run: Run) => {
       if (this.context.lease) return work(run, this.context.lease);
-      const leftMs = this.#mayQueue ? Math.max(0, this.#deadline - now()) : 0;
-      const waitMs = Math.ceil(Math.min(leftMs, MAX_QUEUE_WAIT_MS));
+      const waitMs = this.#mayQueue ? Math.max(0, this.#deadline - now()) : 0;
       const scope = { scope: request.resource, actions: [request.action] };
       const lease = await run.lease(scope, { ...this.intent.lease, purpose, waitMs, signal });
       // A result stands even if the lease was lost meanwhile.

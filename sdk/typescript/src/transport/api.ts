@@ -2,6 +2,7 @@ import { randomUUID } from "node:crypto";
 import { ApprovalPending } from "../common/errors.js";
 import { type Scopes, writeSet } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
+import { extendRun } from "./runs.js";
 import type { CallOptions, SendOptions, Session } from "./session.js";
 import { type Batch, follow } from "./stream.js";
 import { createToken } from "./tokens.js";
@@ -56,6 +57,16 @@ export class Api {
   /** Returns a run and its leases. */
   getRun(id: string, options?: CallOptions): Promise<wire.RunInfo> {
     return this.#send("GET", route`/v1/runs/${id}`, options);
+  }
+
+  /**
+   * Adds time to the lifetime of a run or a job, as its creator or an admin. A `maxHoldMs` stays as it is.
+   *
+   * `id` is the run's ID, or any ID of the job. Throws `Conflict` if the run has ended or the cluster needs an upgrade,
+   * and `InvalidRequest` if the run would last longer than 30 days from its creation.
+   */
+  extendRun(id: string, byMs: number, options?: WriteOptions): Promise<wire.RunInfo> {
+    return extendRun(this.#session, id, byMs, options);
   }
 
   /** Revokes a run's credential and ends its leases. */

@@ -34,6 +34,13 @@ export interface Reply<T> {
   sentAt: number;
 }
 
+/** The cause of a failure after a response that is not the cluster's, such as a proxy's. */
+export class ForeignResponse extends Error {
+  constructor(readonly status: number) {
+    super(`HTTP ${status}, which is not a ringfence response`);
+  }
+}
+
 /**
  * Sends the identical request to one node after another, until a response arrives or the time is up.
  *
@@ -156,8 +163,9 @@ export class Call<T> {
   #onForeignResponse(attempt: Attempt, status: number): void {
     // A proxy may have forwarded the request, but a 404 means that nothing served it.
     this.#unanswered ||= status !== 404;
-    this.#retry(attempt, `HTTP ${status}, which is not a ringfence response`);
-    if (status < 502 || status > 504) this.#giveUp();
+    const cause = new ForeignResponse(status);
+    this.#retry(attempt, cause.message);
+    if (status < 502 || status > 504) this.#giveUp(cause);
   }
 
   #retry(attempt: Attempt, failure: string, delayMs = 0): void {
@@ -173,7 +181,7 @@ export class Call<T> {
     return !this.request.readOnly && (this.#unanswered || this.#inFlight.size > 0);
   }
 
-  #giveUp(): void {
+  #giveUp(cause?: ForeignResponse): void {
     const { method, path, key } = this.request;
     const failures = new Set([this.#tlsFailure ?? this.#lastFailure, this.#lastFailure]);
     const what = `${method} ${path} (${[...failures].join("; ")})`;
@@ -183,7 +191,9 @@ export class Call<T> {
     } else if (this.#lastProblem) {
       this.#fail(fromProblem(this.#lastProblem));
     } else {
-      this.#fail(new Unavailable("unavailable", `no node served ${what}; check the URLs and the cluster`));
+      this.#fail(
+        new Unavailable("unavailable", `no node served ${what}; check the URLs and the cluster`, { cause }),
+      );
     }
   }
 

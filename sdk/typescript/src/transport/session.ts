@@ -21,6 +21,8 @@ export interface SendOptions extends CallOptions {
   readOnly?: boolean;
   /** Bypasses the connection limit. */
   urgent?: boolean;
+  /** The value of the `Prefer` header. */
+  prefer?: string;
   /** How long the node may hold the request. */
   waitMs?: number;
 }
@@ -96,7 +98,8 @@ export class Session {
     const headers = this.headers(path);
     if (body !== undefined) headers["content-type"] = "application/json";
     if (key !== undefined) headers["idempotency-key"] = quoteKey(key);
-    if (this.nodes.compactGrants) headers.prefer = "compact-grant";
+    const prefer = [options.prefer, this.nodes.compactGrants && "compact-grant"].filter(Boolean);
+    if (prefer.length > 0) headers.prefer = prefer.join(", ");
     const request = { method, path, headers, body, key, readOnly, urgent, timeoutMs, waitMs, signal };
 
     const sent = this.#token;

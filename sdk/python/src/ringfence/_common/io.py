@@ -3,12 +3,13 @@
 import asyncio
 import contextvars
 import inspect
+import socket
 import ssl
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from concurrent import futures
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from typing import Any, TypeVar
 
 import httpx
@@ -20,8 +21,11 @@ from .signals import shielded
 
 T = TypeVar("T")
 
-# Each waiter occupies a connection, and a renewal must never queue behind them.
-LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30)
+MAX_IDLE_CONNECTIONS = 32
+# A request that waits occupies a connection, and a renewal must never queue behind it.
+LIMITS = httpx.Limits(
+    max_connections=None, max_keepalive_connections=MAX_IDLE_CONNECTIONS, keepalive_expiry=30
+)
 
 
 def plain_result(result: T, advice: str) -> T:
@@ -59,8 +63,60 @@ def _is_event_stream(response: httpx.Response) -> bool:
     return str(response.headers.get("Content-Type")).startswith("text/event-stream")
 
 
+def shut_down(stream: Any) -> None:
+    """End a read of httpcore's `stream` in another thread, which closing its socket would not do."""
+    with suppress(OSError, AttributeError, ValueError):
+        shared = stream.get_extra_info("socket")
+        # uvloop's socket has no `shutdown`, and a TLS socket's takes its state from the reader.
+        with socket.fromfd(shared.fileno(), shared.family, socket.SOCK_STREAM) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
+
+
+class _Connection:
+    """A pool of one connection. httpx reveals a socket only when it connects, or once it has a response."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        limits = httpx.Limits(max_connections=1, keepalive_expiry=LIMITS.keepalive_expiry)
+        self.transport = httpx.HTTPTransport(verify=tls, limits=limits)
+        self.stream: Any = None
+
+
+class Abort:
+    """Lets any thread close the connection of a blocking request, which then fails, as do later ones."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._connection: _Connection | None = None
+        self._lock = threading.Lock()
+
+    def __call__(self) -> None:
+        with self._lock:
+            self.is_set = True
+            if self._connection:
+                shut_down(self._connection.stream)
+
+    def send(self, connection: _Connection, request: httpx.Request) -> httpx.Response:
+        def trace(event: str, info: dict[str, Any]) -> None:
+            if event in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
+                connection.stream = info["return_value"]
+            if event == "http11.send_request_headers.started" and self.is_set:
+                self()
+
+        self._connection, request.extensions["trace"] = connection, trace
+        try:
+            with closing(connection.transport.handle_request(request)) as response:
+                response.read()
+            return response
+        finally:
+            with self._lock:
+                self._connection = None
+
+
 class BlockingIo:
     def __init__(self, tls: ssl.SSLContext) -> None:
+        self._tls = tls
+        self._abortable: list[_Connection] = []
+        self._is_closed = False
         self._transport = httpx.HTTPTransport(verify=tls, limits=LIMITS)
         # Only its reader may close a stream's socket: a reader whose socket is closed may not wake up.
         self._streams = httpx.HTTPTransport(verify=tls, limits=httpx.Limits(max_keepalive_connections=0))
@@ -78,6 +134,22 @@ class BlockingIo:
         require_consistent_patches()
         return shielded(exchange)
 
+    def send_abortable(self, request: httpx.Request, abort: Abort) -> httpx.Response:
+        """Return the whole response. Unlike `send`, this is not for the main thread."""
+        require_consistent_patches()
+        try:
+            connection = self._abortable.pop()
+        except IndexError:
+            connection = _Connection(self._tls)
+
+        try:
+            return abort.send(connection, request)
+        finally:
+            if abort.is_set or self._is_closed or len(self._abortable) >= MAX_IDLE_CONNECTIONS:
+                connection.transport.close()
+            else:
+                self._abortable.append(connection)
+
     async def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
         for chunk in response.iter_bytes():
             yield chunk
@@ -86,7 +158,11 @@ class BlockingIo:
         shielded(response.close)
 
     async def close(self) -> None:
+        self._is_closed = True
         self._transport.close()
+        idle, self._abortable = self._abortable, []
+        for connection in idle:
+            connection.transport.close()
 
     async def sleep(self, delay_s: float) -> None:
         time.sleep(max(delay_s, 0))

@@ -8,6 +8,7 @@ from datetime import timedelta
 from ..errors import InvalidRequest
 
 Duration = float | timedelta
+MAX_WAIT_S = 30 * 86_400
 
 
 def now() -> float:
@@ -26,6 +27,11 @@ def seconds(name: str, duration: Duration) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < math.inf:
         raise InvalidRequest(f"{name} must be non-negative seconds or a timedelta, not {duration!r}")
     return value
+
+
+def wait_seconds(wait: Duration) -> float:
+    """Convert a time to wait in the queue, which can be infinite."""
+    return math.inf if wait == math.inf else seconds("wait", wait)
 
 
 def millis(**durations: Duration | None) -> dict[str, int]:

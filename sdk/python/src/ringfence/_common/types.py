@@ -4,6 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, TypedDict
 
+from ..errors import InvalidRequest
+
 Json = dict[str, Any]
 Ending = Literal["succeeded", "failed"]
 
@@ -25,6 +27,28 @@ class Scope:
 
 
 WriteSet = str | Scope | Sequence[str | Scope]
+
+
+class OneOf:
+    """A pool: 1 to 256 scopes, of which a lease or a job needs any one. A write set can have one pool.
+
+    The cluster grants the first free member together with the other scopes, and `lease.chosen` names it. A
+    semaphore is a pool of numbered slots, such as `OneOf("builds/1", "builds/2")`.
+
+    Args:
+        members: The scopes, in order of preference. A string is an exclusive scope.
+    """
+
+    def __init__(self, *members: WriteSet) -> None:
+        self._members = [entry for each in members for entry in entries(each)]
+        if not self._members:
+            raise InvalidRequest("the pool is empty; pass at least one scope to OneOf")
+
+    def __repr__(self) -> str:
+        return f"OneOf({', '.join(repr(member['scope']) for member in self._members)})"
+
+
+PooledWriteSet = str | Scope | OneOf | Sequence[str | Scope | OneOf]
 
 
 class Operation(TypedDict, total=False):
@@ -152,7 +176,30 @@ def strings(values: Iterable[str] | None) -> list[str] | None:
     return [values] if isinstance(values, str) else list(values)
 
 
+def _items(write_set: PooledWriteSet) -> list[str | Scope | OneOf]:
+    return [write_set] if isinstance(write_set, str | Scope | OneOf) else list(write_set)
+
+
+def _entry(item: str | Scope | OneOf) -> Json:
+    if isinstance(item, OneOf):
+        raise InvalidRequest(
+            f"{item!r} is a pool, which only a lease or a job can have; name one member instead"
+        )
+    scope = item if isinstance(item, Scope) else Scope(item)
+    return present(scope=scope.scope, mode=scope.mode, actions=strings(scope.actions))
+
+
 def entries(write_set: WriteSet) -> list[Json]:
-    items = [write_set] if isinstance(write_set, str | Scope) else write_set
-    scopes = (item if isinstance(item, Scope) else Scope(item) for item in items)
-    return [present(scope=each.scope, mode=each.mode, actions=strings(each.actions)) for each in scopes]
+    return [_entry(item) for item in _items(write_set)]
+
+
+def write_set_fields(*write_sets: PooledWriteSet) -> Json:
+    """Return a request's `write_set`, and its `pool` if it has one."""
+    items = [item for write_set in write_sets for item in _items(write_set)]
+    pools = [item._members for item in items if isinstance(item, OneOf)]
+    if len(pools) > 1:
+        raise InvalidRequest(
+            f"the write set has {len(pools)} pools; pass one, and lease the others separately"
+        )
+    fixed = [_entry(item) for item in items if not isinstance(item, OneOf)]
+    return present(write_set=fixed, pool=pools[0] if pools else None)

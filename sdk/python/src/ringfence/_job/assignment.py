@@ -1,6 +1,5 @@
-"""Reserving a job's write set, and taking it over in a worker."""
+"""Taking a job over in a worker."""
 
-import math
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
@@ -12,67 +11,24 @@ from .._common.types import Json, present, strings
 from .._keys.route import RoutingNames
 from .._lease import process_exit
 from .._lease.keeper import loss_reason
-from .._lease.lease import MAX_WAIT_S, POLL_S, RETRY_S, LeaseState
+from .._lease.lease import LeaseState
 from .._lease.run import RunState
 from .._lease.step_context import current_step
 from .._transport.directory import read_gateway_url
 from .._transport.session import Call, Reply, Session, new_key
-from ..errors import AssignmentCanceled, AssignmentPaused, Error, InvalidRequest, StepError
+from ..errors import AssignmentPaused, Error, InvalidRequest, StepError
 from .assignment_ids import path_of
 from .cancel import FailedTakes
 from .job import StrictJob
 from .lookup import Lookups
+from .reservation import NOT_STRICT, USE_ASSIGN_JOB
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
 MAX_AWAITED_APPROVALS = 100
-_USE_ASSIGN_JOB = "assign it with `assign_job` (in Temporal, `execute_job`), which sets `strict=True`"
-_NOT_STRICT = f"a retry of a job that is not strict can skip or repeat a write; {_USE_ASSIGN_JOB}"
 # These would give a child process the worker's own tokens, or the run or the keys of another job.
 _NOT_INHERITED = ("RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE")
 _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default=None)
-
-
-async def assign(session: Session, request: Json, wait_s: float) -> str:
-    if "strict" not in request:
-        warn_once(_NOT_STRICT)
-    # Programs without `strict` expect `Conflict`, and may assign again after `AssignmentExpired`.
-    strict_job = request["job"] if "strict" in request else None
-    return await reserve(session, "/v1/assignments", request, wait_s, strict_job)
-
-
-async def reserve(session: Session, path: str, request: Json, wait_s: float, strict_job: str | None) -> str:
-    """Send a request that opens a job until it has the write set, and return the job's ID."""
-    deadline = now() + wait_s
-    while True:
-        left_s = min(max(deadline - now(), 0), MAX_WAIT_S)
-        # A resend with `redo` would revive a job that was canceled during the wait. So that request waits
-        # only as long as it must to reopen the job, and the next one continues without `redo`.
-        is_reopening = "redo" in request
-        wait_ms = min(math.ceil(left_s), 1) if is_reopening else round(left_s * 1000)
-
-        # A resend keeps the queue position, so a short timeout detects a hung node at no cost.
-        call = Call("POST", path, {**request, "wait_ms": wait_ms}, poll_s=POLL_S)
-        try:
-            return str((await session.send(call, left_s)).body["id"])
-        except Error as error:
-            if strict_job:
-                await raise_if_canceled(session, strict_job, error)
-            if now() >= deadline or error.code not in ("write_set_conflict", "approval_pending"):
-                raise
-
-        if is_reopening:
-            request = {name: value for name, value in request.items() if name != "redo"}
-        else:
-            await session.io.sleep(min(RETRY_S, deadline - now()))
-
-
-async def raise_if_canceled(session: Session, job: str, error: Error) -> None:
-    """Raise `AssignmentCanceled` if a cancellation has caused the error of a waiting `assign`."""
-    if error.code != "run_ended" or not (run := error.problem.get("run")):
-        return
-    if (await session.get(f"/v1/runs/{run}"))["state"] != "expired":
-        raise AssignmentCanceled(f"job {job!r} was canceled while it waited for its write set") from error
 
 
 def current_takeover() -> "Takeover | None":
@@ -84,6 +40,9 @@ class Takeover(LeaseState):
     """A lease that comes with its own run. Ending that run returns the write set to the assignment."""
 
     _LOSS_ADVICE = "stop this attempt, because the job may have been canceled or taken by another worker"
+    _LIFETIME_ADVICE = (
+        "the job's lifetime has ended, so assign it with a longer `lifetime`, or call `extend_run` in time"
+    )
 
     def __init__(
         self,
@@ -117,7 +76,7 @@ class Takeover(LeaseState):
     @property
     def strict_job(self) -> StrictJob:
         if not self.run.job:
-            raise StepError(f"job {self.job!r} has no steps and no history; {_USE_ASSIGN_JOB}")
+            raise StepError(f"job {self.job!r} has no steps and no history; {USE_ASSIGN_JOB}")
         return self.run.job
 
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
@@ -136,7 +95,7 @@ class Takeover(LeaseState):
                 self.hold,
                 process_exit.Release(self._session, self.run.ending("exited"), self.release_at_exit),
             )
-            self._keep(await self._wait_for_grant(Reply(run["leases"][0], sent), now()))
+            self._keep(await self._confirmed(Reply(run["leases"][0], sent), now()))
             if self.run.job and self.run.job.attempt > 1:
                 await self.run.job.settle(self._session)
         except BaseException as error:
@@ -172,7 +131,7 @@ class Takeover(LeaseState):
             self.run.job = StrictJob(self, self._path, run["labels"], self._lookups)
         else:
             self.run.keys.job = self._name
-            warn_once(_NOT_STRICT)
+            warn_once(NOT_STRICT)
 
     async def release(self, check: bool = False) -> None:
         """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""

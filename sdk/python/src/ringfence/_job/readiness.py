@@ -12,8 +12,8 @@ from ..errors import (
     Conflict,
     NotFound,
 )
-from .assignment import reserve
 from .assignment_ids import path_of
+from .reservation import reserve
 
 MIN_POLL_S = 0.05
 MAX_POLL_S = 2.0

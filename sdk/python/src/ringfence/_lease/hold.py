@@ -9,6 +9,7 @@ from contextlib import suppress
 from .._common.io import running_loop
 from .._common.time import now
 from .._common.types import Json
+from .limits import Limits
 
 # The share of the remaining time that is reserved for clock drift.
 MARGIN = 0.05
@@ -31,6 +32,7 @@ class Hold:
         self.listeners: set[Callable[[], None]] = set()
         self.lost = LostEvent(self)
         self.sent = -math.inf
+        self.limits: Limits | None = None
         self._reason: str | None = None
         self._lock = threading.RLock()
 
@@ -49,6 +51,12 @@ class Hold:
             self.grant = lease["grant"] if self.has_grant else ""
             self.interval_s = max(lease["expires_in_ms"] / 3000, MIN_INTERVAL_S)
             self.renew_at = sent + self.interval_s
+
+    def renewed(self, result: Json, sent: float, progress: int | None) -> None:
+        with self._lock:
+            self.extend(result, sent)
+            if self.limits and self.sent == sent:
+                self.limits.note_renewal(result["expires_in_ms"], sent, progress)
 
     def end(self, reason: str) -> None:
         with self._lock:

@@ -137,9 +137,9 @@ class Keeper:
             return
         finally:
             self._unanswered.discard((node, retry_at))
-        for hold, result in zip(batch, reply.body["results"], strict=True):
+        for hold, asked, result in zip(batch, leases, reply.body["results"], strict=True):
             if result.get("expires_in_ms") is not None:
-                hold.extend(result, reply.sent)
+                hold.renewed(result, reply.sent, asked.get("progress"))
             elif result.get("error") in ("lease_ended", "run_ended", "not_found", "forbidden"):
                 hold.end(result.get("reason") or result["error"])
 

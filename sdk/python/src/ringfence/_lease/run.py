@@ -5,13 +5,15 @@ import json
 import os
 from typing import TYPE_CHECKING
 
-from .._common.types import Json
+from .._common.types import Json, present
 from .._keys.write_keys import WriteKeys
 from .._transport.config import variable
+from .._transport.runs import extend_run
 from .._transport.session import Call, Session, new_key
 from ..errors import Gone, InvalidRequest
 from .evidence import Writes
 from .keeper import Keeper
+from .lifetime import Lifetime
 from .process_exit import handle_sigterm
 from .revocations import shared_by
 
@@ -31,7 +33,7 @@ def run_of(token: str | None) -> str | None:
 class RunState:
     keeper: Keeper
 
-    def __init__(self, creator: Session, request: Json) -> None:
+    def __init__(self, creator: Session, request: Json, *, default_lifetime_ms: int | None = None) -> None:
         self.creator = creator
         self.id = ""
         self.gateways: set[str] = set()
@@ -44,7 +46,9 @@ class RunState:
         """The writes that were made outside the context of any run-once function."""
         self.is_creators = False
         """Whether `creator` created the run, and so can end it and revoke its leases."""
-        self._request = request
+        self.lifetime = Lifetime(creator)
+        self._has_default_lifetime = "lifetime_ms" not in request
+        self._request = present(lifetime_ms=default_lifetime_ms) | request
         self._key = new_key()
         self._session: Session | None = None
         self._owner_pid: int | None = None
@@ -68,13 +72,16 @@ class RunState:
             if session.token == variable("TOKEN") and not variable("HISTORY_FILE"):
                 self.keys.job = variable("JOB")
         else:
-            run = await session.post("/v1/runs", self._request, self._key)
+            created = await session.send(Call("POST", "/v1/runs", self._request, self._key))
+            run = created.body
             # The response to a resend has no credential if the run has ended since the first request.
             if not run["token"]:
                 message = f"{run['id']} has ended before its start was confirmed; start another run"
                 raise Gone(message, code="run_ended", problem={"run": run["id"]})
             self.id, self._owner_pid, session = run["id"], os.getpid(), session.with_token(run["token"])
             self.is_creators = True
+            if self._has_default_lifetime:
+                self.lifetime.follow(created)
         self.keeper, self._session = Keeper(session), session
 
     def adopt(self, run: Json) -> None:
@@ -82,6 +89,11 @@ class RunState:
         self.id, self._owner_pid = run["id"], os.getpid()
         self._session = self.creator.with_token(run["token"])
         self.keeper = Keeper(self._session, shared_by(self.creator))
+
+    async def extend(self, by_s: float) -> None:
+        # The run's own credential is refused by the cluster, with the remedy.
+        await extend_run(self.creator if self.is_creators else self.session, self.id, by_s)
+        self.lifetime.note_extension(by_s)
 
     def ending(self, reason: str) -> Call:
         return Call("POST", f"/v1/runs/{self.id}/end", {"reason": reason}, new_key())

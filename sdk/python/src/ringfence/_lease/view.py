@@ -28,6 +28,11 @@ class LeaseView:
         return int(self._state.granted["fence"])
 
     @property
+    def chosen(self) -> str | None:
+        """The member of the pool that was granted, or `None` without a pool."""
+        return self._state.granted.get("chosen")
+
+    @property
     def previous(self) -> list[Json]:
         """Earlier leases that ended uncleanly, with their `unknown_operations`."""
         return list(self._state.granted["previous"])

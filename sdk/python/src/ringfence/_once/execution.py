@@ -263,7 +263,7 @@ class Execution:
             check_not_nested(session, self._operation)
         async with AsyncExitStack() as stack:
             if not run:
-                run = RunState(session, {"name": request["action"], "lifetime_ms": RUN_LIFETIME_MS})
+                run = RunState(session, {"name": request["action"]}, default_lifetime_ms=RUN_LIFETIME_MS)
                 stack.push_async_callback(run.end)
                 await run.start()
             if not lease:

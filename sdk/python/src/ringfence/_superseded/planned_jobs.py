@@ -111,7 +111,7 @@ class Scheduler:
 
     def _lease_for(self, job: PlannedJob) -> LeaseState:
         # Each job has its own run, because the leases of one run cannot overlap even if they are shared.
-        run = RunState(self._session, {"name": job.name, "lifetime_ms": RUN_LIFETIME_MS})
+        run = RunState(self._session, {"name": job.name}, default_lifetime_ms=RUN_LIFETIME_MS)
         return LeaseState(
             run, {"write_set": entries(job.write_set), **self._lease_fields}, self._session.blocking
         )

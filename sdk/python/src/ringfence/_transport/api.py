@@ -10,6 +10,7 @@ from .._common.text import quoted
 from .._common.time import Duration, millis, now, seconds
 from .._common.types import Approval, Ending, Json, Operation, Plan, WriteSet, entries, present, strings
 from ..errors import ApprovalDenied, ApprovalPending, InvalidRequest, Stale
+from .runs import extend_run
 from .session import Call, Session, new_key, route
 from .stream import FENCES, AsyncStream, Batch, Stream
 from .tokens import create_token
@@ -93,6 +94,23 @@ class Api(ABC):
     async def get_run(self, run: str) -> Json:
         """Return a run with its leases."""
         return await self._get(Json, "/v1/runs/{}", run)
+
+    @dual
+    async def extend_run(self, run: str, by: Duration) -> Json:
+        """Add time to the lifetime of a run or a job, as its creator or an admin. No `max_hold` changes.
+
+        Args:
+            run: The run's ID, or any ID of the job.
+            by: The time to add. A run lasts at most 30 days from its creation.
+
+        Returns:
+            The run, with its new `expires_at`.
+
+        Raises:
+            Conflict: The run has ended, or the cluster needs an upgrade.
+            InvalidRequest: The run would last longer than 30 days.
+        """
+        return await extend_run(self._session, run, by)
 
     @dual
     async def revoke_run(self, run: str, reason: str) -> Json:

@@ -16,7 +16,7 @@ import httpx
 
 from .._common import fork
 from .._common.green import has_green_threads
-from .._common.io import AsyncIo, BlockingIo, Io, background
+from .._common.io import Abort, AsyncIo, BlockingIo, Io, background
 from .._common.log import ThrottledWarnings, log
 from .._common.time import now
 from .._common.types import present
@@ -155,6 +155,8 @@ class Call:
     headers: dict[str, str] = field(default_factory=dict)
     read_only: bool = False
     poll_s: float = 0
+    abort: Abort | None = None
+    """If set, the call blocks."""
 
     def __post_init__(self) -> None:
         self.content = None if self.body is None else encode(self.body)
@@ -233,7 +235,10 @@ class Session:
         """Send a call once."""
         request, sent = self.build(call, node, timeout_s), now()
         try:
-            response = await self.io.send(request)
+            if call.abort:
+                response = self.nodes.blocking_io.send_abortable(request, call.abort)
+            else:
+                response = await self.io.send(request)
         except NETWORK_ERRORS as cause:
             raise self.network_error(node, cause) from None
         if response.is_success:

@@ -2,10 +2,8 @@
 
 import json
 import math
-import socket
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -14,6 +12,7 @@ from typing_extensions import Self
 
 from .._common import fork
 from .._common.dual import block
+from .._common.io import shut_down
 from .._common.log import log
 from .._common.time import now
 from .._common.types import Json
@@ -76,11 +75,7 @@ class Subscription:
         self.closed = True
         self._session.nodes.on_close.discard(self.close)
         if (response := self._response) and not response.is_closed:
-            with suppress(OSError, AttributeError):
-                shared = response.extensions["network_stream"].get_extra_info("socket")
-                # uvloop's socket has no `shutdown`, and a TLS socket's takes its state from the reader.
-                with socket.fromfd(shared.fileno(), shared.family, socket.SOCK_STREAM) as duplicate:
-                    duplicate.shutdown(socket.SHUT_RDWR)
+            shut_down(response.extensions.get("network_stream"))
 
     async def disconnect(self) -> None:
         response, self._response = self._response, None

@@ -1,8 +1,10 @@
 """The orchestrator's side: activities that create, continue and cancel assignments."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -13,8 +15,8 @@ from temporalio.worker import Worker
 
 from .._client import AsyncClient
 from .._common.time import Duration, now
-from .._common.types import Scope
-from .._job.assignment import raise_if_canceled
+from .._common.types import OneOf, PooledWriteSet, Scope
+from .._job.reservation import raise_if_canceled
 from .._lease.lease import RETRY_S
 from ..errors import (
     ApprovalPending,
@@ -35,9 +37,10 @@ QUEUE_SUFFIX = "-ringfence"
 # Marks the ID of an activity that pauses for approvals. Unlike a further argument, older workers ignore it.
 WAITS_SUFFIX = "-waits-for-approval"
 
-ATTEMPT_WAIT_S = 3600
+# Less than the time for which a job keeps its position in the queue without a request.
+NEXT_ATTEMPT_DELAY = timedelta(milliseconds=100)
 # A job stays in the queue for longer if another request waits for it too, or if it awaits admission.
-LEAVE_QUEUE_WAIT_S = 10
+LEAVE_QUEUE_WAIT_S = 15
 # The cluster's limit on waiters. With fewer slots, waiting jobs would hold up independent ones, and the
 # cancellations that they wait for.
 MAX_ACTIVITIES = 100_000
@@ -70,9 +73,15 @@ def assigner(
 
     @activity.defn(name=ASSIGN)
     async def assign(
-        job: str, write_set: list[dict[str, Any]], strict: bool = False, redo: bool = False
+        job: str,
+        write_set: list[dict[str, Any]],
+        strict: bool = False,
+        redo: bool = False,
+        pool: list[dict[str, Any]] | None = None,
     ) -> str | None:
-        scopes = [Scope(**entry) for entry in write_set]
+        scopes: list[Scope | OneOf] = [Scope(**entry) for entry in write_set]
+        if pool:
+            scopes.append(OneOf([Scope(**entry) for entry in pool]))
         reserve = partial(
             _assign,
             client,
@@ -80,17 +89,13 @@ def assigner(
             scopes,
             workers=workers,
             expires_in=expires_in,
-            wait=ATTEMPT_WAIT_S,
+            wait=math.inf,
             lifetime=lifetime,
             strict=strict,
         )
         with heartbeats_in_task(), classified_errors():
             try:
-                # A person may have canceled the job since an earlier attempt reopened it. This then raises.
-                if strict and redo and activity.info().attempt > 1:
-                    with suppress(AssignmentFinished):
-                        await reserve()
-                return await reserve(redo=redo)
+                return await _within_attempt(_reserve(reserve, strict, redo))
             except asyncio.CancelledError:
                 # The response to a grant may have been on its way. The workflow cancels the ID that it gets.
                 if _is_canceled_by_workflow() and (assignment := await _find_granted(client, job, reserve)):
@@ -117,6 +122,32 @@ def assigner(
     )
 
 
+async def _within_attempt(reserving: Awaitable[str]) -> str:
+    """Hand a wait on to the activity's next attempt before this one times out.
+
+    The cluster was asked for an unlimited wait, which the next attempt continues. Temporal's own retry would
+    come later with each attempt, and soon too late to keep the job's position.
+    """
+    timeout = activity.info().start_to_close_timeout
+    try:
+        return await asyncio.wait_for(reserving, timeout.total_seconds() / 2 if timeout else None)
+    except asyncio.TimeoutError:
+        raise ApplicationError(
+            "the job still waits for its write set",
+            type="Conflict",
+            next_retry_delay=NEXT_ATTEMPT_DELAY,
+            category=ApplicationErrorCategory.BENIGN,
+        ) from None
+
+
+async def _reserve(reserve: Callable[..., Awaitable[str]], strict: bool, redo: bool) -> str:
+    # A person may have canceled the job since an earlier attempt reopened it. This then raises.
+    if strict and redo and activity.info().attempt > 1:
+        with suppress(AssignmentFinished):
+            await reserve()
+    return await reserve(redo=redo)
+
+
 async def _continue_if_ready(client: AsyncClient, assignment: str) -> str:
     try:
         await client.wait_until_ready(assignment, timeout=0)
@@ -126,7 +157,7 @@ async def _continue_if_ready(client: AsyncClient, assignment: str) -> str:
         raise ApplicationError(str(error), type="ApprovalPending", category=benign) from None
 
     try:
-        return await client.continue_job(assignment, wait=ATTEMPT_WAIT_S)
+        return await _within_attempt(client.continue_job(assignment, wait=math.inf))
     except Conflict as error:
         if error.code != "invalid_transition":
             raise
@@ -157,7 +188,7 @@ async def _find_granted(client: AsyncClient, job: str, reserve: Callable[..., Aw
     return None
 
 
-async def _assign(client: AsyncClient, job: str, scopes: list[Scope], **options: Any) -> str:
+async def _assign(client: AsyncClient, job: str, scopes: PooledWriteSet, **options: Any) -> str:
     try:
         return await client.assign(job, scopes, **options)
     except Conflict as error:

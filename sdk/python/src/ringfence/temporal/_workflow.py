@@ -10,13 +10,17 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from .._common.types import WriteSet, entries
+from .._common.time import MAX_WAIT_S
+from .._common.types import PooledWriteSet, write_set_fields
 from .._job.approval_waits import MAX_POLL_S, MIN_POLL_S
-from ._assigner import ASSIGN, ATTEMPT_WAIT_S, CANCEL, CONTINUE, QUEUE_SUFFIX, WAITS_SUFFIX
+from ._assigner import ASSIGN, CANCEL, CONTINUE, QUEUE_SUFFIX, WAITS_SUFFIX
 from ._heartbeats import DEFAULT_TIMEOUT_S
 
 T = TypeVar("T")
 HEARTBEAT_TIMEOUT = timedelta(seconds=DEFAULT_TIMEOUT_S)
+# The assigner waits for half of this. With few attempts, the retry after its restart comes soon enough to
+# keep a job's position in the queue. Heartbeats detect a dead assigner.
+ATTEMPT_TIMEOUT = timedelta(seconds=2 * MAX_WAIT_S)
 POLLING = RetryPolicy(timedelta(seconds=MIN_POLL_S), 1.5, timedelta(seconds=MAX_POLL_S))
 # By default, Temporal terminates a workflow at 51,200 events or 50 MB.
 MAX_HISTORY_EVENTS = 40_000
@@ -28,7 +32,7 @@ async def execute_job(
     activity: Callable[..., Awaitable[T]],
     *args: Any,
     name: str,
-    write_set: WriteSet,
+    write_set: PooledWriteSet,
     redo: bool = False,
     wait_for_approval: bool = False,
     **options: Any,
@@ -40,7 +44,7 @@ async def execute_job(
     activity: Callable[..., T] | str,
     *args: Any,
     name: str,
-    write_set: WriteSet,
+    write_set: PooledWriteSet,
     redo: bool = False,
     wait_for_approval: bool = False,
     **options: Any,
@@ -51,7 +55,7 @@ async def execute_job(
     activity: Any,
     *args: Any,
     name: str,
-    write_set: WriteSet,
+    write_set: PooledWriteSet,
     redo: bool = False,
     wait_for_approval: bool = False,
     **options: Any,
@@ -67,7 +71,7 @@ async def execute_job(
         activity: The activity or its name.
         args: Its arguments after the job.
         name: As for `Client.assign_job`.
-        write_set: As for `Client.assign_job`.
+        write_set: As for `Client.assign_job`. With a `OneOf`, the activity finds its member in `job.chosen`.
         redo: As for `Client.assign_job`.
         wait_for_approval: Whether to wait for an approver, and then execute the activity again with all of
             its retries. The job pauses if the activity raises `ApprovalPending` or `Unfinished` with
@@ -102,7 +106,7 @@ async def execute_assigned(
     activity: Callable[..., Awaitable[T]],
     *args: Any,
     job: str,
-    write_set: WriteSet,
+    write_set: PooledWriteSet,
     strict: bool = False,
     redo: bool = False,
     **options: Any,
@@ -114,7 +118,7 @@ async def execute_assigned(
     activity: Callable[..., T] | str,
     *args: Any,
     job: str,
-    write_set: WriteSet,
+    write_set: PooledWriteSet,
     strict: bool = False,
     redo: bool = False,
     **options: Any,
@@ -125,7 +129,7 @@ async def execute_assigned(
     activity: Any,
     *args: Any,
     job: str,
-    write_set: WriteSet,
+    write_set: PooledWriteSet,
     strict: bool = False,
     redo: bool = False,
     **options: Any,
@@ -179,10 +183,11 @@ async def _continue_when_ready(assignment: str) -> str | None:
         raise
 
 
-async def _assign(job: str, write_set: WriteSet, strict: bool, redo: bool) -> str | None:
+async def _assign(job: str, write_set: PooledWriteSet, strict: bool, redo: bool) -> str | None:
     # An older assigner takes two arguments. It fails on more, and Temporal retries until a newer one polls.
-    flags = (strict, redo) if strict or redo else ()
-    assigning = _start(ASSIGN, job, entries(write_set), *flags)
+    fields = write_set_fields(write_set)
+    flags = (strict, redo, fields["pool"]) if "pool" in fields else (strict, redo) if strict or redo else ()
+    assigning = _start(ASSIGN, job, fields["write_set"], *flags)
     try:
         return await asyncio.shield(assigning)
     except asyncio.CancelledError:
@@ -209,7 +214,7 @@ def _start(
         name,
         args=args,
         task_queue=workflow.info().task_queue + QUEUE_SUFFIX,
-        start_to_close_timeout=timedelta(seconds=2 * ATTEMPT_WAIT_S),
+        start_to_close_timeout=ATTEMPT_TIMEOUT,
         heartbeat_timeout=HEARTBEAT_TIMEOUT,
         retry_policy=retry_policy,
         cancellation_type=workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,

@@ -1,0 +1,98 @@
+/** Waiting for a job's write set. */
+import { Conflict, fromProblem, hasCode, OutcomeUnknown, Unavailable } from "../common/errors.js";
+import { checkDuration, now, sleep } from "../common/time.js";
+import { POLL_PATH, type PolledLease, Poller } from "../lease/polls.js";
+import { ask, LATE_MS, RETRY_MS } from "../lease/queueing.js";
+import type { Session } from "../transport/session.js";
+
+interface Assignment {
+  id: string;
+  job: string;
+  /** Present if the job is queued. */
+  reservation?: string;
+}
+
+interface Reserving {
+  session: Session;
+  path: string;
+  request: { redo?: boolean };
+  deadline: number;
+  signal?: AbortSignal;
+}
+
+/** Sends a request that opens a job until it has the write set, and returns the job's ID. */
+export async function reserve(
+  session: Session,
+  path: string,
+  request: { redo?: boolean },
+  { totalMs, strict, signal }: { totalMs: number; strict?: boolean; signal?: AbortSignal },
+): Promise<string> {
+  const deadline = now() + checkDuration("waitMs", totalMs);
+  for (;;) {
+    const waits = now() < deadline;
+    const isReopening = request.redo && waits;
+    try {
+      return await waitOnce({ session, path, request, deadline, signal });
+    } catch (error) {
+      // If the assignment ended while it waited, the next response shows whether it was canceled.
+      const hasEnded = strict && waits && hasCode(error, "run_ended", "canceled");
+      const mayWait = hasCode(error, "write_set_conflict") && (isReopening || now() + RETRY_MS < deadline);
+      if (!hasEnded && !mayWait) throw error;
+
+      if (isReopening) request.redo = undefined;
+      else await sleep(RETRY_MS, signal);
+    }
+  }
+}
+
+async function waitOnce(reserving: Reserving): Promise<string> {
+  const { id, job, reservation } = await send(reserving, "batch-poll");
+  if (!reservation) return id;
+
+  const outcome = await poll(reserving, reservation);
+  // The polls have reached an older node. A resend keeps the queue position, and blocks.
+  if (outcome === "dropped") return (await send(reserving)).id;
+  if (outcome.error) throw fromProblem(outcome.error);
+  if (outcome.state === "waiting") throw stillWaiting(job, outcome);
+  return id;
+}
+
+function send({ session, path, request, deadline, signal }: Reserving, prefer?: string): Promise<Assignment> {
+  const sendOnce = async (waitMs: number) => {
+    // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
+    // it must to reopen the job, and the next one continues without `redo`.
+    const body = { ...request, wait_ms: request.redo ? Math.min(waitMs, 1) : waitMs };
+    return (await session.send<Assignment>("POST", path, { body, prefer, waitMs, signal })).body;
+  };
+  return ask(sendOnce, Math.max(0, deadline - now()));
+}
+
+async function poll(
+  { session, deadline, signal }: Reserving,
+  lease: string,
+): Promise<PolledLease | "dropped"> {
+  const polled = Poller.of(session).add(lease);
+  try {
+    while (now() < deadline + LATE_MS) {
+      const outcome = await polled.outcome(deadline + LATE_MS, signal);
+      if (outcome) return outcome;
+    }
+
+    // The request has continued the longer wait of an earlier one, or the cluster is down.
+    const options = { body: { leases: [lease], describe: true }, readOnly: true, signal };
+    return (await session.send<{ results: [PolledLease] }>("POST", POLL_PATH, options)).body.results[0];
+  } catch (cause) {
+    if (!(cause instanceof Unavailable) || signal?.aborted) throw cause;
+    throw new OutcomeUnknown(`the job may have got its write set; retry the request (${cause.message})`, {
+      cause,
+    });
+  } finally {
+    polled.stop();
+  }
+}
+
+function stillWaiting(job: string, { queue_position: position, blocker }: PolledLease): Conflict {
+  const behind = blocker ? `, behind the run ${JSON.stringify(blocker.run_name)} on ${blocker.scope}` : "";
+  const message = `job ${JSON.stringify(job)} is still at position ${position} of the queue${behind}`;
+  return new Conflict("write_set_conflict", `${message}; wait for longer`);
+}
