@@ -26,11 +26,17 @@ const WRITE_SET_COLUMNS = [
   { label: "Actions", cell: (entry) => formatActions(entry.actions) },
 ];
 
+/** @param {{title: string, entries?: WriteSetEntry[]}} props */
+const Entries = ({ title, entries = [] }) =>
+  entries.length > 0 &&
+  html`<${Section} flush title=${title}><${Table} label=${title} columns=${WRITE_SET_COLUMNS} rows=${entries} /><//>`;
+
 /** @param {{lease: Lease, receivedAt: number}} props */
 const Details = ({ lease, receivedAt }) => html`<div class="columns">
   <${Section} title="Details"><${DefinitionList} items=${[
     ["Run", html`<${RunLink} id=${lease.run} />`],
     ["Fence", lease.fence],
+    ["Chosen from the pool", lease.chosen && html`<${ResourceLink} resource=${lease.chosen} />`],
     ["Queue position", lease.queue_position],
     ["Purpose", lease.purpose && html`<${Text} value=${lease.purpose} />`],
     ["Ended by", lease.reason && endReason(lease.reason)],
@@ -44,7 +50,10 @@ const Details = ({ lease, receivedAt }) => html`<div class="columns">
     ["TTL", formatDuration(lease.ttl_ms)],
     ["ID", html`<span class="mono">${lease.id}</span>`],
   ]} /><//>
-  <${Section} flush title="Write set"><${Table} label="Write set" columns=${WRITE_SET_COLUMNS} rows=${lease.write_set} /><//>
+  <div class="stack">
+    <${Entries} title="Write set" entries=${lease.write_set} />
+    <${Entries} title="Pool: any one of these" entries=${lease.pool} />
+  </div>
 </div>`;
 
 const Evicted = () => html`<div class="card"><${EmptyState} icon="search" title="This lease is not available">
@@ -81,6 +90,6 @@ export function LeasePage({ id }) {
           }
           <${Details} lease=${data} receivedAt=${query.receivedAt} />`}<//>`
     }
-    ${lease?.state === "waiting" && html`<${WaitQueue} scope=${scopes[0]} />`}
+    ${lease?.state === "waiting" && html`<${WaitQueue} scope=${scopes[0] ?? lease.pool?.[0].scope} />`}
     <${DialogHost} />`;
 }

@@ -18,6 +18,7 @@ import { html } from "../lib/ui.js";
 import { RevokeLeaseButton } from "./actions.js";
 import { groupByBlocker } from "./blockers.js";
 import { BreakGlassButton } from "./break-glass.js";
+import { FirstScope } from "./lease-scopes.js";
 import { subtreeRoot } from "./queries.js";
 
 /** @import { Write } from "../gateway/writes.js" */
@@ -44,10 +45,19 @@ const namedOperation = ({ purpose }) => purpose?.match(/ as (op_\w+)$/)?.[1];
 const writeOf = (lease, writes) =>
   writes.find((write) => write.operation === namedOperation(lease) && write.run === lease.run);
 
+/** @param {{pool: Lease["pool"], scope: string}} props `scope` is the one on which the waiter is blocked. */
+function PoolNote({ pool = [], scope }) {
+  const others = pool.filter((member) => member.scope !== scope);
+  if (others.length === 0) return null;
+  const relation = others.length < pool.length ? "or" : "and";
+  return html`${" "}<span class="muted">${others.length > 1 ? `${relation} one of` : relation}</span> <${FirstScope} entries=${others} />`;
+}
+
 /** @param {BlockedWaiter & {write?: Write}} props */
 const Blocked = ({ entry, conflict, isIndirect, write }) => html`<li class="blocked">
   <div>
     <${RunLink} id=${entry.lease.run} /> <span class="muted">wants</span> <${ResourceLink} resource=${conflict.scope} />
+    <${PoolNote} pool=${entry.lease.pool} scope=${conflict.scope} />
     ${isIndirect && html`${" "}<span class="muted">behind</span> <${RunLink} id=${conflict.run} />`}
     ${entry.truncated && html`${" "}<span class="muted">(it has further blockers)</span>`}
     ${

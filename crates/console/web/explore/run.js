@@ -17,6 +17,7 @@ import { html } from "../lib/ui.js";
 import { RevokeRunButton } from "./actions.js";
 import { RunChanges } from "./changes/index.js";
 import { DialogHost } from "./dialog-host.js";
+import { LeaseScopes } from "./lease-scopes.js";
 import { runJournal, useJournal } from "./journal.js";
 import { useRun } from "./queries.js";
 import { JournalTable } from "./record-table.js";
@@ -53,12 +54,12 @@ const Details = ({ run, receivedAt }) =>
 /** @type {{label: string, cell: (lease: Lease) => unknown}[]} */
 const LEASE_COLUMNS = [
   { label: "Lease", cell: (lease) => html`<${LeaseLink} id=${lease.id} />` },
+  { label: "Scope", cell: (lease) => html`<${LeaseScopes} lease=${lease} />` },
   {
-    label: "Scope",
-    cell: ({ write_set: [first, ...others] }) =>
-      html`<${ResourceLink} resource=${first.scope} />${others.length > 0 && ` and ${others.length} more`}`,
+    label: "Mode",
+    cell: ({ write_set: fixed, pool = [] }) =>
+      [...new Set([...fixed, ...pool].map(({ mode }) => mode))].join(", "),
   },
-  { label: "Mode", cell: (lease) => [...new Set(lease.write_set.map((entry) => entry.mode))].join(", ") },
   { label: "Fence", cell: (lease) => lease.fence },
   { label: "Purpose", cell: (lease) => lease.purpose && html`<${Text} value=${lease.purpose} />` },
   {

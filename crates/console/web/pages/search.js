@@ -37,7 +37,7 @@ const runResult = (
 const leaseResult = (
   lease,
 ) => html`<${Result} state=${lease.state} link=${html`<${LeaseLink} full id=${lease.id} />`}>
-  <${Text} mono value=${lease.write_set[0].scope} /><${RunLink} id=${lease.run} />
+  <${Text} mono value=${lease.write_set[0]?.scope ?? `one of ${lease.pool?.map(({ scope }) => scope).join(", ")}`} /><${RunLink} id=${lease.run} />
 <//>`;
 
 /** @param {any} approval */
