@@ -50,7 +50,7 @@ export { isResourceId, resourceId, scopeFromName } from "./common/names.js";
 export type { Attempt } from "./once/attempt.js";
 export type { OnceFunction, OnceOptions, OnceWork } from "./once/once.js";
 export { IntentStore } from "./superseded/intent-store.js";
-export { oneOf, type Pool, type PooledScopes, type Scope, type Scopes } from "./common/options.js";
+export { oneOf, type OneOf, type PooledScopes, type Scope, type Scopes } from "./common/options.js";
 export type { JobWaitOptions } from "./job/readiness.js";
 export type { Run } from "./run.js";
 export type { History, HistoryWrite } from "./job/history.js";

@@ -74,7 +74,10 @@ ACCEPTED_0_1_7 = {
     "*Routes: removed or changed: etag(*": "Its `resource` can also be null.",
     "RouteTable: removed or changed: *direct?: string): *": "`direct` can also be true.",
 }
-ACCEPTED_0_1_8: dict[str, str] = {}
+ACCEPTED_0_1_8 = {
+    "Client: removed or changed: assign*": "`scopes` can also have a pool.",
+    "Run: removed or changed: lease*": "`scopes` can also have a pool.",
+}
 # An entry also holds for the earlier releases.
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1,

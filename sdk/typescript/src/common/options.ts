@@ -7,10 +7,10 @@ export type Scope = string | { scope: string; mode?: Mode; actions?: readonly st
 export type Scopes = Scope | readonly Scope[];
 
 /** A write set that can have one pool. */
-export type PooledScopes = Scope | Pool | readonly (Scope | Pool)[];
+export type PooledScopes = Scope | OneOf | readonly (Scope | OneOf)[];
 
-/** Scopes of which a lease or a job needs any one. `oneOf` creates it. */
-export interface Pool {
+/** A pool: scopes of which a lease or a job needs any one. `oneOf` creates it. */
+export interface OneOf {
   /** The members, in order of preference. */
   readonly oneOf: readonly Scope[];
 }
@@ -24,11 +24,11 @@ export interface Pool {
  * @example
  * await run.lease(["repo/api", oneOf("staging/a", "staging/b")], { waitMs: 3_600_000 }, deploy);
  */
-export function oneOf(...members: Scopes[]): Pool {
+export function oneOf(...members: Scopes[]): OneOf {
   return { oneOf: members.flat() };
 }
 
-function isPool(entry: Scope | Pool): entry is Pool {
+function isPool(entry: Scope | OneOf): entry is OneOf {
   return typeof entry === "object" && entry !== null && "oneOf" in entry;
 }
 
