@@ -25,6 +25,7 @@ from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
 from ._django.etags import arrival_headers, read_value
+from ._django.gaps import warn_of_other_deletions, warn_of_websockets
 from ._django.messages import from_native, hide_version, read_request, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
 from ._django.positions import accept_arrival, add_position, databases_with_positions, environment_of
@@ -345,11 +346,13 @@ def _start() -> None:
     warn_of_other_routers()
     warn_of_unreadable(get_resolver())
     warn_of_closed_parts(get_resolver(), [guard for guard, _ in by_database])
+    warn_of_other_deletions(get_resolver())
     warn_unless_listed(endpoint for endpoint, _ in found)
     if databases_with_positions(get_resolver()):
         _require_middleware("uses read positions")
     if screeners_of(get_resolver()):
         _require_middleware("has `unguarded`")
+        warn_of_websockets()
     else:
         _warn_of_unguarded_actions()
 

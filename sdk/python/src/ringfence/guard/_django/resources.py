@@ -118,12 +118,11 @@ class Resources:
         return Naming(f"{meta.app_label}/{meta.model_name}", key)
 
     def _through(self, link: Any, children: tuple[type[Model], ...]) -> Naming:
-        """Name a row after the one to which its foreign key points."""
+        """Name a row after the one to which its foreign key points. With a null there, it has no resource."""
         model, target = link.model, link.related_model
-        if not isinstance(link, ForeignKey) or link.null:
-            raise cannot_protect(
-                model, f"`{link.name}` is not a required foreign key; remove it from `parts`"
-            )
+        if not isinstance(link, ForeignKey):
+            problem = "is not a required foreign key or a nullable one; name the parent's field in `parts`"
+            raise cannot_protect(model, f"`{link.name}` {problem}")
 
         if (parent := target._meta.concrete_model) not in self._models:
             raise cannot_protect(model, f"its parent {parent._meta.label} is not protected; protect both")

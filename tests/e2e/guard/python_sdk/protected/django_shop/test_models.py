@@ -12,7 +12,7 @@ from ringfence import ConfigurationError
 from ringfence.guard._django import models as django_models
 from ringfence.guard.django import protect_models
 from shop.apps import DECLARED
-from shop.models import Product
+from shop.models import Product, Stock
 
 
 def sql(query):
@@ -91,6 +91,12 @@ class Models(TestCase):
         ):
             with pytest.raises(ConfigurationError, match=message):
                 protect_models(**DECLARED | arguments)
+
+    def test_a_part_can_have_a_nullable_foreign_key(self):
+        with mock.patch.object(Stock._meta.get_field("product"), "null", True), declaring():
+            assert (
+                django_models.resources_in("default").namings[Stock].template == "shop/product/{product_id}"
+            )
 
     def test_an_unsupported_key_fails(self):
         with (

@@ -1,12 +1,14 @@
 """`guard_router`, and read positions in Django."""
 
 import uuid
+from dataclasses import fields
 from unittest import mock
 
 import jwt
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import OperationalError, connection
+from django.http import HttpResponse
 from django.test import SimpleTestCase, override_settings
 from django.test.utils import CaptureQueriesContext
 from django.urls import include, path
@@ -19,7 +21,9 @@ from ringfence import ConfigurationError
 from ringfence._common.log import guard_log
 from ringfence.guard import DISCOVERY_PATH, Guard
 from ringfence.guard._django.models import resources_in
+from ringfence.guard._django.views import view_of
 from ringfence.guard._protection.naming import Naming
+from ringfence.guard._web.startup import endpoint_of
 from ringfence.guard.django import connect, discovery, etag, guard_router, guarded, start
 from ringfence.testing import local_grants
 from shop.models import Bargain, Book, Log, Offer, Product, Stock, Tag
@@ -167,6 +171,17 @@ class Router(SimpleTestCase):
         assert self.conflicts("patch", self.url, {"stock": {"quantity": 15}}, position) == [self.resource]
         assert not self.conflicts("patch", self.url, {"price": 12}, position)
         assert Stock.objects.values_list("quantity", "product__price").get(id=self.stock.id) == (4, 12)
+
+    def test_an_agent_cannot_change_a_part_without_a_parent(self):
+        sql("ALTER TABLE shop_stock ALTER product_id DROP NOT NULL")
+        self.addCleanup(sql, "DELETE FROM shop_stock; ALTER TABLE shop_stock ALTER product_id SET NOT NULL")
+        assert not self.conflicts("patch", self.url, {"stock": {"product": None}}, self.read())
+        stock = Stock.objects.filter(id=self.stock.id)
+        assert stock.update(quantity=4) == 1
+
+        with mock.patch.object(Products, "perform_update", lambda *_: stock.update(quantity=15)):
+            response = self.write("patch", self.url, {"stock": {}}, self.read())
+        assert (response.json()["error"], stock.get().quantity) == ("out_of_scope", 4)
 
     def test_a_bulk_write_needs_a_direct_read_of_an_edited_row(self):
         body = {"ids": [self.product.pk, self.other.pk]}
@@ -389,6 +404,51 @@ class Router(SimpleTestCase):
         # A read of one row does not show the others that share its resource.
         with mock.patch.dict(resources_in("default").namings, {Tag: Naming("shelf", ("shelf_id",))}):
             assert warning(direct=True) == ["Tags"]
+
+    def warnings_at_start(self, words):
+        with mock.patch.object(guard_log, "warning") as warn:
+            start()
+        return [text for call in warn.call_args_list if words in (text := call.args[0] % call.args[1:])]
+
+    def test_start_warns_of_each_delete_route_with_another_action(self):
+        def warnings(**arguments):
+            router = routers.DefaultRouter()
+            router.register("products", Products)
+            guard_router(guard, router, **arguments)
+            with override_settings(ROOT_URLCONF=type("Urls", (), {"urlpatterns": router.urls})):
+                return self.warnings_at_start("`delete`")
+
+        [warning] = warnings()
+        assert "hold DELETE /products/{pk}/star/ (`star.delete`);" in warning
+        assert "DELETE /tags/{slug}/ (`retire`)" in self.warnings_at_start("`delete`")[0]
+        star = (Products, "star.delete")
+        assert warnings(options={star: {"action": "delete"}}) == warnings(exclude=[star]) == []
+
+    @override_settings(ASGI_APPLICATION=f"{__name__}.application")
+    def test_start_warns_of_the_websockets_of_channels(self):
+        for protocols, count in ((["http"], 0), (["http", "websocket"], 1)):
+            application = mock.Mock(application_mapping=dict.fromkeys(protocols))
+            with mock.patch.dict(globals(), application=application):
+                assert len(self.warnings_at_start("WebSockets")) == count
+
+    def test_the_options_are_off_by_default(self):
+        router = routers.SimpleRouter()
+        router.register("products", Products)
+        guard_router(guard, router)
+        plain = guarded(guard, "note", "edit")(lambda request, write: None)
+        shown = etag(guard, "shop/product/{pk}")(lambda request, pk: HttpResponse())
+        urls = type("Urls", (), {"urlpatterns": [*router.urls, path("shown/<pk>", shown)]})
+
+        def enabled(view):
+            route = endpoint_of(view).route
+            names = {each.name for each in fields(route)} - {"resource", "action", "conflicts"}
+            return {name for name in names if getattr(route, name)}
+
+        [detail] = (each.callback for each in router.urls if each.name == "product-detail")
+        assert enabled(view_of(detail, "patch")) == {"protected", "positions", "escape"}
+        assert enabled(plain) == {"versioned"}
+        with override_settings(ROOT_URLCONF=urls):
+            assert "=" not in self.read(self.url) + self.read(f"/shown/{self.product.pk}")
 
     def test_a_wrong_argument_fails(self):
         for arguments, message in (

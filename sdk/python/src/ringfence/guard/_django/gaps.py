@@ -1,0 +1,40 @@
+"""Warns at startup of routes that the checks, or a rule on deletions, do not cover."""
+
+import sys
+
+from django.conf import settings
+from django.urls import URLResolver
+
+from ..._common.log import guard_log as log
+from .closed import CLOSED
+from .views import endpoints
+
+
+def warn_of_other_deletions(resolver: URLResolver) -> None:
+    """A rule names actions and not methods, so one on `delete` misses a route such as `star.delete`."""
+    routes: dict[tuple[type, str], str] = {}
+    for method, template, endpoint, callback in endpoints(resolver, "/"):
+        route, is_of_router = endpoint.route, hasattr(callback, CLOSED)
+        if method == "DELETE" and is_of_router and "delete" not in (route.action, *route.further_actions):
+            # A format suffix repeats a route.
+            routes.setdefault((callback.cls, route.action), f"DELETE {template} (`{route.action}`)")
+
+    if routes:
+        log.warning(
+            "a rule on the action `delete` does not hold %s; add those actions to the rule, or set `action` "
+            "to `delete` in `options` of `guard_router`",
+            ", ".join(routes.values()),
+        )
+
+
+def warn_of_websockets() -> None:
+    """Channels routes a WebSocket past Django's middleware and views."""
+    # Importing the module would run the project's `asgi.py`, also in a WSGI server.
+    module, _, name = (getattr(settings, "ASGI_APPLICATION", None) or "").rpartition(".")
+    application = getattr(sys.modules.get(module), name, None)
+    if "websocket" in getattr(application, "application_mapping", ()):
+        log.warning(
+            "%s serves WebSockets, whose writes need no grant and are not checked; "
+            "reject agents when they connect to a consumer that writes",
+            settings.ASGI_APPLICATION,
+        )
