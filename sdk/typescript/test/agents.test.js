@@ -9,6 +9,7 @@ import { kindOf } from "../dist/agents/failures.js";
 import { Finishing } from "../dist/agents/finishing.js";
 import { Ledger } from "../dist/agents/ledger.js";
 import { Positions } from "../dist/agents/positions.js";
+import { Reading } from "../dist/agents/requests.js";
 import { SupersededFinishing, SupersededLedger } from "../dist/agents/superseded.js";
 import { requestOf, rereadReceipt, rowOf, toldReceipt } from "../dist/agents/table.js";
 import { hold } from "../dist/agents/texts.js";
@@ -228,4 +229,21 @@ describeVectors("the calls that a job stores", "undone-work", ({ calls, stored, 
   }));
   const sent = JSON.parse(JSON.stringify(undoneWork(unapplied, ({ tool }) => tool === "private")));
   assert.deepEqual(sent, calls.length > 0 ? { unapplied_calls: expand(stored), unapplied_count: count } : {});
+});
+
+describe("the responses that count as a direct read", () => {
+  function hasRead(status, headers = {}) {
+    const reading = new Reading("show");
+    reading.onResponse("GET", "http://shop.test/products/1", new Response(null, { status, headers }), false);
+    return reading.subjects.length > 0;
+  }
+
+  it("include one that shows the resource, or that it is gone", () => {
+    for (const status of [200, 304, 404, 410]) assert.ok(hasRead(status), String(status));
+  });
+
+  it("include no other error", () => {
+    for (const status of [400, 401, 403, 409, 412, 429, 500]) assert.ok(!hasRead(status), String(status));
+    assert.ok(!hasRead(404, { "Ringfence-Error": "not_found" }));
+  });
 });

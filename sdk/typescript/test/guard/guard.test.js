@@ -7,6 +7,7 @@ import bodies from "./suites/bodies.js";
 import cluster from "./suites/cluster.js";
 import commitChecks from "./suites/commit-checks.js";
 import databases from "./suites/databases.js";
+import defaults from "./suites/defaults.js";
 import effects from "./suites/effects.js";
 import escapes from "./suites/escapes.js";
 import furtherActions from "./suites/further-actions.js";
@@ -78,6 +79,7 @@ describe("guard", { timeout: 900_000 }, () => {
     commitChecks,
     summaries,
     sequelize,
+    defaults,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

@@ -239,6 +239,20 @@ export default function positions() {
     assert.equal((await agent(headers)).result, "412 stale_version");
   });
 
+  test("a 4xx for a row that exists is not a direct read, by a key or by a slug", async (t) => {
+    // Every route responds with the status in the request.
+    const refuse = (req, res) => res.set("Ringfence-Resource", `product/${a}`).sendStatus(+req.get("status"));
+    const mount = (app) => (app.router.stack.unshift(express.Router().use(refuse).stack[0]), app);
+    const { a, send } = await serveProducts(t, { mount });
+    for (const status of ["400", "401", "403", "404", "409", "410", "429"]) {
+      for (const path of [`/products/${a}`, `/slugs/${a}`]) {
+        const { result, position } = await send("GET", path, { ...READ, status });
+        assert.deepEqual([result, position?.includes("=") ?? false], [`${status} plain`, false], path);
+      }
+    }
+    assert.match((await send("GET", `/slugs/${a}`, { ...READ, status: "200" })).position, /=/);
+  });
+
   test("Drizzle's changes are checked", (t) =>
     assertChecksPositions(t, "guard.db", { open: (pool) => drizzle(pool) }, (db, id) =>
       db.transaction((tx) => tx.execute(`UPDATE notes SET text = 'agent' WHERE id = '${id}'`)),

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import express from "express";
 import express4 from "express4";
 import { Guard } from "ringfence/guard";
-import { EXPRESS, FRAMEWORKS } from "../support/frameworks.js";
+import { EXPRESS, FASTIFY, FRAMEWORKS } from "../support/frameworks.js";
 import { EDIT } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { Issuer, PREVIEW, ROUTE, listen, newKey, serve as serveItems } from "../support/service.js";
@@ -209,5 +209,17 @@ export default function undeclared() {
     }
     const guard = await connect(t, ["POST /", "PUT /files/{*path}", "POST /hooks/:name"]);
     assert.throws(() => EXPRESS.guardRoutes(express.Router(), guard), /the one that you serve/);
+  });
+
+  test("Fastify warns at startup if any plugin serves WebSockets", async (t) => {
+    const { guard } = await serveItems(t, { unguarded: [] });
+    const warn = t.mock.method(console, "warn", () => {});
+    async function warnings(decorator) {
+      const app = FASTIFY.create();
+      FASTIFY.guardRoutes(app, guard);
+      await app.register(async (plugin) => void plugin.decorate(decorator, {})).ready();
+      return warn.mock.calls.filter((call) => call.arguments[0].includes("WebSockets")).length;
+    }
+    assert.deepEqual([await warnings("other"), await warnings("websocketServer")], [0, 1]);
   });
 }
