@@ -149,6 +149,12 @@ pub(crate) static ROUTES: &[Route] = &[
         InvalidTransition,
         NotFound,
     ]),
+    write("POST", "/v1/runs/{run}/extend", Permission::ExtendRun).keyed().errors(&[
+        FingerprintConflict,
+        InvalidTransition,
+        NotFound,
+        RunEnded,
+    ]),
     write("POST", "/v1/runs/{run}/accept", Permission::Operate).errors(&[
         InvalidResource,
         InvalidTransition,
@@ -247,6 +253,7 @@ pub(crate) static ROUTES: &[Route] = &[
         ErrorCode::Deadlock,
         FingerprintConflict,
         InvalidResource,
+        InvalidTransition,
         LeaseEnded,
         LimitExceeded,
         ErrorCode::LeaseForbidden,
@@ -273,6 +280,7 @@ pub(crate) static ROUTES: &[Route] = &[
         RunEnded,
     ]),
     write("POST", "/v1/leases/renew", Permission::HoldLease),
+    write("POST", "/v1/leases/poll", Permission::HoldLease),
     write("POST", "/v1/leases/{lease}/revoke", Permission::RevokeLease)
         .for_sessions()
         .errors(&[NotFound, StaleFence]),

@@ -359,6 +359,15 @@ impl Consensus {
         self.inner.shared.replica.feed().waits.register(lease)
     }
 
+    /// Reports that a client waits on this node for queued leases, until the result is dropped. Returns `None` below
+    /// feature level 16, where the keepalives of [`Self::register_waiter`] do that.
+    pub(crate) fn open_wait(&self, leases: Vec<LeaseId>, polling: super::Polling) -> Option<super::OpenWait> {
+        let (level, is_absent) =
+            self.read(|state, _| (state.level(), leases.iter().any(|lease| state.is_absent(*lease))));
+        let clients = &self.inner.shared.replica.feed().waits.clients;
+        (level >= ringfence_core::level::QUEUE).then(|| clients.open(leases, polling, is_absent))
+    }
+
     pub(super) async fn propose_with_retry(
         &self,
         request: &Request,

@@ -34,6 +34,7 @@ pub use membership::{ChangeProgress, MemberChange, MembersError};
 pub(crate) use peer_status::problems::{HealthProblem, clock_problem};
 pub(crate) use pipeline::grant_reports::GrantReport;
 pub(crate) use pipeline::history::{Compacted, History, HistoryEntry};
+pub(crate) use pipeline::presence::{OpenWait, Polling};
 pub use pipeline::waiters::{WaitOutcome, WaiterHandle};
 pub use recovery::backup::Backup;
 pub use recovery::open::StartError;

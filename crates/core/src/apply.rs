@@ -1,6 +1,9 @@
 //! Dispatch of commands: the only entry point that changes the state.
 use crate::{
-    command::{ClientRequest, Command, Genesis, Request, RequestKind, validation::invalid},
+    command::{
+        ClientRequest, Command, Genesis, Request, RequestKind,
+        validation::{check_range, invalid},
+    },
     outcome::{Outcome, Refusal, Reply, Success},
     state::{ApplyContext, State, empty_reply, private_scopes},
     stored::archive_entry::ArchiveLookup,
@@ -16,6 +19,9 @@ impl State {
         let mut apply = ApplyContext::at(command.wall);
         if let Request::Attend(leases) = &command.request {
             self.keep_waiters_alive(leases, self.log_ms.max(command.log_ms));
+        }
+        if let Request::Presence(report) = &command.request {
+            self.keep_reporter_alive(report.reporter, self.log_ms.max(command.log_ms));
         }
         // Before time advances, because an expiry takes a fence.
         if command.request == Request::SkipFences {
@@ -38,6 +44,7 @@ impl State {
                 self.mark_disconnected(&leases);
                 Ok(empty_reply())
             }
+            Request::Presence(report) => self.apply_presence(&report, &mut apply),
             Request::Genesis(genesis) => self.begin(genesis),
             Request::Client(request) => self.serve_with_lookup(request, &mut apply),
             Request::Renewals(renewals) => {
@@ -72,21 +79,33 @@ impl State {
         self.with_lookup(&self.lookups_for(&request), lookup, |state| state.serve(request, apply))
     }
 
-    fn serve(&mut self, request: ClientRequest, apply: &mut ApplyContext) -> Result<Success, Refusal> {
-        if self.genesis.is_none() {
-            return Err(Refusal::NotReady);
+    /// Checks a request's fields, some of whose limits depend on the feature level.
+    fn validate(&self, operation: &RequestKind) -> Result<(), Refusal> {
+        // Clients rely on this error to fall back to shorter waits, so it is the one that older nodes return.
+        if self.level < crate::level::QUEUE {
+            check_range("wait_ms", operation.wait_ms(), &(0..=crate::limits::MAX_POLL_MS))?;
         }
-        let subject = self.subject(&request.actor)?;
-        subject.require_permission(request.operation.required_permission())?;
-        request.operation.check()?;
+        operation.check()?;
+
+        let mut entries = operation.write_set().iter().chain(operation.pool());
         if self.level >= crate::level::JOB_IDENTITY
-            && request.operation.write_set().iter().any(|entry| private_scopes::is_private(&entry.scope))
+            && entries.any(|entry| private_scopes::is_private(&entry.scope))
         {
             return Err(invalid(
                 "write_set",
                 "the scopes under `ringfence-job/` are reserved; use another name",
             ));
         }
+        Ok(())
+    }
+
+    fn serve(&mut self, request: ClientRequest, apply: &mut ApplyContext) -> Result<Success, Refusal> {
+        if self.genesis.is_none() {
+            return Err(Refusal::NotReady);
+        }
+        let subject = self.subject(&request.actor)?;
+        subject.require_permission(request.operation.required_permission())?;
+        self.validate(&request.operation)?;
         let context = crate::auth::RequestContext::new(subject, apply.wall, request.key);
         match request.operation {
             RequestKind::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
@@ -96,6 +115,7 @@ impl State {
             RequestKind::EndRun { run, revoke, reason } => {
                 self.end_run(&context, run, revoke, &reason, apply)
             }
+            RequestKind::ExtendRun { run, by_ms } => self.extend_run(&context, run, by_ms),
             RequestKind::Acquire { id, run, write_set, terms, attributes, break_glass } => {
                 let spec =
                     crate::command::LeaseRequest { id, write_set: write_set.into(), terms, attributes };
@@ -153,6 +173,9 @@ impl State {
         }
         if (self.level + 1..=level).contains(&crate::level::POSITIONS) {
             self.exclude_runs_from_positions();
+        }
+        if (self.level + 1..=level).contains(&crate::level::QUEUE) {
+            self.defer_lifetimes_of_waiting_jobs();
         }
         self.level = self.level.max(level);
         empty_reply()

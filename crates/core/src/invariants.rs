@@ -146,9 +146,19 @@ impl State {
             {
                 return Err(format!("waiter {lease} is missing from an index"));
             }
-            if !waiter.is_absent && self.blockers_of(waiter.as_request()).next().is_none() {
+            if !waiter.is_absent && self.all_blockers_of(waiter.as_request()).next().is_none() {
                 return Err(format!("{lease} is waiting but has no blocker"));
             }
+            if (waiter.present_until_ms == u64::MAX) != self.presence.of(*lease).next().is_some() {
+                return Err(format!("the keepalive deadline of {lease} does not match the nodes' reports"));
+            }
+        }
+        if let Some(lease) = self.presence.waiters().find(|lease| !self.waiters.contains_key(lease)) {
+            return Err(format!("{lease} is reported as present, but is not waiting"));
+        }
+        let members: usize = self.waiters.values().map(|waiter| waiter.attributes.pool.len()).sum();
+        if members != self.pool_waiters.entry_count() {
+            return Err("the index of pools does not match the waiters".into());
         }
         let entries: usize = self.waiters.values().map(|waiter| waiter.write_set.len()).sum();
         let lines = self.tenants.values().flat_map(|tenant| tenant.lines.nodes().values());
@@ -246,7 +256,7 @@ impl State {
         let mut uses: BTreeMap<_, TenantUsage> = BTreeMap::new();
         let held = self.leases.values().filter(|record| record.is_held());
         let held = held.map(|record| (&record.tenant, record.write_set.len(), 0));
-        let waiting = self.waiters.values().map(|waiter| (&waiter.tenant, waiter.write_set.len(), 1));
+        let waiting = self.waiters.values().map(|waiter| (&waiter.tenant, waiter.entry_count(), 1));
         for (tenant, entries, waiting) in held.chain(waiting) {
             let of_tenant = uses.entry(tenant).or_default();
             of_tenant.leases += 1;
@@ -272,10 +282,11 @@ impl State {
         if live != self.live_leases {
             return Err(format!("{live} leases are held, but the counter is {}", self.live_leases));
         }
-        let held = self.leases.values().filter(|record| record.is_held()).map(|record| &record.write_set);
-        let waiting = self.waiters.values().map(|waiter| &waiter.write_set);
-        let entries = held.chain(waiting).map(|write_set| write_set.len() as u64).sum::<u64>();
-        let ended = self.ended_waits.values().map(|ended| ended.waiter.write_set.len() as u64).sum::<u64>();
+        let held =
+            self.leases.values().filter(|record| record.is_held()).map(|record| record.write_set.len());
+        let waiting = self.waiters.values().map(|waiter| waiter.entry_count());
+        let entries = held.chain(waiting).sum::<usize>() as u64;
+        let ended = self.ended_waits.values().map(|ended| ended.waiter.entry_count() as u64).sum::<u64>();
         if (entries, ended) != (self.live_entries, self.ended_wait_entries) {
             return Err("the write set entry counters do not match the records".into());
         }

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = POSITIONS;
+const MAX_SUPPORTED: u32 = QUEUE;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -64,5 +64,9 @@ pub const JOB_IDENTITY: u32 = 13;
 pub const CONTINUATION: u32 = 14;
 
 /// The read positions that a gateway keeps for a run, the reason in a request that replaces an approved one, a guard's
-/// summaries and demands, and a job's unapplied calls.
+/// summaries and demands, and a job's unapplied calls. The level of release 0.1.8.
 pub const POSITIONS: u32 = 15;
+
+/// Waits of up to 30 days, presence reports that name only changes, pools, the extension of runs, and a job's lifetime
+/// that starts with its reservation.
+pub const QUEUE: u32 = 16;

@@ -64,10 +64,11 @@ pub use auth::sessions::{ActiveSession, person_token_hash};
 pub use collections::OrdMap;
 pub use command::assignment::{AssignmentRequest, Continuation, NewAssignment, Takeover, Unapplied};
 pub use command::gateway::{GatewayRequest, WriteIds};
+pub use command::presence::{Presence, PresenceReport, ReporterId};
 pub use command::session::{NewSession, SessionHash, SessionRequest};
 pub use command::{
-    Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, LeaseAttributes, Request, RequestKey,
-    RequestKind, Terms,
+    Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, LeaseAttributes, Pool, Request,
+    RequestKey, RequestKind, Terms,
 };
 pub use command::{
     operation::{OperationRequest, Recovery},
@@ -95,6 +96,7 @@ pub use policy::Requirements;
 pub use policy::grant_rules::{grant_rules, leased_grant_rules};
 pub use policy::retention_classes::RetentionClass;
 pub use policy::retention_classes::RetentionClasses;
+pub use queue::outcome::WaitStatus;
 pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};

@@ -17,8 +17,12 @@ pub const MAX_LIVE_LEASES: u64 = 2_000_000;
 /// Maximum number of write set entries across all held and waiting leases. This limits memory use, because a
 /// lease can have 256 entries of up to 512 bytes each.
 pub const MAX_LIVE_ENTRIES: u64 = 4_000_000;
-/// Maximum time in the wait queue, in milliseconds.
-pub const MAX_WAIT_MS: u64 = 300_000;
+/// Maximum time in the wait queue, in milliseconds: 30 days.
+pub const MAX_WAIT_MS: u64 = ringfence_protocol::api::MAX_WAIT_MS;
+/// Maximum time for which one poll waits, in milliseconds. Below feature level 16, also the maximum time in the queue.
+pub const MAX_POLL_MS: u64 = 300_000;
+/// Range of one extension of a run, in milliseconds.
+pub const EXTENSION_MS: core::ops::RangeInclusive<u64> = 1..=2_592_000_000;
 /// Range of a lease's optional maximum hold time, in milliseconds: 1 second to the maximum run lifetime.
 pub const MAX_HOLD_MS: core::ops::RangeInclusive<u64> = 1000..=2_592_000_000;
 /// Range of the time a lease may go without reported progress, in milliseconds.
@@ -29,6 +33,12 @@ pub const MAX_LOCK_DELAY_MS: u64 = 60_000;
 /// Time beyond the grace period for which a waiter stays queued without a node reporting its client as
 /// connected, in milliseconds. Twice the reporting interval.
 pub const KEEPALIVE_SLACK_MS: u64 = 500;
+/// Time beyond the grace period without a report from a node, after which its waiters count as disconnected, in
+/// milliseconds. Twice the reporting interval.
+pub const PRESENCE_SLACK_MS: u64 = 1000;
+/// Time for which a waiter that is polled in a batch keeps its position after its node has stopped reporting, in
+/// milliseconds. Its client needs that long to notice a hung node and to poll another.
+pub const NODE_FAILURE_GRACE_MS: u64 = 15_000;
 /// Maximum number of waiters per run.
 pub const MAX_WAITERS_PER_RUN: usize = 256;
 /// Maximum number of waiters per scope.

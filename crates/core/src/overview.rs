@@ -3,7 +3,6 @@ use crate::{
     auth::Subject,
     outcome::Refusal,
     permission::Permission,
-    queue::blockers::LeaseRequestRef,
     read::start_after,
     state::{
         Now, State,
@@ -183,11 +182,10 @@ impl State {
         let waiters = self.waiters.range((start_after(after), Bound::Unbounded));
         let waiters =
             waiters.filter(|(_, waiter)| waiter.tenant == *tenant).take(own).filter(|(_, waiter)| {
-                scope.is_none_or(|scope| waiter.write_set.iter().any(|entry| entry.scope.overlaps(scope)))
+                scope.is_none_or(|scope| waiter.entries().any(|entry| entry.scope.overlaps(scope)))
             });
         let queued = waiters.take(limit).filter_map(|(id, waiter)| {
-            let (run, write_set, place) = (waiter.run, &*waiter.write_set, Some(waiter.seq));
-            let mut all = self.blockers_of(LeaseRequestRef { tenant, run, write_set, place });
+            let mut all = self.all_blockers_of(waiter.as_request());
             let blockers = all.by_ref().take(MAX_BLOCKERS).filter_map(|one| self.conflict(one)).collect();
             Some(QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some()))
         });

@@ -48,6 +48,8 @@ pub enum Permission {
     EndRun,
     /// Revoke a run. An orchestrator can revoke the runs it created, and an admin any run.
     RevokeRun,
+    /// Extend a run or a job. An orchestrator can extend those it created, and an admin any.
+    ExtendRun,
     /// Acquire, renew, release and cancel leases. A run manages its own; an orchestrator or a break-glass
     /// admin manages those of runs it created.
     HoldLease,
@@ -116,7 +118,7 @@ impl Permission {
             Self::CreateRun => matches!(caller, Of(Role::Orchestrator)),
             Self::Plan => matches!(caller, Run | Of(Role::Orchestrator)),
             Self::EndRun => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
-            Self::RevokeRun => matches!(caller, Of(Role::Orchestrator | Role::Admin)),
+            Self::RevokeRun | Self::ExtendRun => matches!(caller, Of(Role::Orchestrator | Role::Admin)),
             Self::HoldLease => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
             Self::BreakGlass => matches!(caller, Of(Role::Admin)),
             Self::RevokeLease => matches!(caller, Of(Role::Orchestrator | Role::Admin)),

@@ -75,14 +75,14 @@ impl State {
             used: self.live_leases + self.waiters.len() as u64,
         };
         let entries = SharedCapacity { bound: limits::MAX_LIVE_ENTRIES, used: self.live_entries };
-        if leases.allows_any_tenant(1) && entries.allows_any_tenant(request.write_set.len() as u64) {
+        if leases.allows_any_tenant(1) && entries.allows_any_tenant(request.entry_count()) {
             return Ok(());
         }
         let uses = self.usage(tenant);
         if !leases.allows(uses.leases, 1) {
             return Err(Limit::LeaseShare(leases.bound, uses.leases).into());
         }
-        if !entries.allows(uses.entries, request.write_set.len() as u64) {
+        if !entries.allows(uses.entries, request.entry_count()) {
             return Err(Limit::EntryShare(entries.bound, uses.entries).into());
         }
         Ok(())

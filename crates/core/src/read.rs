@@ -138,6 +138,18 @@ impl State {
         self.waiters.contains_key(&lease)
     }
 
+    /// Returns whether a lease was granted or its wait has ended. A lease that this state does not know has done neither.
+    #[must_use]
+    pub fn has_left_queue(&self, lease: LeaseId) -> bool {
+        self.leases.contains_key(&lease) || self.ended_waits.contains_key(&lease)
+    }
+
+    /// Returns whether a waiter's client counts as disconnected.
+    #[must_use]
+    pub fn is_absent(&self, lease: LeaseId) -> bool {
+        self.waiters.get(&lease).is_some_and(|waiter| waiter.is_absent)
+    }
+
     /// Returns whether a held or waiting lease belongs to the subject or a run it created. Polling by such a
     /// subject keeps a waiter queued.
     #[must_use]
@@ -145,6 +157,16 @@ impl State {
         let waits = self.waiters.get(&lease).map(|waiter| waiter.run);
         let held = || self.leases.get(&lease).filter(|record| record.is_held()).map(|record| record.run);
         waits.or_else(held).is_some_and(|run| self.owned_run(subject, run).is_ok())
+    }
+
+    /// Returns whether a lease has ended because its run reached the end of its lifetime.
+    #[must_use]
+    pub fn has_ended_with_lifetime(&self, lease: LeaseId) -> bool {
+        let record = self.leases.get(&lease).filter(|record| record.end_reason == Some(EndReason::RunEnded));
+        record.is_some_and(|record| {
+            let run = self.runs.get(&record.run);
+            run.is_some_and(|run| run.state == RunState::Expired && run.deadline_ms == record.deadline_ms)
+        })
     }
 
     /// Returns a lease without checking access.
@@ -173,11 +195,11 @@ impl State {
         limit: usize,
         now: Now,
     ) -> Result<Vec<Lease>, Refusal> {
-        let (_, record) = self.record_of(subject, Permission::ReadTenant)?;
+        let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let Some(record) = record else {
             return Ok(Vec::new());
         };
-        let narrowed = self.candidate_leases(record, filter);
+        let narrowed = self.candidate_leases(tenant, record, filter);
         let candidates = narrowed.as_ref().unwrap_or(&record.leases);
         let wanted = |lease: &&LeaseId| self.matches(**lease, filter);
         let leases = candidates.range((start_after(after), Bound::Unbounded)).filter(wanted).take(limit);
@@ -185,7 +207,12 @@ impl State {
     }
 
     /// Returns candidate leases from an index, if the filter names a run or scope.
-    fn candidate_leases(&self, record: &TenantRecord, filter: &LeaseFilter) -> Option<OrdSet<LeaseId>> {
+    fn candidate_leases(
+        &self,
+        tenant: &Tenant,
+        record: &TenantRecord,
+        filter: &LeaseFilter,
+    ) -> Option<OrdSet<LeaseId>> {
         let wanted = |state| filter.state.is_none_or(|only| only == state);
         let (held, ended) = (wanted(LeaseState::Held), wanted(LeaseState::Ended));
         let waiting = wanted(LeaseState::Waiting);
@@ -209,6 +236,9 @@ impl State {
         for (_, line) in record.lines.overlapping(scope).filter(|_| waiting) {
             found.extend(line.iter().map(|(_, _, place)| place.lease));
         }
+        for (_, queue) in self.pool_waiters.overlapping(tenant, scope).filter(|_| waiting) {
+            found.extend(queue.values().copied());
+        }
         Some(found)
     }
 
@@ -219,12 +249,13 @@ impl State {
             (None, Some(waiter)) => (waiter.run, LeaseState::Waiting, &waiter.write_set),
             (None, None) => return false,
         };
+        let pool = self.waiters.get(&lease).map_or(&[][..], |waiter| &waiter.attributes.pool);
         filter.run.is_none_or(|wanted| wanted == run)
             && filter.state.is_none_or(|wanted| wanted == state)
             && filter
                 .scope
                 .as_ref()
-                .is_none_or(|scope| write_set.iter().any(|entry| entry.scope.overlaps(scope)))
+                .is_none_or(|scope| write_set.iter().chain(pool).any(|entry| entry.scope.overlaps(scope)))
     }
 
     fn read_view(&self, lease: LeaseId, now: Now) -> Option<Lease> {

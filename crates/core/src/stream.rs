@@ -139,7 +139,8 @@ impl From<&WaitEnd> for LeftQueueBecause {
     fn from(why: &WaitEnd) -> Self {
         match why {
             WaitEnd::TimedOut => Self::TimedOut,
-            WaitEnd::Canceled => Self::Canceled,
+            // Released clients cannot decode a further value.
+            WaitEnd::Canceled | WaitEnd::Forbidden | WaitEnd::Deadlock => Self::Canceled,
             WaitEnd::Abandoned => Self::Abandoned,
             WaitEnd::RunEnded => Self::RunEnded,
         }

@@ -44,6 +44,7 @@ impl State {
                 Timer::ForgetKey(key) => self.evict_key(key),
                 Timer::EndTicket(ticket) => self.expire_ticket(ticket, apply),
                 Timer::Settle(operation) => self.settle(operation, apply),
+                Timer::EndReporter(reporter) => self.expire_reporter(reporter, apply),
             }
             self.grant_waiters(apply);
         }
@@ -130,14 +131,18 @@ impl State {
         let grace_ms = self.genesis.as_ref().map_or(0, |genesis| genesis.grace_ms);
         let until = self.log_ms.saturating_add(grace_ms);
         let attended = until.saturating_add(limits::KEEPALIVE_SLACK_MS);
+        let reported = until.saturating_add(limits::PRESENCE_SLACK_MS);
         let soon: Vec<(u64, Timer)> =
-            self.deadlines.iter().take_while(|(at, _)| *at < attended).copied().collect();
+            self.deadlines.iter().take_while(|(at, _)| *at < reported).copied().collect();
         for (at, due) in soon {
             match due {
                 Timer::EndLease(lease) if at < until => self.apply_grace(lease, grace_ms),
-                Timer::EndWait(lease) => self.keep_waiter_alive(lease, self.log_ms),
-                Timer::EndTicket(ticket) => self.keep_ticket_alive(ticket, self.log_ms),
+                Timer::EndWait(lease) if at < attended => self.keep_waiter_alive(lease, self.log_ms),
+                Timer::EndTicket(ticket) if at < attended => self.keep_ticket_alive(ticket, self.log_ms),
+                Timer::EndReporter(reporter) => self.keep_reporter_alive(reporter, self.log_ms),
                 Timer::EndLease(_)
+                | Timer::EndWait(_)
+                | Timer::EndTicket(_)
                 | Timer::Settle(_)
                 | Timer::EndIdleRun(_)
                 | Timer::EndRun(_)
@@ -157,7 +162,7 @@ impl State {
 
     fn evict_wait(&mut self, lease: LeaseId) {
         if let Some(ended) = self.ended_waits.remove(&lease) {
-            self.ended_wait_entries -= ended.waiter.write_set.len() as u64;
+            self.ended_wait_entries -= ended.waiter.entry_count() as u64;
         }
     }
 

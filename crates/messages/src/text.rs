@@ -4,7 +4,7 @@ use alloc::{
     string::{String, ToString},
 };
 use ringfence_protocol::{
-    OperationState, ResourceId,
+    LeaseId, OperationState, Reason, ResourceId,
     api::{ChangeOrigin, UnseenChange},
     api::{Conflict, LeaseState},
     problem::{WaitsFor, conflict_detail},
@@ -44,14 +44,17 @@ pub fn of_refusal(refusal: &Refusal) -> String {
              been removed"
                 .into()
         }
-        Refusal::CredentialExpired => "the run has expired; create a new run".into(),
+        Refusal::CredentialExpired => {
+            "the run has expired; create a new run, and give it a longer lifetime or extend it before it ends"
+                .into()
+        }
         Refusal::CredentialRevoked => "the token or run was revoked; obtain a new credential".into(),
         Refusal::RunEnded(run) => format!("{run} has ended; create a new run"),
         Refusal::ScopeTooBroad(scope) if scope.is_subtree() => format!(
             "{scope} is too broad; use a scope with at least two segments, or lease it in optimistic mode"
         ),
         Refusal::ScopeTooBroad(scope) => {
-            format!("{scope} is too broad; use a scope with at least two segments")
+            format!("{scope} is too broad; use a scope with at least two segments, such as `locks/{scope}`")
         }
         Refusal::OutsideAllowance(scope) => {
             format!("{scope} is outside the run's `allow` list; use a run that allows it")
@@ -428,6 +431,25 @@ fn of_conflict(first: Option<&Conflict>, queue_position: Option<u64>) -> String 
         ));
     }
     detail
+}
+
+/// Returns the end of a conflict's sentence, which names the blocker's run and the purpose of its lease.
+#[must_use]
+pub fn of_blocker(conflict: &Conflict, run_name: &Reason) -> String {
+    let named = format!("; {} is named {:?}", conflict.run, run_name.as_str());
+    match conflict.purpose.as_ref().filter(|_| !is_reservation(conflict)) {
+        Some(purpose) => format!("{named}, and its purpose is {:?}", purpose.as_str()),
+        None => named,
+    }
+}
+
+/// Returns the sentence for a lease that has ended with its run's lifetime.
+#[must_use]
+pub fn of_lifetime_end(lease: LeaseId) -> String {
+    format!(
+        "{lease} has ended (run_ended), because its run reached the end of its lifetime; stop writing, create a new \
+         run, and give it a longer lifetime or extend it before it ends"
+    )
 }
 
 /// A conflict has no other sign of a job than this purpose, which the cluster stores and so never changes.

@@ -41,11 +41,13 @@ pub enum Bug {
     MarksOutsideTransaction,
     /// A running operation can be started again.
     SecondExecutor,
+    /// The first member of a pool is chosen although it is held.
+    PoolMemberTwice,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::AckBeforeFsync,
         Self::FenceFromRows,
         Self::ExpiryByWallClock,
@@ -56,6 +58,7 @@ impl Bug {
         Self::GuardChecksWrittenScopeOnly,
         Self::MarksOutsideTransaction,
         Self::SecondExecutor,
+        Self::PoolMemberTwice,
     ];
 
     /// Returns the value of [`VARIABLE`] that selects this bug.
@@ -72,6 +75,7 @@ impl Bug {
             Self::GuardChecksWrittenScopeOnly => "guard-checks-written-scope-only",
             Self::MarksOutsideTransaction => "marks-outside-transaction",
             Self::SecondExecutor => "second-executor",
+            Self::PoolMemberTwice => "pool-member-twice",
         }
     }
 }

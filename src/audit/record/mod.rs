@@ -240,6 +240,7 @@ pub(super) fn records<'a>(
         | Request::AdvanceWebhook(..)
         | Request::Attend(_)
         | Request::Absent(_)
+        | Request::Presence(_)
         | Request::Compare
         | Request::JournalHead(_) => {}
     }
@@ -632,6 +633,11 @@ fn request_record(
             };
             AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..asked(event, "POST", route) }
         }
+        RequestKind::ExtendRun { run, by_ms } => AuditRecord {
+            run: Some(run),
+            reason: Some(format!("by {by_ms} ms")),
+            ..asked("run.extend", "POST", "/v1/runs/{run}/extend")
+        },
         RequestKind::Acquire { run, write_set, break_glass, .. } => {
             let event = if break_glass.is_some() { "lease.break_glass" } else { "lease.acquire" };
             let reason = reason_text(break_glass.map(|emergency| emergency.reason));
@@ -776,5 +782,7 @@ const fn wait_end_name(why: WaitEnd) -> &'static str {
         WaitEnd::Canceled => "canceled",
         WaitEnd::Abandoned => "abandoned",
         WaitEnd::RunEnded => "run_ended",
+        WaitEnd::Forbidden => "forbidden",
+        WaitEnd::Deadlock => "deadlock",
     }
 }

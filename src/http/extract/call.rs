@@ -10,7 +10,7 @@ use crate::{
         app::{App, ClusterIncarnation},
         handlers::metrics,
         middleware::{RequestMetadata, auth::Authentication, session},
-        response::ApiError,
+        response::{ApiError, explained},
         routes::Route,
         signing::Issuer,
     },
@@ -50,6 +50,8 @@ pub(crate) struct Call {
     uri: Uri,
     key: Option<IdempotencyKey>,
     prefers_async: bool,
+    /// Whether the client will poll a queued request in a batch.
+    pub(crate) polls_in_batches: bool,
     prefers_compact: bool,
     /// Whether the caller is a gateway that reports the positions of reads.
     pub(crate) reports_positions: bool,
@@ -86,6 +88,7 @@ impl FromRequestParts<Arc<App>> for Call {
             uri: parts.uri.clone(),
             key,
             prefers_async: prefers(parts, "respond-async"),
+            polls_in_batches: prefers(parts, ringfence_protocol::api::BATCH_POLL),
             prefers_compact: prefers(parts, "compact-grant"),
             reports_positions: prefers(parts, ringfence_protocol::gateway::REPORTS_POSITIONS),
             wants_grant: true,
@@ -236,7 +239,7 @@ impl Call {
         let request = ClientRequest { actor, key, operation, request_id, lookup: None };
         self.entry.progress.mark_proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
-        let done = reply.map_err(|refusal| ApiError::refused(refusal).at(index))?;
+        let done = reply.map_err(|refusal| self.refused(refusal).at(index))?;
         if matches!(&done.reply, Reply::Intent(reply) if matches!(**reply, ringfence_core::OperationReply::Lease(..)))
         {
             // The grant's approval rules are read from the local state, which must not be older than the lease.
@@ -246,6 +249,11 @@ impl Call {
             metrics::replay(self.route.path);
         }
         Ok(WriteOutcome { reply: done.reply, index, replayed: is_keyed.then_some(done.replayed) })
+    }
+
+    /// Converts a rejection, and adds to its sentence what only the state knows.
+    pub(crate) fn refused(&self, refusal: Refusal) -> ApiError {
+        self.app.consensus.read(|state, _| explained(state, refusal)).into()
     }
 
     /// Reads the state as the caller. Returns the value and the state's log index.

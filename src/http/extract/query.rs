@@ -140,9 +140,9 @@ impl Parameters {
     /// Parses `wait_ms`, the long-poll timeout for a queued lease. Default: 0.
     pub(crate) fn wait_ms(&self) -> Result<u64, ApiError> {
         let wait_ms = self.text("wait_ms").map_or(Ok(0), str::parse).ok();
-        let wait_ms = wait_ms.filter(|wait_ms| *wait_ms <= limits::MAX_WAIT_MS);
+        let wait_ms = wait_ms.filter(|wait_ms| *wait_ms <= limits::MAX_POLL_MS);
         wait_ms.ok_or_else(|| {
-            invalid("wait_ms", format!("`wait_ms` must be an integer from 0 to {}", limits::MAX_WAIT_MS))
+            invalid("wait_ms", format!("`wait_ms` must be an integer from 0 to {}", limits::MAX_POLL_MS))
         })
     }
 

@@ -40,7 +40,8 @@ const DEFAULT_LIFETIME_MS: u64 = 86_400_000;
 /// run with its ID.
 #[utoipa::path(post, path = "/v1/assignments", operation_id = "create_assignment", tag = "leases",
     request_body = CreateAssignment,
-    responses((status = 200, body = Assignment, description = "The write set is reserved.")))]
+    responses((status = 200, body = Assignment, description = "The write set is reserved."),
+    (status = 202, body = Assignment, description = "Only with `Prefer: batch-poll`: the job is waiting. Poll its `reservation`.")))]
 pub(crate) async fn create(
     call: Call,
     Json(body): Json<CreateAssignment>,
@@ -54,6 +55,7 @@ pub(crate) async fn create(
         reservation,
         job: body.job.clone(),
         write_set: body.write_set,
+        pool: body.pool.into(),
         workers: body.workers,
         allow: body.allow,
         expires_in_ms: body.expires_in_ms.unwrap_or(DEFAULT_EXPIRY_MS),
@@ -75,7 +77,8 @@ pub(crate) async fn create(
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/continue", operation_id = "continue_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Assignment ID.")),
     request_body = Option<ContinueAssignment>,
-    responses((status = 200, body = Assignment, description = "The write set is reserved.")))]
+    responses((status = 200, body = Assignment, description = "The write set is reserved."),
+    (status = 202, body = Assignment, description = "Only with `Prefer: batch-poll`: the job is waiting. Poll its `reservation`.")))]
 pub(crate) async fn continue_job(
     call: Call,
     path::Id(assignment): path::Id<RunId>,
@@ -100,6 +103,14 @@ async fn reserve(
     attachment.iter_mut().for_each(WaiterHandle::mark_responded);
     let written = written?;
     if let Reply::Waiting(waiting) = written.reply {
+        if call.polls_in_batches {
+            let (id, lease, index) = (waiting.lease.run, waiting.lease.id, written.index);
+            waiting::expect_batched_poll(&call, lease);
+            let name = if let Some(name) = name { name } else { applied_run(&call, id, index).await?.name };
+            let mut assignment = Assignment::new(id, name);
+            assignment.reservation = Some(lease);
+            return Ok(ApiResponse::ok(assignment, index).pending_at(format!("/v1/assignments/{id}")));
+        }
         // A retry continues the wait of the first request.
         let wait_ms = waiting.lease.expires_in_ms;
         let granted =

@@ -30,7 +30,8 @@ pub(super) const DEFAULT_TTL_MS: u64 = 10_000;
 /// The write set is acquired atomically, and the response includes a signed grant to send to targets. If
 /// another lease conflicts, the request waits in the queue for up to `wait_ms`, or fails with a list of the
 /// conflicting holders. With `Prefer: respond-async`, a queued request returns immediately. Poll the lease
-/// with `GET /v1/leases/{lease}?wait_ms=…`.
+/// with `GET /v1/leases/{lease}?wait_ms=…`. `Prefer: batch-poll` does the same for `POST /v1/leases/poll`, which
+/// suits many or long waits.
 #[utoipa::path(post, path = "/v1/leases", operation_id = "acquire_lease", tag = "leases", request_body = AcquireLease,
     responses((status = 201, body = Lease, description = "The lease was granted with a new fencing token."),
     (status = 202, body = Lease, description = "The lease is waiting in the queue.")))]
@@ -68,7 +69,10 @@ pub(crate) async fn acquire(
             let lease = signing::with_grant(&call, grantable)?;
             Ok(WaitResult { lease, index }.created(replayed))
         }
-        Err(Reply::Waiting(waiting)) if call.prefers_async() => {
+        Err(Reply::Waiting(waiting)) if call.prefers_async() || call.polls_in_batches => {
+            if call.polls_in_batches {
+                waiting::expect_batched_poll(&call, waiting.lease.id);
+            }
             let location = format!("/v1/leases/{}", waiting.lease.id);
             Ok(ApiResponse::ok(waiting.lease, index).pending_at(location).replayed(replayed))
         }

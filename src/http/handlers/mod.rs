@@ -16,6 +16,7 @@ pub(crate) mod operations;
 pub(crate) mod overview;
 pub(crate) mod plan;
 pub(crate) mod policies;
+pub(crate) mod polls;
 pub(crate) mod problems;
 pub(crate) mod renewals;
 pub(crate) mod resources;

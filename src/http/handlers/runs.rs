@@ -14,7 +14,7 @@ use crate::{
 use ringfence_core::{GatewayRequest, Reply, RequestKind};
 use ringfence_protocol::{
     RunId,
-    api::{AcceptChanges, CreateRun, EndRun, JoinRun, Page, Run, RunState},
+    api::{AcceptChanges, CreateRun, EndRun, ExtendRun, JoinRun, Page, Run, RunState},
 };
 
 /// Default lifetime of a run: 1 hour.
@@ -106,6 +106,21 @@ pub(crate) async fn revoke(
     Json(body): Json<EndRun>,
 ) -> Result<ApiResponse<Run>, ApiError> {
     finish(&call, RequestKind::EndRun { run, revoke: true, reason: body.reason }).await
+}
+
+/// Extend a run or a job.
+///
+/// The run's creator or an admin can add to its lifetime, up to 30 days in all. Its credential stays valid. For a job,
+/// this also extends its worker's run and its reservation. A lease's `max_hold_ms` does not change.
+#[utoipa::path(post, path = "/v1/runs/{run}/extend", operation_id = "extend_run", tag = "runs",
+    params(("run" = RunId, Path, description = "Run ID, or any ID of a job.")), request_body = ExtendRun,
+    responses((status = 200, body = Run, description = "The run, with its new expiry.")))]
+pub(crate) async fn extend(
+    call: Call,
+    path::Id(run): path::Id<RunId>,
+    Json(body): Json<ExtendRun>,
+) -> Result<ApiResponse<Run>, ApiError> {
+    finish(&call, RequestKind::ExtendRun { run, by_ms: body.by_ms }).await
 }
 
 /// Let a run overwrite the changes in a scope that it has not seen.

@@ -10,7 +10,7 @@ use crate::{
         response::{ApiError, ApiResponse},
         signing::{self, GrantInput},
     },
-    raft::{GrantReport, Unavailable, WaitOutcome, WaiterHandle},
+    raft::{GrantReport, OpenWait, Polling, Unavailable, WaitOutcome, WaiterHandle},
 };
 use ringfence_core::{Now, WaitingLease};
 use ringfence_protocol::{
@@ -43,6 +43,7 @@ pub(crate) async fn for_grant(
     let limit = Duration::from_millis(wait_ms) + ELECTION_MARGIN;
     let _place = acquire_permit(call).await?;
     let mut attachment = call.app.consensus.register_waiter(lease);
+    let open = call.app.consensus.open_wait(vec![lease], Polling::Single);
     drop(early);
     call.start_waiting(limit);
     tokio::select! {
@@ -57,7 +58,7 @@ pub(crate) async fn for_grant(
             }
         }
     }
-    match wait_for_outcome(call, &mut attachment, limit).await {
+    match wait_for_outcome(call, &mut attachment, open, limit).await {
         Some(WaitOutcome::Reported) => reported(call, &attachment, lease, waiting.log_ms),
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms))
@@ -79,6 +80,7 @@ pub(crate) async fn follow(
     let lease = seen.id;
     let _place = acquire_permit(call).await?;
     let mut attachment = call.app.consensus.register_waiter(lease);
+    let open = call.app.consensus.open_wait(vec![lease], Polling::Single);
     let limit = Duration::from_millis(wait_ms);
     call.start_waiting(limit);
     // A read returns the lease's state even if the wait failed.
@@ -87,7 +89,7 @@ pub(crate) async fn follow(
         Ok(None) => {}
         Err(_) => return current_lease(call, lease),
     }
-    let granted = match wait_for_outcome(call, &mut attachment, limit).await {
+    let granted = match wait_for_outcome(call, &mut attachment, open, limit).await {
         Some(WaitOutcome::Reported) => reported(call, &attachment, lease, seen_ms).map(Some),
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).map(Some)
@@ -95,6 +97,13 @@ pub(crate) async fn follow(
         Some(WaitOutcome::Recheck | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms),
     };
     granted.ok().flatten().map_or_else(|| current_lease(call, lease), Ok)
+}
+
+/// Keeps a lease that has just been queued in its position until its client's first batched poll.
+pub(super) fn expect_batched_poll(call: &Call, lease: LeaseId) {
+    if let Some(mut open) = call.app.consensus.open_wait(vec![lease], Polling::Batched) {
+        open.mark_responded();
+    }
 }
 
 pub(super) async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
@@ -113,6 +122,7 @@ pub(super) async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError
 async fn wait_for_outcome(
     call: &Call,
     attachment: &mut WaiterHandle,
+    mut open: Option<OpenWait>,
     limit: Duration,
 ) -> Option<WaitOutcome> {
     let settled = tokio::select! {
@@ -121,6 +131,7 @@ async fn wait_for_outcome(
         () = call.app.draining.cancelled() => None,
     };
     attachment.mark_responded();
+    open.iter_mut().for_each(OpenWait::mark_responded);
     settled
 }
 
@@ -130,7 +141,7 @@ fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<Wai
     let (waits, refusal, index) =
         call.app.consensus.read(|state, index| (state.is_waiting(lease), state.wait_refusal(lease), index));
     match refusal {
-        Some(refusal) => Err(ApiError::refused(refusal).at(index)),
+        Some(refusal) => Err(call.refused(refusal).at(index)),
         None if waits => Ok(None),
         // The lease was granted without notifying this request, so no wait time can be attributed to it.
         None => granted(call, lease, seen_ms, 0).map(Some),
@@ -152,7 +163,7 @@ fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<
     let granted = &mut grantable.granted;
     if granted.lease.state == LeaseState::Ended {
         let reason = granted.lease.reason.unwrap_or(ringfence_protocol::problem::EndReason::Expired);
-        return Err(ApiError::refused(ringfence_core::Refusal::LeaseEnded { lease, reason }).at(index));
+        return Err(call.refused(ringfence_core::Refusal::LeaseEnded { lease, reason }).at(index));
     }
     granted.lease.waited_ms = waited_ms;
     Ok(WaitResult { lease: signing::with_grant(call, grantable)?, index })

@@ -132,6 +132,24 @@ pub(crate) fn encode_json(body: &impl Serialize) -> serde_json::Result<Vec<u8>> 
     serde_json::to_writer(&mut json, body).map(|()| json)
 }
 
+/// Returns the problem for a rejection, with what the local state adds to its sentence. A rejection cannot carry that
+/// itself, because older nodes must decode it.
+pub(crate) fn explained(state: &ringfence_core::State, refusal: Refusal) -> Problem {
+    let mut problem = ringfence_messages::problem(refusal);
+    if problem.error == ErrorCode::WriteSetConflict
+        && let Some(conflict) = problem.conflicts.iter().flatten().next()
+        && let Some(name) = state.run_name(conflict.run)
+    {
+        problem.detail += &ringfence_messages::text::of_blocker(conflict, name);
+    }
+    if problem.error == ErrorCode::LeaseEnded
+        && let Some(lease) = problem.lease.filter(|lease| state.has_ended_with_lifetime(*lease))
+    {
+        problem.detail = ringfence_messages::text::of_lifetime_end(lease);
+    }
+    problem
+}
+
 /// An error response: the request failed or its outcome is unknown.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiError {

@@ -199,6 +199,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         | Request::Genesis(_)
         | Request::Attend(_)
         | Request::Absent(_)
+        | Request::Presence(_)
         | Request::RetireNode(_)
         | Request::Compare
         | Request::RaiseLevel(_)

@@ -1,14 +1,15 @@
 //! Tracks the requests on this node that are waiting for queued leases.
 //!
 //! A waiting request registers here and is woken by the entry that grants the lease or ends the wait. The
-//! node replicates keepalives for registered waiters, and a waiter without keepalives is removed from the
-//! queue. If a connection closes before the response, the node reports that immediately. A closed connection
+//! node replicates keepalives for the registered waiters that its [reports](super::presence) do not cover,
+//! and a waiter with neither is removed from the queue. If a connection closes before the response, the node reports that immediately. A closed connection
 //! or a failed node therefore leaves no waiter that would be granted a lease without knowing it.
+use super::presence;
 use crate::{
     clock,
     raft::{Consensus, GrantReport, Unavailable, adapter::watch},
 };
-use ringfence_core::{Event, Now};
+use ringfence_core::Event;
 use ringfence_protocol::LeaseId;
 use std::{
     collections::BTreeMap,
@@ -56,6 +57,7 @@ pub(crate) struct WaiterRegistry {
     /// Leases whose last local waiter disconnected without a response.
     left: Mutex<Vec<LeaseId>>,
     has_left: Notify,
+    pub(crate) clients: Arc<presence::Clients>,
 }
 
 /// A waiter's registration for a lease. Dropping it unregisters the waiter.
@@ -122,6 +124,10 @@ impl WaiterRegistry {
         self.notify_all(WaitOutcome::Recheck);
     }
 
+    pub(super) fn direct_elsewhere(&self) {
+        self.notify_all(WaitOutcome::Lost);
+    }
+
     fn notify_all(&self, settled: WaitOutcome) {
         for seat in self.slots().values() {
             seat.settled.send_replace(Some(settled));
@@ -168,6 +174,16 @@ impl WaiterHandle {
         self.settled.wait_for(|outcome| *outcome == Some(WaitOutcome::Reported)).await.ok();
     }
 
+    /// Like [`Self::settled`], but waits until this node has applied a grant that the leader has reported.
+    pub(crate) async fn applied(&mut self) -> WaitOutcome {
+        let is_applied =
+            |outcome: &Option<WaitOutcome>| outcome.is_some_and(|it| it != WaitOutcome::Reported);
+        self.settled
+            .wait_for(is_applied)
+            .await
+            .map_or(WaitOutcome::Lost, |it| it.unwrap_or(WaitOutcome::Recheck))
+    }
+
     /// Waits until the lease is granted or the wait otherwise ends.
     pub async fn settled(&mut self) -> WaitOutcome {
         // The sender lives as long as this registration.
@@ -199,18 +215,17 @@ pub(crate) async fn report_waiters(consensus: Consensus, waits: Arc<WaiterRegist
     tokio::select! {
         () = send_keepalives(|leases| consensus.keep_waiters_alive(leases), Arc::clone(&waits)) => {}
         () = report_disconnects(&consensus, &waits) => {}
+        () = presence::report(&consensus, &waits) => {}
     }
 }
 
 async fn report_disconnects(consensus: &Consensus, waits: &WaiterRegistry) {
     loop {
         let mut left = waits.next_disconnected().await;
+        waits.clients.retain_unreported(&mut left);
         // Skip leases that are no longer queued. Keep unknown ones, whose acquire request may still be in
         // flight.
-        consensus.read(|state, _| {
-            let now = Now { log_ms: state.log_ms(), wall: clock::wall() };
-            left.retain(|lease| state.is_waiting(*lease) || state.view(*lease, now).is_none());
-        });
+        consensus.read(|state, _| left.retain(|lease| !state.has_left_queue(*lease)));
         if left.is_empty() {
             continue;
         }
@@ -233,8 +248,9 @@ async fn send_keepalives<F: Future<Output = Result<(), Unavailable>>>(
     let mut said = clock::monotonic();
     loop {
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
-        let leases = waits.awaited_leases();
+        let mut leases = waits.awaited_leases();
         metrics::gauge!("ringfence_requests_waiting").set(u32::try_from(leases.len()).unwrap_or(u32::MAX));
+        waits.clients.retain_unreported(&mut leases);
         if leases.is_empty() {
             said = clock::monotonic();
             continue;
@@ -243,7 +259,7 @@ async fn send_keepalives<F: Future<Output = Result<(), Unavailable>>>(
             Ok(()) => said = clock::monotonic(),
             Err(error) if clock::since(said) > KEEPALIVE_FAILURE_TIMEOUT => {
                 tracing::warn!(%error, "waiter keepalives keep failing; directing waiters to another node");
-                waits.notify_all(WaitOutcome::Lost);
+                waits.direct_elsewhere();
             }
             Err(Unavailable::ShuttingDown) => return,
             Err(error) => tracing::debug!(%error, "waiter keepalive failed; retrying"),

@@ -180,6 +180,7 @@ impl PeerService for Service {
                 | Request::Renewals(_)
                 | Request::Attend(_)
                 | Request::Absent(_)
+                | Request::Presence(_)
                 | Request::Denied(_)
         );
         if may_be_forwarded {

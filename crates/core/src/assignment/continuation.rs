@@ -20,9 +20,9 @@ use ringfence_protocol::{
 impl State {
     pub(super) fn store_options(&mut self, new: &NewAssignment) {
         if self.level >= level::CONTINUATION && self.jobs.history(new.id).is_some() {
-            let options = JobOptions::new(new.write_set.clone(), new.lifetime_ms);
+            let options = JobOptions::new(new.write_set.clone(), &new.pool, new.lifetime_ms);
             self.jobs.update_history(new.id, |history| {
-                history.options = Some(Arc::new(options));
+                (history.options, history.pool) = (Some(Arc::new(options)), new.pool.clone());
                 // A job that is redone is no longer finished.
                 history.unapplied = None;
             });
@@ -49,7 +49,9 @@ impl State {
     pub(super) fn close_job(&mut self, id: RunId) {
         if self.level >= level::CONTINUATION {
             self.job_waits.remove(&id);
-            self.jobs.update_history(id, |history| (history.options, history.idle_attempts) = (None, 0));
+            self.jobs.update_history(id, |history| {
+                (history.options, history.pool, history.idle_attempts) = Default::default()
+            });
         }
     }
 
@@ -149,6 +151,7 @@ impl State {
             reservation: continuation.reservation,
             job: run.name.clone(),
             write_set: options.write_set.clone(),
+            pool: self.jobs.history(latest).map(|history| history.pool.clone()).unwrap_or_default(),
             workers: record.workers.clone(),
             allow: run.allow.as_ref().map(|scopes| scopes.to_vec()),
             expires_in_ms: record.expires_in_ms,

@@ -24,12 +24,14 @@ impl State {
             history: is_strict.then(Arc::default),
             retained_until_ms: None,
             is_finished: false,
+            member: None,
         };
 
         let previous = earlier.and_then(|it| self.jobs.remove(it));
         let was_retained = previous.as_ref().is_some_and(|it| it.history.is_some());
         if let Some(previous) = previous {
-            (record.attempts, record.history) = (previous.attempts, previous.history);
+            (record.attempts, record.history, record.member) =
+                (previous.attempts, previous.history, previous.member);
         }
         if self.level >= level::HISTORY {
             self.jobs.insert(id, record);

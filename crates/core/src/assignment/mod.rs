@@ -10,6 +10,7 @@ mod history;
 pub(crate) mod identity;
 mod job;
 mod kept;
+mod lifetime;
 mod progress;
 pub(crate) mod read;
 mod takeover;
@@ -19,9 +20,10 @@ use crate::{
     command::{
         LeaseAttributes, LeaseRequest, Terms,
         assignment::{AssignmentRequest, NewAssignment, Unapplied},
+        validation::invalid,
     },
     outcome::{Refusal, Reply, Success},
-    queue::blockers::LeaseRequestRef,
+    queue::{blockers::LeaseRequestRef, pools::Availability},
     state::{
         ApplyContext, State,
         assignments::{AssignmentRecord, Phase},
@@ -29,9 +31,9 @@ use crate::{
     },
     stored::text,
 };
-use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    ApprovalId, LeaseId, RunId, Tenant,
+    ApprovalId, LeaseId, RunId, Scope, Tenant,
     api::{Authority, RunState, WriteSetEntry},
     name::Reason,
     problem::EndReason,
@@ -63,12 +65,16 @@ fn reservation(id: LeaseId, write_set: Arc<[WriteSetEntry]>, terms: Terms) -> Le
         id,
         write_set,
         terms,
-        attributes: LeaseAttributes { purpose: Some(Reason::shortened(text::RESERVED)) },
+        attributes: LeaseAttributes {
+            purpose: Some(Reason::shortened(text::RESERVED)),
+            ..LeaseAttributes::default()
+        },
     }
 }
 
 impl NewAssignment {
-    fn to_reservation(&self) -> LeaseRequest {
+    /// Returns the request for the write set. A job that has a `member` of its pool waits for it as for a fixed scope.
+    fn to_reservation(&self, member: Option<&Scope>) -> Result<LeaseRequest, Refusal> {
         // A policy can require the last two limits. A reservation is not renewed, so it meets both.
         let limit = Some(self.expires_in_ms);
         let terms = Terms {
@@ -77,7 +83,20 @@ impl NewAssignment {
             stall_ms: limit,
             ..Terms::ttl(self.expires_in_ms)
         };
-        reservation(self.reservation, self.write_set.as_slice().into(), terms)
+        let mut request = reservation(self.reservation, self.write_set.as_slice().into(), terms);
+        let Some(member) = member.filter(|_| !self.pool.is_empty()) else {
+            request.attributes.pool = self.pool.clone();
+            return Ok(request);
+        };
+
+        let Some(entry) = self.pool.iter().find(|entry| entry.scope == *member) else {
+            let detail = format!(
+                "the job has already worked on {member}, which the pool lacks; add that member, or give the job a new name"
+            );
+            return Err(invalid("pool", detail));
+        };
+        request.write_set = self.write_set.iter().chain([entry]).cloned().collect();
+        Ok(request)
     }
 
     /// Ignores the order of the lists, which a retry in another process may build from a set.
@@ -87,7 +106,9 @@ impl NewAssignment {
             digests.sort_unstable();
             digests
         }
-        Digest::of(&(sorted(&self.write_set), sorted(&self.workers), self.allow.as_deref().map(sorted)))
+        let digest =
+            Digest::of(&(sorted(&self.write_set), sorted(&self.workers), self.allow.as_deref().map(sorted)));
+        if self.pool.is_empty() { digest } else { Digest::of(&(digest, sorted(&self.pool))) }
     }
 }
 
@@ -176,7 +197,11 @@ impl State {
                 if earlier.is_none() && is_strict {
                     self.check_kept_jobs(tenant)?;
                 }
-                self.check_reservation(tenant, new)?;
+                self.check_reservation(
+                    tenant,
+                    new.id,
+                    &new.to_reservation(earlier.and_then(|id| self.member_of(id)))?,
+                )?;
                 self.create_assignment(context, job, new, apply)?;
                 self.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
@@ -198,9 +223,7 @@ impl State {
 
         let replayed = phase != Phase::Created;
         if !replayed && self.check_admitted(Some(id)).is_ok() {
-            self.acquire(context, Some(id), new.to_reservation(), apply)?;
-            phase = Phase::Reserved(new.reservation);
-            self.assignments.set_phase(id, phase);
+            phase = self.request_reservation(context, id, new, apply)?;
         }
         let mut run = self.run_view(id, self.log_ms).expect("an open assignment has a run");
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = phase {
@@ -214,17 +237,43 @@ impl State {
         Ok(Success { reply: Reply::Run(Box::new(run)), replayed })
     }
 
+    fn member_of(&self, id: RunId) -> Option<&Scope> {
+        self.jobs.get(id)?.member.as_ref()
+    }
+
+    fn request_reservation(
+        &mut self,
+        context: &RequestContext,
+        id: RunId,
+        new: &NewAssignment,
+        apply: &mut ApplyContext,
+    ) -> Result<Phase, Refusal> {
+        let request = new.to_reservation(self.member_of(id))?;
+        if self.level >= crate::level::QUEUE {
+            // After an admission, the request can still be rejected, and must then change nothing.
+            self.check_reservation(context.subject.tenant()?, id, &request)?;
+            self.restart_job_lifetime(id, new.lifetime_ms);
+        }
+        self.acquire(context, Some(id), request, apply)?;
+
+        let phase = Phase::Reserved(new.reservation);
+        self.assignments.set_phase(id, phase);
+        if self.level >= crate::level::QUEUE {
+            self.defer_job_lifetime(id);
+        }
+        Ok(phase)
+    }
+
     /// Makes the checks of `acquire` beforehand, so that a rejected request leaves no run behind.
-    fn check_reservation(&self, tenant: &Tenant, new: &NewAssignment) -> Result<(), Refusal> {
-        let request = new.to_reservation();
-        self.may_grant(&request)?;
-        self.check_lease_quota(tenant, &request)?;
-        self.check_lease_policy(tenant, &request)?;
-        let arriving = LeaseRequestRef { tenant, run: new.id, write_set: &new.write_set, place: None };
-        match self.blockers_of(arriving).next() {
-            None => Ok(()),
-            Some(_) if new.wait_ms > 0 => self.may_wait(arriving),
-            Some(_) => Err(self.conflicts_of(arriving, None)),
+    fn check_reservation(&self, tenant: &Tenant, id: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
+        self.may_grant(request)?;
+        self.check_lease_quota(tenant, request)?;
+        self.check_lease_policy(tenant, request)?;
+        let arriving = LeaseRequestRef::arriving(tenant, id, request);
+        match self.availability(arriving) {
+            Availability::Free | Availability::FreeWith(_) => Ok(()),
+            Availability::Blocked if request.terms.wait_ms > 0 => self.may_wait(arriving),
+            Availability::Blocked => Err(self.conflicts_of(arriving, None)),
         }
     }
 

@@ -71,11 +71,12 @@ impl State {
             return Err(reject(AssignmentRefusal::NotReserved));
         };
         let held = self.leases.get(&earlier).ok_or(reject(AssignmentRefusal::NotReserved))?.clone();
+        let member = self.chosen_member(id, &held);
         let mut request = LeaseRequest {
             id: lease,
             write_set: requested_entries(&held.write_set).into(),
             terms,
-            attributes: LeaseAttributes::default(),
+            attributes: LeaseAttributes { purpose: None, pool: Vec::from_iter(member.clone()).into() },
         };
         self.check_lease_policy(tenant, &request)?;
         self.may_grant(&request)?;
@@ -102,6 +103,9 @@ impl State {
         self.insert_run((own.tenant, own.created_by), new_run, false, apply.wall);
         self.assignments.jobs.insert(run, job);
         self.assignments.set_phase(id, Phase::Taken { run, lease, next_reservation });
+        if let Some(member) = member {
+            self.jobs.update(id, |record| record.member = Some(member.scope));
+        }
         self.expect_job_writes(run);
         let key = self.record_key(context, &owner, RecordedResult::Lease(lease));
         self.grant(run, request, key, apply);
@@ -113,6 +117,12 @@ impl State {
             granted.rare.get_or_insert_default().previous = extras.previous;
         }
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
+    }
+
+    /// Returns the entry of a job's lease that is the member of its pool.
+    fn chosen_member(&self, id: RunId, lease: &LeaseRecord) -> Option<WriteSetEntry> {
+        let kept = || lease.write_set.iter().find(|entry| Some(&entry.scope) == self.member_of(id));
+        lease.attributes.pool.first().or_else(kept).cloned()
     }
 
     /// Returns the labels of a worker's run, from which an SDK learns about the job without a further request.

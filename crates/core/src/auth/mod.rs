@@ -1,6 +1,7 @@
 //! Request authentication, run ownership checks and idempotent replay.
 pub(crate) mod allow_list;
 pub(crate) mod audit_access;
+mod extension;
 pub(crate) mod identity;
 mod joined_runs;
 pub(crate) mod runs;
@@ -86,6 +87,7 @@ impl RequestKind {
             Self::CreateRun { .. } => Permission::CreateRun,
             Self::EndRun { revoke: false, .. } => Permission::EndRun,
             Self::EndRun { revoke: true, .. } => Permission::RevokeRun,
+            Self::ExtendRun { .. } => Permission::ExtendRun,
             Self::Acquire { break_glass: Some(_), .. } => Permission::BreakGlass,
             Self::Acquire { break_glass: None, .. }
             | Self::Renew { .. }

@@ -1,7 +1,7 @@
 //! Requests about assignments, from feature level 10.
 use super::{
-    Terms,
-    validation::{check_allow, check_count, check_range, check_terms, check_write_set, invalid},
+    Pool, Terms,
+    validation::{check_allow, check_count, check_entries, check_range, check_terms, invalid},
 };
 use crate::{level, limits, outcome::Refusal, permission::Permission, stored::archive_entry::LookupKey};
 use alloc::{format, string::String, vec::Vec};
@@ -121,13 +121,14 @@ pub struct Continuation {
 }
 
 /// A [`CreateAssignment`](ringfence_protocol::api::CreateAssignment) with its defaults and generated IDs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are those of the API request")]
 pub struct NewAssignment {
     pub id: RunId,
     pub reservation: LeaseId,
     pub job: Reason,
     pub write_set: Vec<WriteSetEntry>,
+    pub pool: Pool,
     pub workers: Vec<String>,
     pub allow: Option<Vec<Scope>>,
     pub expires_in_ms: u64,
@@ -186,6 +187,17 @@ impl AssignmentRequest {
                 };
                 level::HISTORY.max(of_event).max(update.begin.as_ref().map_or(0, Record::level))
             }
+        }
+    }
+
+    pub(super) const fn wait_ms(&self) -> u64 {
+        if let Self::Create(NewAssignment { wait_ms, .. })
+        | Self::CreateStrict { new: NewAssignment { wait_ms, .. }, .. }
+        | Self::Continue(Continuation { wait_ms, .. }) = self
+        {
+            *wait_ms
+        } else {
+            0
         }
     }
 
@@ -342,11 +354,11 @@ impl NewAssignment {
                 "expected a token's name without its role, such as `worker-1` or `worker-*`",
             ));
         }
-        check_write_set(&self.write_set)?;
+        check_entries(&self.write_set, &self.pool)?;
         let Some(allow) = &self.allow else { return Ok(()) };
         check_allow(allow)?;
-        let outside =
-            self.write_set.iter().find(|entry| !allow.iter().any(|scope| scope.contains(&entry.scope)));
+        let mut entries = self.write_set.iter().chain(self.pool.iter());
+        let outside = entries.find(|entry| !allow.iter().any(|scope| scope.contains(&entry.scope)));
         outside.map_or(Ok(()), |entry| Err(Refusal::OutsideAllowance(entry.scope.clone())))
     }
 }

@@ -1,6 +1,6 @@
 //! The feature level that each request requires.
 use super::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
-use crate::level::{HISTORY, JOB_IDENTITY, POSITIONS};
+use crate::level::{HISTORY, JOB_IDENTITY, POSITIONS, QUEUE};
 use crate::{
     level::{ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
     limits,
@@ -28,6 +28,7 @@ impl Request {
             Self::AdvanceWebhook(..) => CONSOLE,
             Self::Renewals(_) => FIDELITY,
             Self::RenewArchivedJob(_) => JOB_IDENTITY,
+            Self::Presence(_) => QUEUE,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)
@@ -51,6 +52,8 @@ impl RequestKind {
                 && entry.scope.segments() < limits::MIN_SEGMENTS
         };
         match self {
+            _ if !self.pool().is_empty() => QUEUE,
+            Self::ExtendRun { .. } => QUEUE,
             _ if self.write_set().iter().any(is_collection) => JOB_IDENTITY,
             Self::Acquire { attributes, .. } => attributes.level(),
             Self::Intent(request) => request.level(),

@@ -38,6 +38,7 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
         RequestKind::Intent(intent) => intent.clear_generated_ids(),
         RequestKind::Assignment(request) => request.clear_generated_ids(),
         RequestKind::EndRun { .. }
+        | RequestKind::ExtendRun { .. }
         | RequestKind::Renew { .. }
         | RequestKind::RenewMany { .. }
         | RequestKind::Heartbeat { .. }

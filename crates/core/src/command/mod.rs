@@ -5,6 +5,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod gateway;
 pub(crate) mod operation;
 pub(crate) mod operation_validation;
+pub(crate) mod presence;
 pub(crate) mod retention;
 pub(crate) mod session;
 pub(crate) mod validation;
@@ -76,6 +77,8 @@ pub enum Request {
     Renewals(Vec<Renewal>),
     /// Moves a paused or stuck job to the end of the archive, so that the records around it can expire.
     RenewArchivedJob(Box<crate::stored::archive_entry::JobRenewal>),
+    /// Reports that a node still serves its waiters, and which of them have come or gone.
+    Presence(presence::PresenceReport),
 }
 
 impl Request {
@@ -220,19 +223,44 @@ impl Terms {
 pub struct LeaseAttributes {
     /// A description shown to conflicting clients.
     pub purpose: Option<Reason>,
+    /// The entries of which the lease needs any one. Once it is granted, only that member.
+    pub pool: Pool,
+}
+
+/// The members of a pool, in order of preference. Most leases have none, so this takes the room of one pointer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pool(Option<Arc<Vec<WriteSetEntry>>>);
+
+impl From<Vec<WriteSetEntry>> for Pool {
+    fn from(members: Vec<WriteSetEntry>) -> Self {
+        Self((!members.is_empty()).then(|| Arc::new(members)))
+    }
+}
+
+impl core::ops::Deref for Pool {
+    type Target = [WriteSetEntry];
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_deref().map_or(&[], Vec::as_slice)
+    }
 }
 
 impl LeaseAttributes {
     /// Takes the attributes from an API request.
     #[must_use]
     pub fn of(request: &AcquireLease) -> Self {
-        Self { purpose: request.purpose.clone() }
+        Self { purpose: request.purpose.clone(), pool: request.pool.clone().into() }
     }
 
     /// Copies the attributes into an API response.
     pub(crate) fn describe(&self, lease: &mut Lease) {
-        let Self { purpose } = self.clone();
-        lease.purpose = purpose;
+        let Self { purpose, pool } = self;
+        lease.purpose.clone_from(purpose);
+        if lease.fence.is_some() {
+            lease.chosen = pool.first().map(|member| member.scope.clone());
+        } else {
+            lease.pool = pool.to_vec();
+        }
     }
 }
 
@@ -271,6 +299,13 @@ pub enum RequestKind {
         revoke: bool,
         /// The reason for ending the run.
         reason: Reason,
+    },
+    /// Adds to the lifetime of a run, or of a job with its worker's run.
+    ExtendRun {
+        /// The run to extend.
+        run: RunId,
+        /// The time to add, in milliseconds.
+        by_ms: u64,
     },
     /// Acquires a lease on a whole write set atomically.
     Acquire {
@@ -368,6 +403,7 @@ impl RequestKind {
                 true
             }
             Self::EndRun { .. }
+            | Self::ExtendRun { .. }
             | Self::Renew { .. }
             | Self::RenewMany { .. }
             | Self::Heartbeat { .. }
@@ -390,4 +426,21 @@ pub(crate) struct LeaseRequest {
     pub(crate) write_set: Arc<[WriteSetEntry]>,
     pub(crate) terms: Terms,
     pub(crate) attributes: LeaseAttributes,
+}
+
+impl LeaseRequest {
+    /// Returns the fixed entries and the members of the pool.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &WriteSetEntry> {
+        self.write_set.iter().chain(self.attributes.pool.iter())
+    }
+
+    pub(crate) fn entry_count(&self) -> u64 {
+        (self.write_set.len() + self.attributes.pool.len()) as u64
+    }
+
+    /// Makes this an ordinary request for its fixed entries and one member of its pool.
+    pub(crate) fn choose(&mut self, member: WriteSetEntry) {
+        self.write_set = self.write_set.iter().chain([&member]).cloned().collect();
+        self.attributes.pool = Vec::from([member]).into();
+    }
 }

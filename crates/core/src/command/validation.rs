@@ -10,7 +10,7 @@ use alloc::{
 use core::ops::RangeInclusive;
 use ringfence_protocol::{
     LeaseId, Mode, Scope,
-    api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_WRITE_SET, WriteSetEntry},
+    api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_POOL, MAX_WRITE_SET, WriteSetEntry},
     refusal::{Detail, Violation},
 };
 
@@ -28,6 +28,30 @@ impl RequestKind {
         }
     }
 
+    /// Returns the members of the request's pool, if it has one.
+    pub(crate) fn pool(&self) -> &[WriteSetEntry] {
+        if let Self::Acquire { attributes, .. } = self {
+            &attributes.pool
+        } else if let Self::Assignment(request) = self
+            && let AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } = &**request
+        {
+            &new.pool
+        } else {
+            &[]
+        }
+    }
+
+    /// Returns the time for which the request may wait in the queue.
+    pub(crate) fn wait_ms(&self) -> u64 {
+        if let Self::Acquire { terms, .. } = self {
+            terms.wait_ms
+        } else if let Self::Assignment(request) = self {
+            request.wait_ms()
+        } else {
+            0
+        }
+    }
+
     /// Validates ranges and counts, and checks that write set entries do not overlap.
     ///
     /// # Errors
@@ -39,7 +63,8 @@ impl RequestKind {
                 check_count("labels", labels.len(), 0..=MAX_LABELS)?;
                 allow.as_ref().map_or(Ok(()), |scopes| check_allow(scopes))
             }
-            Self::Acquire { write_set, terms, break_glass, .. } => {
+            Self::ExtendRun { by_ms, .. } => check_range("by_ms", *by_ms, &limits::EXTENSION_MS),
+            Self::Acquire { write_set, terms, attributes, break_glass, .. } => {
                 check_terms(terms)?;
                 if break_glass.is_some() && terms.wait_ms > 0 {
                     return Err(invalid(
@@ -47,7 +72,13 @@ impl RequestKind {
                         "a break-glass request cannot wait; omit `wait_ms`".to_string(),
                     ));
                 }
-                check_write_set(write_set)
+                if break_glass.is_some() && !attributes.pool.is_empty() {
+                    return Err(invalid(
+                        "pool",
+                        "a break-glass request cannot choose; put one member in `write_set`",
+                    ));
+                }
+                check_entries(write_set, &attributes.pool)
             }
             Self::RenewMany { leases } => check_renewals(leases),
             Self::CreateToken { role: ringfence_protocol::api::TokenRole::Operator, .. } => Err(invalid(
@@ -129,6 +160,27 @@ pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
     check_count("allow", scopes.len(), 0..=limits::MAX_ALLOW)?;
     // An `allow` list only restricts a run, so it may name a whole upstream.
     scopes.iter().filter(|scope| !scope.is_subtree()).try_for_each(check_min_segments)
+}
+
+/// Checks a write set together with its pool, which is empty if the request has none.
+pub(super) fn check_entries(write_set: &[WriteSetEntry], pool: &[WriteSetEntry]) -> Result<(), Refusal> {
+    if pool.is_empty() {
+        return check_write_set(write_set);
+    }
+    // The chosen member joins the write set.
+    check_count("write_set", write_set.len(), 0..=MAX_WRITE_SET - 1)?;
+    check_count("pool", pool.len(), 1..=MAX_POOL)?;
+    let entries = || write_set.iter().chain(pool);
+    entries().try_for_each(|entry| check_breadth(&entry.scope, entry.mode))?;
+
+    let scopes: Vec<_> = entries().map(|entry| &entry.scope).collect();
+    let Some((first, second)) = first_overlap(&scopes) else { return Ok(()) };
+    let field = |index: usize| match index.checked_sub(write_set.len()) {
+        Some(member) => format!("pool[{member}]"),
+        None => format!("write_set[{index}]"),
+    };
+    let detail = overlap_detail(scopes[second], &field(first), scopes[first]);
+    Err(invalid(&format!("{}.scope", field(second)), detail))
 }
 
 pub(crate) fn check_write_set(entries: &[WriteSetEntry]) -> Result<(), Refusal> {

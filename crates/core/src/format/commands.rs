@@ -22,6 +22,7 @@ variant_layout! {
         16 => AdvanceWebhook(webhook, seq),
         17 => Renewals(renewals),
         18 => RenewArchivedJob(renewal),
+        19 => Presence(report),
     }
     write {
         Client(request) => v0_1_1::write_client,
@@ -49,6 +50,7 @@ variant_layout! {
         12 => Receipt(receipt),
         14 => Session(request),
         15 => Assignment(request),
+        16 => ExtendRun { run, by_ms },
     }
     write {
         CreateToken { id, tenant, role, name, secret_hash } => v0_1_1::write_create_token,

@@ -2,10 +2,10 @@
 use super::{DecodeError, v0_1_1};
 use crate::{
     State,
-    command::LeaseAttributes,
+    command::{LeaseAttributes, assignment::NewAssignment},
     state::{
         gateway_calls::CallRecord,
-        jobs::{Entry, History},
+        jobs::{Entry, History, JobRecord},
         records::LeaseRecord,
     },
     stored::archive_entry::ArchiveEntry,
@@ -15,7 +15,17 @@ use ringfence_protocol::{format::record::TaggedFields, record_layout};
 // Commands, waiters and leases store the attributes where 0.1.0 stored `purpose`.
 record_layout!(binary LeaseAttributes {
     released { [purpose] }
-    tagged {}
+    tagged { 1 => pool since 16 }
+});
+
+record_layout!(binary NewAssignment {
+    released { id, reservation, job, write_set, workers, [allow], expires_in_ms, wait_ms, lifetime_ms }
+    tagged { 1 => pool since 16 }
+});
+
+record_layout!(binary JobRecord {
+    released { tenant, attempts, history, [retained_until_ms], is_finished }
+    tagged { 1 => member since 16 }
 });
 
 record_layout!(binary LeaseRecord {
@@ -75,6 +85,7 @@ record_layout!(binary History {
         12 => applied_writes since 14,
         13 => positions since 15,
         14 => unapplied since 15,
+        15 => pool since 16,
     }
 });
 
@@ -132,4 +143,6 @@ tagged_tables! {
     34 => job_waits,
     35 => read_positions,
     36 => runs_without_positions,
+    37 => pool_waiters,
+    38 => presence,
 }

@@ -119,7 +119,7 @@ impl State {
             id,
             write_set,
             terms: Terms::ttl(ttl_ms),
-            attributes: LeaseAttributes { purpose },
+            attributes: LeaseAttributes { purpose, ..LeaseAttributes::default() },
         };
         self.acquire(context, None, request, apply).map(|_| id)
     }

@@ -44,12 +44,16 @@ impl State {
                 self.make_emergency_run(context, new_run, &reason, apply)?
             }
         };
-        let wanted = LeaseRequestRef { tenant: &tenant, run, write_set: &request.write_set, place: None };
+        let wanted = LeaseRequestRef::arriving(&tenant, run, &request);
         self.check_self_overlap(wanted)?;
         let held = self.blockers_of(wanted).filter(|blocker| blocker.kind == BlockerKind::Held);
         let in_the_way: BTreeSet<LeaseId> = held.map(|blocker| blocker.lease).collect();
         for lease in in_the_way {
             self.end_lease(lease, EndReason::BreakGlass, Some(reason.clone()), apply);
+        }
+        // The waiters that this overtakes now wait for the run, which may itself be waiting for one of them.
+        if self.level >= crate::level::QUEUE {
+            apply.may_deadlock.push(run);
         }
         Ok(self.grant_now(context, &owner, run, request, apply))
     }

@@ -8,7 +8,7 @@ use crate::{
     command::{LeaseRequest, Terms},
     level, limits,
     outcome::{Event, GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd, operation::OperationReply},
-    queue::blockers::LeaseRequestRef,
+    queue::{blockers::LeaseRequestRef, pools::Availability},
     state::{
         ApplyContext, Now, State,
         digest::KeyId,
@@ -34,7 +34,7 @@ impl State {
         &mut self,
         context: &RequestContext,
         run: Option<RunId>,
-        request: LeaseRequest,
+        mut request: LeaseRequest,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let run = effective_run(context, run)?;
@@ -49,15 +49,18 @@ impl State {
         self.may_lease(run, &request)?;
         self.check_lease_quota(&tenant, &request)?;
         self.check_lease_policy(&tenant, &request)?;
-        let arriving = LeaseRequestRef { tenant: &tenant, run, write_set: &request.write_set, place: None };
+        let arriving = LeaseRequestRef::arriving(&tenant, run, &request);
         self.check_self_overlap(arriving)?;
-        if self.blockers_of(arriving).next().is_none() {
-            return Ok(self.grant_now(context, &Owner::Run(run), run, request, apply));
+
+        match self.availability(arriving) {
+            Availability::Free => {}
+            Availability::FreeWith(member) => request.choose(member),
+            Availability::Blocked if request.terms.wait_ms > 0 => {
+                return self.join_queue(context, run, request, apply);
+            }
+            Availability::Blocked => return Err(self.conflicts_of(arriving, None)),
         }
-        if request.terms.wait_ms > 0 {
-            return self.join_queue(context, run, request, apply);
-        }
-        Err(self.conflicts_of(arriving, None))
+        Ok(self.grant_now(context, &Owner::Run(run), run, request, apply))
     }
 
     /// Grants a lease immediately and builds the response.
@@ -83,11 +86,11 @@ impl State {
         }
         if let Some(allow) = &record.allow {
             let outside = |entry: &&WriteSetEntry| !allow.iter().any(|bound| bound.contains(&entry.scope));
-            if let Some(entry) = request.write_set.iter().find(outside) {
+            if let Some(entry) = request.entries().find(outside) {
                 return Err(Refusal::OutsideAllowance(entry.scope.clone()));
             }
         }
-        self.check_job_lease(run, &request.write_set)?;
+        self.check_job_lease(run, request.entries())?;
         // Waiters count because they will become holders.
         if record.leases.len() + record.waiting.len() >= limits::MAX_LEASES_PER_RUN {
             return Err(Limit::LeasesPerRun(limits::MAX_LEASES_PER_RUN).into());
@@ -107,7 +110,7 @@ impl State {
         if self.live_leases + self.waiters.len() as u64 >= limits::MAX_LIVE_LEASES {
             return Err(Limit::Leases(limits::MAX_LIVE_LEASES).into());
         }
-        if self.live_entries + request.write_set.len() as u64 > limits::MAX_LIVE_ENTRIES {
+        if self.live_entries + request.entry_count() > limits::MAX_LIVE_ENTRIES {
             return Err(Limit::Entries(limits::MAX_LIVE_ENTRIES).into());
         }
         if self.last_fence >= Fence::MAX - limits::RESERVED_FENCES {
@@ -199,6 +202,7 @@ impl State {
             rare,
         };
         self.leases.insert(id, record);
+        self.note_pool_change(run, apply);
     }
 
     /// Releases or dequeues a lease, or reports how it already ended. The lease is identified by ID, so a
@@ -313,6 +317,7 @@ impl State {
             self.begin_delay(lease, reason, delay_ms);
         }
         apply.freed.push((tenant.clone(), write_set.clone()));
+        self.note_pool_change(run, apply);
         apply.interrupted.extend(self.assignments.of_run(run));
         let event = Event::Ended {
             tenant: tenant.clone(),

@@ -147,6 +147,10 @@ pub enum WaitEnd {
     Abandoned,
     /// The run ended.
     RunEnded,
+    /// The policy had changed, and forbade the lease when its turn came.
+    Forbidden,
+    /// A grant to another request made the wait part of a wait-for cycle.
+    Deadlock,
 }
 
 /// A state change, emitted in log order.

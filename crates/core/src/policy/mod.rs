@@ -341,10 +341,7 @@ impl State {
     /// Checks a lease request against the tenant's policies.
     pub(crate) fn check_lease_policy(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
         let Some(policies) = self.policies(tenant) else { return Ok(()) };
-        request
-            .write_set
-            .iter()
-            .try_for_each(|entry| check_entry(policies, entry, &request.terms, self.is_strict()))
+        request.entries().try_for_each(|entry| check_entry(policies, entry, &request.terms, self.is_strict()))
     }
 
     /// Returns the actions that require approval for each write set entry, or an empty list if no entry has

@@ -1,6 +1,6 @@
 //! Conflict detection: the holders, lock delays and earlier waiters that block a lease request.
 use crate::{
-    command::{Request, RequestKind},
+    command::{LeaseRequest, Request, RequestKind},
     outcome::{MAX_CONFLICTS, Refusal},
     state::{State, records::TenantRecord, wait_queue::Seq},
 };
@@ -15,9 +15,27 @@ use ringfence_protocol::{
 pub(crate) struct LeaseRequestRef<'a> {
     pub(crate) tenant: &'a Tenant,
     pub(crate) run: RunId,
+    /// The fixed entries.
     pub(crate) write_set: &'a [WriteSetEntry],
+    pub(crate) pool: &'a [WriteSetEntry],
     /// The arrival sequence number; `None` for a new request, which is behind all waiters.
     pub(crate) place: Option<Seq>,
+}
+
+impl<'a> LeaseRequestRef<'a> {
+    pub(crate) fn arriving(tenant: &'a Tenant, run: RunId, request: &'a LeaseRequest) -> Self {
+        Self { pool: &request.attributes.pool, ..Self::fixed(tenant, run, &request.write_set) }
+    }
+
+    /// Describes a new request without a pool.
+    pub(crate) const fn fixed(tenant: &'a Tenant, run: RunId, write_set: &'a [WriteSetEntry]) -> Self {
+        Self { tenant, run, write_set, pool: &[], place: None }
+    }
+
+    /// Describes the same request as if it asked only for one member of its pool.
+    pub(super) const fn for_member(self, member: &'a WriteSetEntry) -> Self {
+        Self { write_set: core::slice::from_ref(member), pool: &[], ..self }
+    }
 }
 
 /// The kind of a blocker.
@@ -42,7 +60,7 @@ pub(crate) struct Blocker<'a> {
 }
 
 impl State {
-    /// Returns a request's blockers: holders first, then lock delays, then earlier waiters.
+    /// Returns the blockers of a request's fixed entries: holders first, then lock delays, then earlier waiters.
     pub(crate) fn blockers_of<'a>(
         &'a self,
         request: LeaseRequestRef<'a>,
@@ -65,7 +83,7 @@ impl State {
         };
         let has_waiter_ahead = || {
             let who = self.identify(&client.actor)?;
-            let spec = LeaseRequestRef { tenant: &who.tenant, run: run.or(who.run)?, write_set, place: None };
+            let spec = LeaseRequestRef::fixed(&who.tenant, run.or(who.run)?, write_set);
             ahead(self.tenants.get(&who.tenant)?, spec).next().map(drop)
         };
         terms.wait_ms > 0 && has_waiter_ahead().is_some()
@@ -121,8 +139,13 @@ impl State {
     }
 
     /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode. An automatic lease ends by
-    /// itself, so a request can wait for it.
+    /// itself, so a request can wait for it. Of a pool, one member without such an overlap is enough.
     pub(crate) fn check_self_overlap(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
+        if let Some(first) = request.pool.first()
+            && self.usable_members(request).next().is_none()
+        {
+            return self.check_self_overlap(request.for_member(first));
+        }
         let (Some(tenant), Some(run)) = (self.tenants.get(request.tenant), self.runs.get(&request.run))
         else {
             return Ok(());
@@ -148,7 +171,7 @@ impl State {
 
     /// Builds the conflict error that lists a request's blockers.
     pub(crate) fn conflicts_of(&self, request: LeaseRequestRef<'_>, queue_position: Option<u64>) -> Refusal {
-        let mut blockers = self.blockers_of(request);
+        let mut blockers = self.all_blockers_of(request);
         let listed = blockers.by_ref().take(MAX_CONFLICTS);
         let conflicts = listed.filter_map(|blocker| self.conflict(blocker)).collect();
         Refusal::Conflict { conflicts, truncated: blockers.next().is_some(), queue_position }

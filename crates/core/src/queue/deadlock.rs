@@ -1,15 +1,21 @@
 //! Deadlock detection in the wait-for graph.
 //!
-//! Detection runs when a request would join the wait queue, which is the only time a cycle can form. The
-//! graph's nodes are runs, not leases, because a run that waits for one lease keeps its others. Lock delays
-//! and automatic leases are excluded because they end on their own.
+//! Detection runs when a request would join the wait queue, and after a grant that overtakes waiters: by break-glass,
+//! or of a member of their pool. The graph's nodes are runs, not leases, because a run that waits for one lease keeps
+//! its others. Lock delays and automatic leases are excluded because they end on their own.
+//!
+//! A waiter counts as waiting for every member of its pool, although one would do. That can report a cycle that would
+//! have resolved itself, which is better than a hang.
 use super::blockers::LeaseRequestRef;
-use crate::state::{State, wait_queue::Seq};
+use crate::{
+    outcome::WaitEnd,
+    state::{ApplyContext, State, records::WaiterRecord, wait_queue::Seq},
+};
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     vec::Vec,
 };
-use ringfence_protocol::{RunId, Scope, problem::WaitsFor};
+use ringfence_protocol::{LeaseId, RunId, Scope, problem::WaitsFor};
 
 /// The state of a breadth-first search of the wait-for graph.
 #[derive(Default)]
@@ -34,15 +40,43 @@ impl State {
             if run == request.run {
                 return Some(trace_cycle(&found.runs, run));
             }
-            let waiting = self.runs.get(&run).into_iter().flat_map(|record| &record.waiting);
-            let waiting = waiting.filter(|lease| !self.is_automatic(**lease));
-            for waiter in waiting.filter_map(|lease| self.waiters.get(lease)) {
-                let (tenant, write_set) = (&waiter.tenant, &*waiter.write_set);
-                let behind = LeaseRequestRef { tenant, run, write_set, place: Some(waiter.seq) };
-                open.extend(self.visit_blockers(behind, &mut found));
+            for (_, waiter) in self.waiters_of(run) {
+                open.extend(self.visit_blockers(waiter.as_request(), &mut found));
             }
         }
         None
+    }
+
+    /// Returns the requests that a run has queued itself.
+    fn waiters_of(&self, run: RunId) -> impl Iterator<Item = (LeaseId, &WaiterRecord)> {
+        let waiting = self.runs.get(&run).into_iter().flat_map(|record| &record.waiting);
+        waiting
+            .filter(|lease| !self.is_automatic(**lease))
+            .filter_map(|lease| Some((*lease, self.waiters.get(lease)?)))
+    }
+
+    /// Rejects one waiter of a cycle through `run`, if there is one, and schedules the search for the next.
+    pub(super) fn break_cycle(&mut self, run: RunId, apply: &mut ApplyContext) {
+        if let Some(lease) = self.deadlocked_waiter(run) {
+            self.leave_queue(lease, WaitEnd::Deadlock, apply);
+            apply.may_deadlock.push(run);
+        }
+    }
+
+    fn deadlocked_waiter(&self, run: RunId) -> Option<LeaseId> {
+        // A run that has got every member of its waiter's pool would wait for itself.
+        let has_no_member = |waiter: &WaiterRecord| {
+            !waiter.attributes.pool.is_empty() && self.usable_members(waiter.as_request()).next().is_none()
+        };
+        if let Some((lease, _)) = self.waiters_of(run).find(|(_, waiter)| has_no_member(waiter)) {
+            return Some(lease);
+        }
+
+        // The run that waits for this one gives way, so that an emergency keeps its own requests.
+        let cycle = self.waiters_of(run).find_map(|(_, waiter)| self.find_cycle(waiter.as_request()))?;
+        let deadlocked =
+            self.waiters_of(cycle.last()?.run).filter(|(_, it)| self.find_cycle(it.as_request()).is_some());
+        deadlocked.max_by_key(|(_, waiter)| waiter.seq).map(|(lease, _)| lease)
     }
 
     /// Returns the unvisited runs that a request waits for, and records the edges to them.
@@ -59,7 +93,7 @@ impl State {
                 WaitsFor { run: request.run, waits_for, lease, scope: scope.clone() }
             });
         };
-        for entry in request.write_set {
+        for entry in request.write_set.iter().chain(self.usable_members(request)) {
             // All holders of a scope use the same mode, so either all of them conflict or none does.
             for (scope, holders) in tenant.index.held().overlapping(&entry.scope) {
                 if holders.conflicts_with(entry.mode) && visited.insert(scope) {

@@ -24,16 +24,21 @@ impl State {
             let leads_to_run = |it: Blocker<'_>| {
                 stuck.contains(&it.lease) || (held.contains(&it.lease) && !self.is_automatic(it.lease))
             };
-            if self.blockers_of(waiter.as_request()).any(leads_to_run) {
+            if self.all_blockers_of(waiter.as_request()).any(leads_to_run) {
                 stuck.insert(*id);
                 in_order.push(*id);
             }
         }
         for id in in_order {
-            let Some(mut waiter) = self.dequeue(id) else { continue };
+            let Some(mut waiter) = self.unlist(id) else { continue };
             waiter.seq = self.next_seq;
             self.next_seq += 1;
+            let (run, has_pool) = (waiter.run, !waiter.attributes.pool.is_empty());
             self.enqueue(id, waiter);
+            // Waiters for its members are now ahead of it.
+            if has_pool {
+                self.note_pool_change(run, apply);
+            }
         }
         apply.freed.push((new.tenant, new.write_set));
         self.grant_waiters(apply);

@@ -136,6 +136,8 @@ pub(crate) struct History {
     pub(crate) positions: super::read_positions::PositionLog,
     /// The calls that the job had not applied when it finished.
     pub(crate) unapplied: Option<Arc<crate::command::assignment::Unapplied>>,
+    /// The pool of the latest assignment, for as long as `options` is set.
+    pub(crate) pool: crate::command::Pool,
 }
 
 /// The options with which a job continues, besides those in its assignment's record.
@@ -147,9 +149,10 @@ pub(crate) struct JobOptions {
 }
 
 impl JobOptions {
-    pub(crate) fn new(write_set: Vec<WriteSetEntry>, lifetime_ms: u64) -> Self {
+    pub(crate) fn new(write_set: Vec<WriteSetEntry>, pool: &[WriteSetEntry], lifetime_ms: u64) -> Self {
         let size = |scope: &Scope| (SCOPE_BYTES + scope.as_str().len()) as u64;
-        Self { bytes: write_set.iter().map(|entry| size(&entry.scope)).sum(), write_set, lifetime_ms }
+        let bytes = write_set.iter().chain(pool).map(|entry| size(&entry.scope)).sum();
+        Self { write_set, lifetime_ms, bytes }
     }
 }
 
@@ -233,7 +236,7 @@ impl History {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JobRecord {
     pub(crate) tenant: Tenant,
     /// The latest attempts, oldest first.
@@ -243,6 +246,8 @@ pub(crate) struct JobRecord {
     /// The log time until which a strict job that has ended stays in memory.
     pub(crate) retained_until_ms: Option<u64>,
     pub(crate) is_finished: bool,
+    /// The member of its pool that the job got with its first attempt. Its history has written there, so it never changes.
+    pub(crate) member: Option<Scope>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

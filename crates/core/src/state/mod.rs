@@ -15,6 +15,8 @@ pub(crate) mod job_reads;
 pub(crate) mod jobs;
 pub(crate) mod object_state;
 pub(crate) mod operation_tables;
+pub(crate) mod pool_waiters;
+pub(crate) mod presence;
 pub(crate) mod private_scopes;
 pub(crate) mod read_positions;
 pub(crate) mod records;
@@ -194,6 +196,12 @@ pub struct State {
     /// The objects that each active run has written under each rule with `approval_after`.
     #[serde(skip)]
     pub(crate) budgets: OrdMap<RunId, OrdMap<Digest, u64>>,
+    /// The waiters that have a pool, by its members.
+    #[serde(skip)]
+    pub(crate) pool_waiters: pool_waiters::PoolWaiters,
+    /// The nodes on which the waiters' clients are waiting.
+    #[serde(skip)]
+    pub(crate) presence: presence::PresenceTable,
     /// The keys of evicted leases, which follow the tagged tables.
     #[serde(skip)]
     pub(crate) finished_keys: FinishedKeys,
@@ -231,6 +239,8 @@ pub(crate) struct ApplyContext {
     pub(crate) events: Vec<Event>,
     /// Freed scopes whose wait queues have not been checked yet.
     pub(crate) freed: SmallVec<[FreedScopes; 1]>,
+    /// Waiting runs that may have become part of a wait-for cycle without a new request.
+    pub(crate) may_deadlock: Vec<RunId>,
     /// Assignments that may have lost their lease or their run.
     pub(crate) interrupted: Vec<RunId>,
     /// Operations and jobs to archive.
@@ -245,6 +255,7 @@ impl ApplyContext {
             wall,
             events: Vec::new(),
             freed: SmallVec::new(),
+            may_deadlock: Vec::new(),
             interrupted: Vec::new(),
             archived: Vec::new(),
         }

@@ -7,7 +7,7 @@ use super::{
 pub(crate) use crate::stored::digest::Owner;
 use crate::{
     collections::{OrdSet, scope_map::ScopeMap},
-    command::{LeaseAttributes, Terms},
+    command::{LeaseAttributes, Terms, presence::ReporterId},
     outcome::WaitEnd,
 };
 use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
@@ -139,7 +139,8 @@ pub(crate) struct WaiterRecord {
     pub(crate) arrived_at: Timestamp,
     /// The log time at which `wait_ms` elapses.
     pub(crate) wait_until_ms: u64,
-    /// The keepalive deadline, at which the waiter is dropped unless a client is still waiting.
+    /// The keepalive deadline, at which the waiter is dropped unless a client is still waiting. It is
+    /// `u64::MAX` while a node reports the waiter's presence, because that node then has the deadline.
     pub(crate) present_until_ms: u64,
     /// Whether the client is disconnected. The waiter keeps its position until the keepalive deadline, but is
     /// not granted.
@@ -149,6 +150,15 @@ pub(crate) struct WaiterRecord {
 impl WaiterRecord {
     pub(crate) fn deadline_ms(&self) -> u64 {
         self.wait_until_ms.min(self.present_until_ms)
+    }
+
+    /// Returns the fixed entries and the members of the pool.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &WriteSetEntry> {
+        self.write_set.iter().chain(self.attributes.pool.iter())
+    }
+
+    pub(crate) fn entry_count(&self) -> usize {
+        self.write_set.len() + self.attributes.pool.len()
     }
 }
 
@@ -241,4 +251,5 @@ pub(crate) enum Timer {
     EndTicket(LeaseId),
     Settle(OperationId),
     EndIdleRun(RunId),
+    EndReporter(ReporterId),
 }

@@ -1,6 +1,6 @@
 //! Request and response bodies for assignments.
 use super::WriteSetEntry;
-use crate::{ApprovalId, RunId, Scope, name::Reason};
+use crate::{ApprovalId, LeaseId, RunId, Scope, name::Reason};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,10 @@ pub struct CreateAssignment {
     pub job: Reason,
     /// The scopes to reserve.
     pub write_set: Vec<WriteSetEntry>,
+    /// Further scopes, of which the first that is free is reserved too. The job keeps that member once a worker has
+    /// taken it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool: Vec<WriteSetEntry>,
     /// Names of the orchestrator tokens that may take the assignment, besides the caller's. A final `*` matches any
     /// rest. At most 64.
     #[serde(default, deserialize_with = "super::null_as_default")]
@@ -26,11 +30,11 @@ pub struct CreateAssignment {
     /// 600,000 (10 minutes).
     #[serde(default)]
     pub expires_in_ms: Option<u64>,
-    /// Maximum time to wait for the write set, in milliseconds, up to 300,000. Default: 0.
+    /// Maximum time to wait for the write set, in milliseconds, up to 2,592,000,000 (30 days). Default: 0.
     #[serde(default)]
     pub wait_ms: Option<u64>,
-    /// Time for the whole job with all its attempts, in milliseconds, from 1,000 to 2,592,000,000 (30 days). Default:
-    /// 86,400,000 (1 day).
+    /// Time for the whole job with all its attempts, counted from when its write set is reserved, in milliseconds, from
+    /// 1,000 to 2,592,000,000 (30 days). Default: 86,400,000 (1 day).
     #[serde(default)]
     pub lifetime_ms: Option<u64>,
     /// Whether each write must be a named step or follow a resumption, and stay inside the write set. Without this, a
@@ -50,6 +54,7 @@ impl CreateAssignment {
         Self {
             job,
             write_set,
+            pool: Vec::new(),
             workers: Vec::new(),
             allow: None,
             expires_in_ms: None,
@@ -120,7 +125,7 @@ pub struct PauseAssignment {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ContinueAssignment {
-    /// Maximum time to wait for the write set, in milliseconds, up to 300,000. Default: 0.
+    /// Maximum time to wait for the write set, in milliseconds, up to 2,592,000,000 (30 days). Default: 0.
     pub wait_ms: Option<u64>,
 }
 
@@ -134,12 +139,15 @@ pub struct Assignment {
     pub id: RunId,
     /// Name of the job.
     pub job: Reason,
+    /// In a response with status 202, the waiting lease that will reserve the write set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reservation: Option<LeaseId>,
 }
 
 impl Assignment {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(id: RunId, job: Reason) -> Self {
-        Self { id, job }
+        Self { id, job, reservation: None }
     }
 }

@@ -8,6 +8,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Maximum number of entries in a write set.
 pub const MAX_WRITE_SET: usize = 256;
+/// Maximum number of members in a pool.
+pub const MAX_POOL: usize = 256;
+/// Maximum time in the wait queue, in milliseconds: 30 days.
+pub const MAX_WAIT_MS: u64 = 2_592_000_000;
 /// Maximum number of actions in a write set entry.
 pub const MAX_ACTIONS: usize = 32;
 
@@ -173,12 +177,16 @@ pub struct AcquireLease {
     /// The run that will hold the lease. Optional with a run credential.
     #[serde(default)]
     pub run: Option<RunId>,
-    /// 1 to 256 non-overlapping entries, granted atomically.
+    /// 1 to 256 non-overlapping entries, granted atomically. With a `pool`, 0 to 255.
     pub write_set: Vec<WriteSetEntry>,
+    /// Up to 256 further entries, of which the first that is free is granted together with the write set. They must
+    /// overlap neither each other nor the write set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool: Vec<WriteSetEntry>,
     /// Time to live without a renewal, in milliseconds (1,000 to 3,600,000). Default: 10,000.
     #[serde(default)]
     pub ttl_ms: Option<u64>,
-    /// Maximum time to wait in the queue, in milliseconds (0 to 300,000). Default: 0 (do not wait).
+    /// Maximum time to wait in the queue, in milliseconds, up to 2,592,000,000 (30 days). Default: 0 (do not wait).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
     /// Maximum time the lease can be held, including renewals, in milliseconds (at least 1,000). Default:
@@ -213,6 +221,7 @@ impl AcquireLease {
         Self {
             run: None,
             write_set,
+            pool: Vec::new(),
             ttl_ms: None,
             wait_ms: None,
             max_hold_ms: None,
@@ -535,6 +544,12 @@ pub struct Lease {
     /// Earlier leases on overlapping scopes that may have left work unfinished. Returned when the lease is
     /// granted.
     pub previous: Vec<Previous>,
+    /// The pool of a lease that has not been granted. `write_set` then has only its fixed scopes, and can be empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool: Vec<WriteSetEntry>,
+    /// The member of its pool that the lease was granted. It is also in `write_set`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen: Option<Scope>,
 }
 
 impl Lease {
@@ -559,6 +574,8 @@ impl Lease {
             purpose: None,
             grant: None,
             previous: Vec::new(),
+            pool: Vec::new(),
+            chosen: None,
         }
     }
 }

@@ -23,6 +23,7 @@ mod overview;
 mod plan;
 #[cfg(feature = "json")]
 mod policy;
+mod poll;
 mod resource;
 mod run;
 #[cfg(feature = "openapi")]
@@ -62,8 +63,9 @@ pub use job_events::{
 pub use json::Json;
 pub use lease::{
     AcquireLease, Actions, BreakGlass, CancelLease, Cancellation, CancelledLease, Conflict, EndedLease,
-    Heartbeat, Heartbeats, Lease, LeaseState, MAX_ACTIONS, MAX_RENEWALS, MAX_WRITE_SET, Previous, RenewLease,
-    RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases, RevokeLease, WriteSetEntry,
+    Heartbeat, Heartbeats, Lease, LeaseState, MAX_ACTIONS, MAX_POOL, MAX_RENEWALS, MAX_WAIT_MS,
+    MAX_WRITE_SET, Previous, RenewLease, RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases,
+    RevokeLease, WriteSetEntry,
 };
 #[doc(hidden)]
 pub use lookup::{Lookup, LookupRecord, LookupResult};
@@ -83,8 +85,11 @@ pub use policy::{
     ApprovalRule, BusinessKeyRule, LeaseRule, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, Policies, PolicyRule,
     RequiredBound, RuleCondition, StatementRule,
 };
+pub use poll::{
+    BATCH_POLL, MAX_DESCRIBED_LEASES, MAX_POLLED_LEASES, PollLeases, PolledLease, PolledLeases, WaitBlocker,
+};
 pub use resource::{Holder, Resource, Waiter};
-pub use run::{Authority, CreateRun, EndRun, JoinRun, MAX_LABELS, Run, RunState};
+pub use run::{Authority, CreateRun, EndRun, ExtendRun, JoinRun, MAX_LABELS, Run, RunState};
 pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
 #[cfg(feature = "json")]

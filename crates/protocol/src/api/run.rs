@@ -67,6 +67,24 @@ pub struct EndRun {
     pub reason: Reason,
 }
 
+/// Request body of `POST /v1/runs/{run}/extend`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ExtendRun {
+    /// Time to add to the run's lifetime, in milliseconds. The lifetime can reach at most 30 days.
+    pub by_ms: u64,
+}
+
+impl ExtendRun {
+    /// Creates a request that adds `by_ms` to the lifetime.
+    #[must_use]
+    pub const fn new(by_ms: u64) -> Self {
+        Self { by_ms }
+    }
+}
+
 /// State of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -97,7 +97,7 @@ async fn until_ready(
     blocked: WriteWait,
 ) -> Result<Option<WriteWait>, ApiError> {
     let (_permit, consensus) = (acquire_permit(call).await?, &call.app.consensus);
-    let limit = Duration::from_millis(request.wait_ms.min(limits::MAX_WAIT_MS));
+    let limit = Duration::from_millis(request.wait_ms.min(limits::MAX_POLL_MS));
     call.start_waiting(limit);
     // The keepalives also advance log time, which a request without a ticket waits for.
     let ticket = blocked.ticket.unwrap_or_else(|| LeaseId::from_bits(ids::ulid_bits()));

@@ -17,7 +17,10 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
     ("CreateAssignment", "expires_in_ms", limits::TTL_MS),
     ("CreateAssignment", "wait_ms", 0..=limits::MAX_WAIT_MS),
     ("CreateAssignment", "lifetime_ms", limits::LIFETIME_MS),
+    ("ContinueAssignment", "wait_ms", 0..=limits::MAX_WAIT_MS),
     ("CreateRun", "lifetime_ms", limits::LIFETIME_MS),
+    ("ExtendRun", "by_ms", limits::EXTENSION_MS),
+    ("PollLeases", "wait_ms", 0..=limits::MAX_POLL_MS),
     ("FinishAssignment", "unapplied_count", 0..=u32::MAX as u64),
     ("ForRun_GatewayWrite", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
     ("InspectedObject", "position", 0..=u16::MAX as u64),
@@ -35,10 +38,13 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
 ];
 
 const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
-    ("AcquireLease", "write_set", 1..=api::MAX_WRITE_SET),
+    ("AcquireLease", "write_set", 0..=api::MAX_WRITE_SET),
+    ("AcquireLease", "pool", 0..=api::MAX_POOL),
+    ("PollLeases", "leases", 1..=api::MAX_POLLED_LEASES),
     ("ApproveRun", "scopes", 1..=limits::MAX_ALLOW),
     ("AuditReceipt", "changed_fields", 0..=api::MAX_CHANGED_FIELDS),
-    ("CreateAssignment", "write_set", 1..=api::MAX_WRITE_SET),
+    ("CreateAssignment", "write_set", 0..=api::MAX_WRITE_SET),
+    ("CreateAssignment", "pool", 0..=api::MAX_POOL),
     ("CreateAssignment", "workers", 0..=limits::MAX_WORKERS),
     ("CreateAssignment", "allow", 0..=limits::MAX_ALLOW),
     ("CreateOperation", "steps", 0..=api::MAX_STEPS),
@@ -105,6 +111,11 @@ pub(super) fn apply(document: &mut Value) {
     }
     for (path, pattern) in PATTERNS {
         set(path, "pattern", json!(pattern));
+    }
+    // Only a request with a pool can have an empty write set.
+    for name in ["AcquireLease", "CreateAssignment"] {
+        set(name, "if", json!({"properties": {"write_set": {"maxItems": 0}}}));
+        set(name, "then", json!({"required": ["pool"], "properties": {"pool": {"minItems": 1}}}));
     }
     set("DefaultsRead", "additionalProperties", json!(false));
     for name in ["PolicyRule", "WriteTarget"] {

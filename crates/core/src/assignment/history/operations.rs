@@ -94,12 +94,16 @@ impl History {
 
 impl State {
     /// Keeps a strict worker from getting any further lease that permits a write.
-    pub(crate) fn check_job_lease(&self, run: RunId, write_set: &[WriteSetEntry]) -> Result<(), Refusal> {
+    pub(crate) fn check_job_lease<'a>(
+        &self,
+        run: RunId,
+        mut entries: impl Iterator<Item = &'a WriteSetEntry>,
+    ) -> Result<(), Refusal> {
         let Some((worker, _)) = self.strict_worker(run)? else { return Ok(()) };
         let only_reads =
             |entry: &WriteSetEntry| matches!(entry.actions.list(), Some([only]) if only.as_str() == READ);
 
-        match write_set.iter().find(|entry| entry.mode.may_write() && !only_reads(entry)) {
+        match entries.find(|entry| entry.mode.may_write() && !only_reads(entry)) {
             Some(entry) => Err(worker.reject(HistoryRefusal::OutsideWriteSet(entry.scope.clone()))),
             None => Ok(()),
         }

@@ -111,7 +111,7 @@ impl State {
         request.attributes.purpose = Some(text::automatic_lease_purpose(&step.write.route, operation.id));
         self.may_lease(run, &request)?;
         self.check_lease_quota(tenant, &request)?;
-        let arriving = LeaseRequestRef { tenant, run, write_set: &write_set, place: None };
+        let arriving = LeaseRequestRef::fixed(tenant, run, &write_set);
         let is_blocked = self.blockers_of(arriving).next().is_some();
         if is_blocked {
             self.may_wait(arriving)?;
@@ -235,8 +235,7 @@ impl State {
         for resource in operation.resources().filter(|_| covers_children) {
             let Some(scope) = subtree(resource) else { continue };
             let write_set = [WriteSetEntry { scope, mode: Mode::Optimistic, actions: Actions::ANY }];
-            let request =
-                LeaseRequestRef { tenant: &operation.tenant, run, write_set: &write_set, place: None };
+            let request = LeaseRequestRef::fixed(&operation.tenant, run, &write_set);
             let held = self
                 .blockers_of(request)
                 .filter(|blocker| blocker.kind != BlockerKind::Ahead && !self.is_automatic(blocker.lease));

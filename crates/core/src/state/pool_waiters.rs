@@ -1,0 +1,62 @@
+//! The index of the waiters that have a pool.
+//!
+//! Such a waiter is in the wait queues of its fixed scopes only. This index finds it when a member becomes free, but
+//! keeps no other request away from that member.
+use super::wait_queue::Seq;
+use crate::collections::{OrdMap, scope_map::ScopeMap};
+use ringfence_protocol::{LeaseId, Scope, Tenant, api::WriteSetEntry};
+use serde::{Deserialize, Serialize};
+
+/// The waiters that can use one member, in order of arrival.
+pub(crate) type MemberQueue = OrdMap<Seq, LeaseId>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PoolWaiters(OrdMap<Tenant, ScopeMap<MemberQueue>>);
+
+impl PoolWaiters {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn has_any(&self, tenant: &Tenant) -> bool {
+        self.0.contains_key(tenant)
+    }
+
+    pub(crate) fn join(&mut self, tenant: &Tenant, pool: &[WriteSetEntry], seq: Seq, lease: LeaseId) {
+        for member in pool {
+            self.0.get_or_default(tenant).update(&member.scope, |queue| {
+                queue.insert(seq, lease);
+            });
+        }
+    }
+
+    pub(crate) fn leave(&mut self, tenant: &Tenant, pool: &[WriteSetEntry], seq: Seq) {
+        for member in pool {
+            self.0.remove_if(tenant, |members| {
+                members.change(&member.scope, |queue| {
+                    queue.remove(&seq);
+                    queue.is_empty()
+                });
+                members.is_empty()
+            });
+        }
+    }
+
+    pub(crate) fn of(&self, tenant: &Tenant, member: &Scope) -> Option<&MemberQueue> {
+        self.0.get(tenant)?.get(member)
+    }
+
+    /// Returns the awaited members that overlap a scope.
+    pub(crate) fn overlapping<'a>(
+        &'a self,
+        tenant: &Tenant,
+        scope: &'a Scope,
+    ) -> impl Iterator<Item = (&'a Scope, &'a MemberQueue)> + use<'a> {
+        self.0.get(tenant).into_iter().flat_map(|members| members.overlapping(scope))
+    }
+
+    /// Returns the number of pairs of a waiter and a member.
+    pub(crate) fn entry_count(&self) -> usize {
+        self.0.values().flat_map(|members| members.nodes().values()).map(OrdMap::len).sum()
+    }
+}
