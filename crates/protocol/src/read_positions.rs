@@ -9,6 +9,8 @@ const MAX_HEADER_BYTES: usize = 8192;
 const MAX_BYTES: usize = 1024;
 /// Leaves room for one position and the writer.
 const MAX_DIRECT_BYTES: usize = MAX_BYTES - 160;
+/// The number of latest versions for which older direct reads give way. More rarely fit, with UUIDs as keys.
+const KEPT_VERSIONS: usize = 4;
 const INVALID: NameError =
     NameError("read positions must be the value of `Ringfence-Read-Position`, with 1-8192 ASCII characters");
 
@@ -30,6 +32,22 @@ impl FromStr for ReadPositions {
     type Err = NameError;
 
     fn from_str(header: &str) -> Result<Self, NameError> {
+        Self::keeping_versions(header, KEPT_VERSIONS)
+    }
+}
+
+impl ReadPositions {
+    /// Shortens a header as `apply` does at feature level 15, where every position comes before any version.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same text as [`str::parse`].
+    #[doc(hidden)]
+    pub fn at_level_15(header: &str) -> Result<Self, NameError> {
+        Self::keeping_versions(header, 0)
+    }
+
+    fn keeping_versions(header: &str, kept_versions: usize) -> Result<Self, NameError> {
         let is_text = header.bytes().all(|byte| byte.is_ascii_graphic() || b" \t".contains(&byte));
         if !is_text || !(1..=MAX_HEADER_BYTES).contains(&header.len()) {
             return Err(INVALID);
@@ -40,12 +58,16 @@ impl FromStr for ReadPositions {
 
         let items = header.split(',').map(str::trim);
         let (versions, positions): (Vec<_>, Vec<_>) = items.partition(|item| item.contains(';'));
+        // Beside many open transactions, only a version shows that the caller has seen a change.
+        let kept = &versions[versions.len().saturating_sub(kept_versions)..];
+        let kept_bytes: usize = kept.iter().map(|version| version.len() + 1).sum();
+
         let mut shortened = positions.join(",");
-        if shortened.len() > MAX_BYTES {
-            shortened = latest_reads(&positions).join(",");
+        if shortened.len() + kept_bytes > MAX_BYTES {
+            shortened = latest_reads(&positions, kept).join(",");
         }
 
-        // A version only excuses a conflict, so the versions get the room that the positions leave.
+        // A version only excuses a conflict, so the others get the room that the positions leave.
         for version in versions.into_iter().rev() {
             if shortened.len() + 1 + version.len() <= MAX_BYTES {
                 shortened.extend([",", version]);
@@ -55,14 +77,16 @@ impl FromStr for ReadPositions {
     }
 }
 
-/// Returns the latest direct reads, the newest of the other positions, and the writer.
-fn latest_reads<'a>(items: &[&'a str]) -> Vec<&'a str> {
+/// Returns the latest direct reads, the newest of the other positions, and the writer. It leaves room for the
+/// `versions` of those reads.
+fn latest_reads<'a>(items: &[&'a str], versions: &[&str]) -> Vec<&'a str> {
     let (mut kept, mut direct_bytes, mut newest, mut writer) = (Vec::new(), 0, None, None);
     for &item in items.iter().rev() {
         match item.split_once('=') {
             Some(("writer", id)) if !id.contains('.') => writer = Some(item),
-            Some((_, position)) => {
-                direct_bytes += item.len() + 1;
+            Some((resource, position)) => {
+                let version = versions.iter().find(|it| it.split(';').next() == Some(resource));
+                direct_bytes += item.len() + 1 + version.map_or(0, |it| it.len() + 1);
                 if direct_bytes <= MAX_DIRECT_BYTES {
                     kept.push(item);
                 } else {
@@ -106,6 +130,20 @@ mod tests {
 
         assert!((10..25).all(|row| value.as_str().contains(&format!("product/{row}={}", position(row)))));
         assert!(value.as_str().contains("product/24;7=") && !value.as_str().contains("product/10;7="));
+    }
+
+    #[test]
+    fn a_value_that_its_positions_fill_keeps_the_latest_versions() {
+        let held_back = position(1) + "-8-7-6-5-4-3-2-1";
+        let reads =
+            (0..30).map(|row| format!("product/{row:036}={held_back},product/{row:036};7={held_back}"));
+        let header = reads.collect::<Vec<_>>().join(",");
+        let value: ReadPositions = header.parse().unwrap();
+
+        for item in (26..30).flat_map(|row| [format!("/{row:036}="), format!("/{row:036};7=")]) {
+            assert!(value.as_str().contains(&item), "{value}");
+        }
+        assert!(!ReadPositions::at_level_15(&header).unwrap().as_str().contains(&format!("/{:036};7=", 28)));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
 //! `crates/guard/schema/13_read_positions.sql` explains the header in which they travel.
 use super::digest::Digest;
-use crate::collections::OrdMap;
+use crate::{collections::OrdMap, level};
 use alloc::{format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 const MAX_DIRECT_READS: usize = 64;
 /// Leaves room for the writer ID within the limits of common servers.
 const MAX_HEADER_BYTES: usize = 5950;
+/// The number of latest versions that may exceed [`MAX_HEADER_BYTES`], from feature level 16.
+const KEPT_VERSIONS: usize = 8;
+/// With the writer ID, this is still below the 8 KiB that a guard and common servers accept in one header.
+const MAX_BYTES_WITH_KEPT_VERSIONS: usize = 7950;
 /// Of two epochs, one is foreign to the database, so a third would change nothing.
 const MAX_EPOCHS: usize = 2;
 const EPOCH_DIGITS: usize = 20;
@@ -149,7 +153,11 @@ impl Positions {
     }
 
     /// Returns the header of a write. Versions only excuse conflicts, so they get the room that the positions leave.
-    pub(crate) fn header(&self, writer: Digest) -> String {
+    ///
+    /// Beside many open transactions, only a version resolves a conflict. The latest ones therefore get room of their
+    /// own, or no new read would help a run whose positions fill the header.
+    pub(crate) fn header(&self, writer: Digest, feature_level: u32) -> String {
+        let kept = if feature_level >= level::QUEUE { KEPT_VERSIONS } else { 0 };
         let mut items = self.oldest.clone();
         items.extend(self.direct.iter().map(|read| format!("{}={}", read.resource, read.position)));
 
@@ -159,7 +167,9 @@ impl Positions {
                 continue;
             };
             bytes += item.len() + 1;
-            if bytes > MAX_HEADER_BYTES {
+            let max_bytes =
+                if versions.len() < kept { MAX_BYTES_WITH_KEPT_VERSIONS } else { MAX_HEADER_BYTES };
+            if bytes > max_bytes {
                 break;
             }
             versions.push(item);
@@ -262,12 +272,38 @@ mod tests {
     fn a_full_header_drops_versions_before_positions_and_keeps_the_oldest() {
         let mut positions = Positions::default();
         (100..200).for_each(|row| positions.extend(&read(row, row)));
-        let header = positions.header(Digest::NONE);
+        let header = positions.header(Digest::NONE, level::QUEUE);
 
         assert!(header.len() <= 6000 && header.starts_with(&position(1, 100)));
         assert_eq!(header.split(',').filter(|it| it.starts_with("product") && !it.contains(';')).count(), 64);
         assert!(header.contains("product/199;7=") && header.contains("product/136="));
         assert!(!header.contains("product/136;7="));
+    }
+
+    /// Reads 70 rows beside more than eight open transactions, which give every read the same long position.
+    fn busy_reads(key_chars: usize) -> Positions {
+        let (mut positions, held_back) = (Positions::default(), position(1, 1) + "-8-7-6-5-4-3-2-1");
+        for row in 0..70 {
+            let name = format!("product/{row:0key_chars$}");
+            positions.extend(&Positions::parse(&format!("{name}={held_back},{name};7={held_back}")));
+        }
+        positions
+    }
+
+    #[test]
+    fn a_header_that_its_positions_fill_keeps_the_latest_versions() {
+        let positions = busy_reads(36);
+        let [old, new] = [level::POSITIONS, level::QUEUE].map(|it| positions.header(Digest::NONE, it));
+
+        assert!(!old.contains(';'));
+        assert!((62..70).all(|row| new.contains(&format!("product/{row:036};7="))));
+        assert_eq!(new.split(',').filter(|it| !it.contains(';')).collect::<Vec<_>>().join(","), old);
+    }
+
+    #[test]
+    fn the_latest_versions_never_take_a_header_past_the_limit_of_a_guard() {
+        let header = busy_reads(240).header(Digest::NONE, level::QUEUE);
+        assert!(header.len() <= 8000 && header.contains(&format!("product/{:0240};7=", 69)));
     }
 
     #[test]
@@ -281,7 +317,7 @@ mod tests {
     fn an_earlier_read_at_the_same_position_takes_the_version_away() {
         let mut positions = read(1, 5);
         positions.limit_to(&Positions::parse(&position(1, 5)), true);
-        assert!(!positions.header(Digest::NONE).contains(';'));
+        assert!(!positions.header(Digest::NONE, level::QUEUE).contains(';'));
     }
 
     #[test]
@@ -294,6 +330,6 @@ mod tests {
     fn invalid_items_and_versions_of_another_read_are_left_out() {
         let (old, new) = (position(1, 1), position(1, 2));
         let parsed = Positions::parse(&format!("é,=,writer={:032},a b={old},a={new},a;3={old},{new}-x", 1));
-        assert_eq!(parsed.header(Digest::NONE), format!("{old},a={new},writer={:032}", 0));
+        assert_eq!(parsed.header(Digest::NONE, level::QUEUE), format!("{old},a={new},writer={:032}", 0));
     }
 }

@@ -90,7 +90,12 @@ impl State {
     /// Returns the positions to which the approval of a new write is bound.
     pub(super) fn positions_for_approval(&self, step: &Step<'_>) -> Option<ReadPositions> {
         let (_, positions, writer) = self.present_positions(step).filter(|(_, it, _)| !it.is_empty())?;
-        positions.header(writer).parse().ok()
+        let header = positions.header(writer, self.level);
+        if self.level >= level::QUEUE {
+            header.parse().ok()
+        } else {
+            ReadPositions::at_level_15(&header).ok()
+        }
     }
 
     /// Keeps the positions from the arrival of a request, because a later read cannot have influenced its body.
@@ -102,7 +107,7 @@ impl State {
         let sent = self.present_positions(step).map(|(upstream, positions, writer)| {
             Box::new(SentPositions {
                 upstream,
-                header: positions.header(writer),
+                header: positions.header(writer, self.level),
                 is_empty: positions.is_empty(),
             })
         });
