@@ -53,6 +53,8 @@ pub(super) struct EventData {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) title: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) effect: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) command: Option<Json>,
@@ -89,6 +91,8 @@ impl Message {
         let pending = record.approval.filter(|_| event == WebhookEvent::ApprovalPending);
         let now = Now { log_ms: state.log_ms(), wall: record.at };
         if let Some(approval) = pending.and_then(|id| state.approval_details(id, now)) {
+            // A title has values of the service's rows, such as a customer's name.
+            data.title = if config.details { state.approval_title(&approval) } else { None };
             (data.principal, data.action) = (approval.requested_by, approval.action);
             data.expires_at = Some(approval.expires_at);
             if config.details {

@@ -23,6 +23,7 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
     let link = format!("<{}|Open in the ringfence console>", data.url);
     let resources = data.resources.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ");
     let view = RequestView::of(data.command.as_ref());
+    let title = [("Change", data.title.clone())];
     let effect = view.as_ref().map(|view| ("Effect", Some(view.summary.clone())));
     let context = [
         ("Tenant", text(data.tenant.as_ref())),
@@ -46,7 +47,7 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
         ("Decide by", text(data.expires_at.as_ref())),
     ];
     let mut blocks = vec![json!({"type": "header", "text": {"type": "plain_text", "text": headline}})];
-    for (label, value) in effect.into_iter().chain(context).chain(command).chain(last) {
+    for (label, value) in title.into_iter().chain(effect).chain(context).chain(command).chain(last) {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             let text = format!("{label}: {}", visible(&value, label == DIFF));
             blocks.push(

@@ -3,6 +3,7 @@ use crate::{
     outcome::Success,
     state::{Now, State, empty_reply},
 };
+use alloc::string::String;
 use ringfence_protocol::{ApprovalId, Name, Reason, RunId, api::Approval};
 
 impl State {
@@ -21,6 +22,15 @@ impl State {
     #[must_use]
     pub fn approval_details(&self, id: ApprovalId, now: Now) -> Option<Approval> {
         self.approval_view(id, now.log_ms, now.wall)
+    }
+
+    /// Returns the title of the summary that a request shows, without checking access.
+    #[must_use]
+    pub fn approval_title(&self, approval: &Approval) -> Option<String> {
+        // A later request for the same operation has replaced its summary.
+        let operation =
+            self.tables.operation(approval.operation_id?).filter(|it| it.approval == Some(approval.id))?;
+        Some(operation.summary.as_ref()?.content().title)
     }
 
     /// Returns a run's name without checking access.

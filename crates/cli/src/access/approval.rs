@@ -73,7 +73,7 @@ pub(crate) async fn run(
             let Page { items: approvals, next_cursor } = listing.page(paging, how).await?.body;
             let mut items = Vec::new();
             for approval in approvals {
-                items.push(Review::load(&client, approval).await?);
+                items.push(Review { is_listed: true, ..Review::load(&client, approval).await? });
             }
             print(&Page { items, next_cursor })
         }
@@ -102,11 +102,13 @@ struct Review {
     approval: Approval,
     operation: Option<Operation>,
     run: Option<Run>,
+    /// Whether the table has other approvals too, which their titles tell apart.
+    is_listed: bool,
 }
 
 impl Review {
     async fn load(client: &Client, approval: Approval) -> Result<Self, Failure> {
-        let mut review = Self { approval, operation: None, run: None };
+        let mut review = Self { approval, operation: None, run: None, is_listed: false };
         if let Some(id) = review.approval.operation_id {
             // A later request for the same operation has replaced its summary.
             let operation = client.api().operation(id).await?.body;
@@ -138,7 +140,12 @@ impl Rows for Review {
     fn rows(&self) -> Vec<Vec<String>> {
         let mut rows = self.approval.rows();
         if let Some((effect, summary)) = rows[0].last_mut().zip(self.summary()) {
-            *effect = summary.title;
+            let Approval { action, resource, .. } = &self.approval;
+            *effect = if self.is_listed {
+                summary.title
+            } else {
+                format!("{} {}", optional(action.as_ref()), optional(resource.as_ref()))
+            };
         }
         rows
     }
@@ -154,7 +161,7 @@ impl Rows for Review {
 
         if let Some(summary) = summary {
             lines.extend(summary.account.map(|account| format!("account: {}", escape(&account))));
-            // The title has taken the place of the effect, which names the covered scopes.
+            // The table lacks the effect, which names the covered scopes and the cause of a repeated request.
             let effect = self
                 .approval
                 .effect

@@ -45,12 +45,14 @@ fn row(row: &RowChange) -> Vec<String> {
 }
 
 /// Values keep their quotes, so that one cannot pose as a further column or as `null`.
-fn column(ColumnChange { name, old, new, truncated, .. }: &ColumnChange) -> String {
+fn column(ColumnChange { name, old, new, truncated, unbound, .. }: &ColumnChange) -> String {
     let values: Vec<_> = [old, new].into_iter().flatten().map(Json::as_str).collect();
     if values.is_empty() {
         return format!("{name} (value not shown)");
     }
-    format!("{name}: {}{}", values.join(" -> "), if *truncated { " (truncated)" } else { "" })
+    let truncated = if *truncated { " (truncated)" } else { "" };
+    let unbound = if *unbound { " (can still differ)" } else { "" };
+    format!("{name}: {}{truncated}{unbound}", values.join(" -> "))
 }
 
 #[cfg(test)]
@@ -83,6 +85,14 @@ mod tests {
         );
         assert!(text.contains("(truncated)") && !text.contains("warning"), "{text}");
         assert!(!text.contains('\u{1b}') && text.lines().count() == 3, "{text}");
+    }
+
+    #[test]
+    fn only_a_value_that_is_not_bound_is_marked() {
+        let columns =
+            json!([{"name": "id", "new": "7", "unbound": true}, {"name": "account", "new": "DE11"}]);
+        let text = text(&json!({"rows": [{"table": "payout", "change": "inserted", "columns": columns}]}));
+        assert!(text.ends_with(r#"id: "7" (can still differ), account: "DE11""#), "{text}");
     }
 
     #[test]

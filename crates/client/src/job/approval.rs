@@ -3,12 +3,12 @@
 //! The worker only claims an operation under the step's key. The cluster starts that operation once it is approved, and
 //! ends it according to the step's events.
 use super::{JobError, StrictJob, invalid};
-use crate::Error;
+use crate::{Error, OperationFilter};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
     APPROVAL_HEADER, ApprovalId, ErrorCode, IF_VERSION_HEADER, OperationState, Problem,
-    api::{ApprovalState, CancelReason, CreateOperation},
+    api::{ApprovalState, CancelReason, CreateOperation, Operation},
     idempotency::IdempotencyKey,
 };
 use serde_json::{Value, json};
@@ -16,6 +16,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Has the fingerprint of a denied command, for which a guard need not make another summary.
+pub(super) const DENIED_HEADER: &str = "ringfence-denied";
 
 pub(super) enum Decision {
     /// The write has no statement if the policy has changed since its grant.
@@ -67,6 +69,30 @@ fn decision_of(error: Error) -> Result<Decision, JobError> {
 }
 
 impl StrictJob {
+    /// Returns the key's request for approval, if it has a summary. A failure only costs a dry run.
+    pub(super) async fn summarized_request(&self, key: &str) -> Option<Operation> {
+        let filter =
+            OperationFilter { key: Some(IdempotencyKey::from_text(key).ok()?), ..OperationFilter::default() };
+        let operation = self.taken.client().api().operations(&filter).await.ok()?.body.items.pop()?;
+        operation.summary.is_some().then_some(operation)
+    }
+
+    /// Starts an approved operation by repeating its claim, and returns its statement.
+    pub(super) async fn start_approved(&self, operation: &Operation) -> Option<String> {
+        let Operation { resource, action, command, .. } = operation;
+        let mut claim = CreateOperation::new(resource.clone(), action.clone(), command.clone());
+        claim.expected_version.clone_from(&operation.expected_version);
+        claim.further_actions.clone_from(&operation.further_actions);
+        claim.covers.clone_from(&operation.covers);
+        claim.read_positions.clone_from(&operation.read_positions);
+        claim.summary.clone_from(&operation.summary);
+
+        let (client, key) = (self.taken.client(), IdempotencyKey::from_text(&operation.key).ok()?);
+        let claimed = client.api().create_operation(&claim, key).await.ok()?.body;
+        let approval = claimed.approval.filter(|_| claimed.state == OperationState::Running)?;
+        client.approval(approval).await.ok()?.body.statement
+    }
+
     /// Requests an approval, or continues the key's request.
     pub(super) async fn obtain_approval(
         &self,

@@ -2,7 +2,7 @@
 use super::{
     JobError, StrictJob,
     advice::warn_of_origin,
-    approval::{self, Decision},
+    approval::{self, DENIED_HEADER, Decision},
     invalid,
     route::Part,
     routing::{ResendCheck, is_missing},
@@ -13,7 +13,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
     APPROVAL_HEADER, ErrorCode, GRANT_HEADER, Name, OperationState, Problem, READ_POSITION_HEADER, Reason,
-    api::{FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, SendWrite, WriteFinding},
+    api::{
+        CancelReason, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, Operation, SendWrite,
+        WriteFinding,
+    },
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use serde::Deserialize;
@@ -91,6 +94,21 @@ fn is_success(response: &Response<Bytes>) -> bool {
         Some(state) => state == "succeeded" && header(response, "ringfence-error").is_none(),
         None => response.status().is_success() || (response.status().is_redirection() && is_committed),
     }
+}
+
+/// Returns whether a guard may have rejected a write because its statement is for another command or other rows.
+fn is_approval_unfit(finding: &WriteFinding) -> bool {
+    finding.kind == FindingKind::Rejected && matches!(finding.status, Some(409 | 412))
+}
+
+fn with_header(
+    request: &Request<Bytes>,
+    name: &'static str,
+    value: &str,
+) -> Result<Request<Bytes>, JobError> {
+    let mut request = request.clone();
+    request.headers_mut().insert(name, HeaderValue::from_str(value).map_err(invalid)?);
+    Ok(request)
 }
 
 fn outcome_unknown(detail: &str) -> JobError {
@@ -213,14 +231,19 @@ impl<'a> JobWrite<'a> {
         }
         self.announcement.target = target;
 
-        let mut result = self.exchange(request).await;
         let is_step = self.announcement.step.is_some();
+        let may_ask = is_step && self.requests_approval && self.announcement.target.is_some();
+        let earlier = if may_ask { Box::pin(self.earlier_request(request)).await } else { None };
+        let mut result = match &earlier {
+            Some(earlier) => Box::pin(self.exchange_after(earlier, request)).await,
+            None => self.exchange(request).await,
+        };
         if is_step && self.finding.as_ref().is_some_and(|it| it.kind == FindingKind::Spent) {
             result = self.exchange(request).await;
         }
-        let may_ask = is_step && self.requests_approval && self.announcement.target.is_some();
         if may_ask && self.job.has_label("guard_approvals") {
-            result = Box::pin(self.resend_with_approval(request, result)).await;
+            let denied = earlier.filter(|it| it.cancel_reason == Some(CancelReason::ApprovalDenied));
+            result = Box::pin(self.resend_with_approval(request, result, denied)).await;
         }
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
@@ -237,29 +260,74 @@ impl<'a> JobWrite<'a> {
         result
     }
 
+    /// Returns the request for approval that an earlier send of this write has led to, if it has a summary.
+    async fn earlier_request(&self, request: &Request<Bytes>) -> Option<Operation> {
+        let is_resend = self.entry.outcome == HistoryOutcome::NotDone
+            && self.entry.target == self.announcement.target
+            && self.finding.is_none();
+        if !is_resend || !self.job.has_label("summaries") || request.headers().contains_key(APPROVAL_HEADER) {
+            return None;
+        }
+        self.job.summarized_request(&self.entry.key).await
+    }
+
+    /// Sends a write that has had its dry run, and spares the guard another whose outcome is known.
+    ///
+    /// Only the guard can tell whether the command is still the same, so each case leaves that comparison to it.
+    async fn exchange_after(
+        &mut self,
+        earlier: &Operation,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Bytes>, JobError> {
+        if earlier.cancel_reason == Some(CancelReason::ApprovalDenied) {
+            let fingerprint = earlier.fingerprint.to_string();
+            return self.exchange(&with_header(request, DENIED_HEADER, &fingerprint)?).await;
+        }
+
+        if earlier.state == OperationState::Canceled {
+            // This key can get no further approval, so the dry run is made under the next one.
+            let (number, sends) = (self.entry.number, self.entry.sends);
+            self.finding =
+                Some(WriteFinding { number, sends, kind: FindingKind::Spent, status: None, guard: None });
+        } else if earlier.state == OperationState::Queued
+            && let Some(statement) = self.job.start_approved(earlier).await
+        {
+            let result = self.exchange(&with_header(request, APPROVAL_HEADER, &statement)?).await;
+            let Some(finding) = self.finding.as_mut().filter(|it| is_approval_unfit(it)) else {
+                return result;
+            };
+
+            // A 412 would end the approval. The dry run shows first whether a larger request must replace it.
+            finding.status = None;
+        }
+        self.exchange(request).await
+    }
+
     /// Unless the write is approved, it goes to the guard again first, so that a stale one reaches no approver.
     async fn resend_with_approval(
         &mut self,
         request: &Request<Bytes>,
         mut result: Result<Response<Bytes>, JobError>,
+        mut denied: Option<Operation>,
     ) -> Result<Response<Bytes>, JobError> {
         let started = Instant::now();
         for _ in 0..MAX_APPROVAL_ROUNDS {
             let Err(JobError::Status(response)) = &result else { break };
             let Some(mut claim) = approval::claim_for(request, response) else { break };
             claim.summary = claim.summary.filter(|_| self.job.has_label("summaries"));
+            // A guard that skips its dry run does not find the actions that depend on the rows.
+            if let Some(denied) = denied.take().filter(|_| claim.summary.is_none()) {
+                claim.further_actions = denied.further_actions;
+            }
             let rejection = self.finding.clone();
             self.report().await?;
 
             let wait = self.approval_wait.saturating_sub(started.elapsed());
             match self.job.obtain_approval(&self.entry.key, &claim, wait).await? {
-                Decision::Approved(statement) => {
-                    let mut request = request.clone();
-                    if let Some(statement) = statement {
-                        request.headers_mut().insert(APPROVAL_HEADER, statement.parse().map_err(invalid)?);
-                    }
-                    return self.exchange(&request).await;
+                Decision::Approved(Some(statement)) => {
+                    return self.exchange(&with_header(request, APPROVAL_HEADER, &statement)?).await;
                 }
+                Decision::Approved(None) => return self.exchange(request).await,
                 Decision::Outdated => {}
                 Decision::Spent => {
                     // An approved copy under this key may still be on its way.

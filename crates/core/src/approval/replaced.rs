@@ -3,14 +3,14 @@ use crate::{
     level,
     state::{
         State,
-        operation_tables::{ApprovalRecord, OperationIndex},
+        operation_tables::{ApprovalRecord, Decision, OperationIndex, StaleResource},
     },
     stored::text::{self, UnusedApproval},
 };
 use alloc::string::String;
 use ringfence_protocol::{
-    OperationState, RunId,
-    api::{ApprovalState, Operation},
+    OperationState,
+    api::{ApprovalState, CancelReason, Operation},
 };
 
 /// The number of a resource's latest operations among which an earlier request is found.
@@ -33,20 +33,75 @@ fn cause_of(earlier: &Operation, record: &ApprovalRecord) -> Option<UnusedApprov
     }
 }
 
+/// Returns what has led to the withdrawal of an approval, if the two operations show it.
+fn cause_of_withdrawal(earlier: &Operation, operation: &Operation) -> UnusedApproval {
+    if earlier.cancel_reason == Some(CancelReason::StaleRead) {
+        UnusedApproval::Outdated
+    } else if earlier.fingerprint == operation.fingerprint {
+        UnusedApproval::Withdrawn
+    } else {
+        UnusedApproval::OtherCommand
+    }
+}
+
 impl State {
-    /// Adds to the effect of a request why the same run or job has not used its previous approval for that resource.
+    /// Adds to the effect of a request what became of the earlier ones for that resource and action.
     pub(super) fn explain_replacement(&self, operation: &Operation, effect: &mut String) {
-        if self.level < level::POSITIONS {
-            return;
+        if self.level >= level::POSITIONS {
+            self.explain_unused_approval(operation, effect);
+        }
+        if self.level >= level::QUEUE {
+            self.explain_denial(operation, effect);
+        }
+    }
+
+    /// Returns the change to record in an approval that is superseded because its write has met newer data.
+    pub(crate) fn outdated_resource(&self, operation: &Operation) -> Option<StaleResource> {
+        (self.level >= level::QUEUE).then(|| (operation.resource.clone(), operation.expected_version.clone()))
+    }
+
+    fn explain_unused_approval(&self, operation: &Operation, effect: &mut String) {
+        let Some(earlier) = self.previous_request(operation) else { return };
+        let Some((record, decision)) = self.decision_on(earlier) else { return };
+        let Some(mut cause) = cause_of(earlier, record) else { return };
+        if self.level < level::QUEUE {
+            return text::append_unused_approval(effect, &decision.by, cause);
         }
 
-        let Some(earlier) = self.previous_request(operation) else { return };
-        let Some(record) = earlier.approval.and_then(|id| self.tables.approvals.get(&id)) else { return };
-        if let Some(decision) = record.decision.as_ref().filter(|decision| !decision.beforehand)
-            && let Some(cause) = cause_of(earlier, record)
-        {
-            text::append_unused_approval(effect, &decision.by, cause);
+        if matches!(cause, UnusedApproval::Withdrawn) {
+            cause = cause_of_withdrawal(earlier, operation);
         }
+        text::append_unused_approval(effect, &decision.by, cause);
+
+        // A retried claim has replaced the summary in `operation`, but is not stored yet.
+        let approved = self.tables.operation(earlier.id).and_then(|stored| stored.summary.as_ref());
+        if let Some((summary, approved)) = operation.summary.as_ref().zip(approved) {
+            text::append_differences(effect, &summary.differences(approved));
+        }
+    }
+
+    /// A command line that is run again has a new run, so the same command counts in any run of its principal. Another
+    /// command counts only in the same run or job.
+    fn explain_denial(&self, operation: &Operation, effect: &mut String) {
+        let decided = || self.earlier_requests(operation).filter(|it| self.decision_on(it).is_some());
+        let is_same =
+            |it: &Operation| it.fingerprint == operation.fingerprint && it.created_by == operation.created_by;
+
+        let same = decided().find(|it| is_same(it));
+        let own = decided().find(|it| self.has_same_requester(it, operation));
+        for earlier in same.into_iter().chain(own) {
+            if let Some((record, decision)) = self.decision_on(earlier)
+                && record.state == ApprovalState::Denied
+            {
+                return text::append_denial(effect, &decision.by, is_same(earlier), decision.reason.as_ref());
+            }
+        }
+    }
+
+    /// Returns the approval of an operation, if a person has looked at it and decided.
+    fn decision_on(&self, operation: &Operation) -> Option<(&ApprovalRecord, &Decision)> {
+        let record: &ApprovalRecord = self.tables.approvals.get(&operation.approval?)?;
+        Some((record, record.decision.as_ref().filter(|decision| !decision.beforehand)?))
     }
 
     /// Returns the operation itself if it has had an approval, or else its requester's latest with the same action.
@@ -54,13 +109,19 @@ impl State {
         if operation.approval.is_some() {
             return Some(operation);
         }
+        self.earlier_requests(operation).find(|it| self.has_same_requester(it, operation))
+    }
 
-        let run = operation.run?;
-        let attempts = self.job_of(run).map(|(_, history)| &history.writers);
-        let is_own = |other: RunId| other == run || attempts.is_some_and(|runs| runs.contains(&other));
-
+    /// Returns the operations with the same resource and action that have had an approval, newest first.
+    fn earlier_requests<'a>(&'a self, operation: &'a Operation) -> impl Iterator<Item = &'a Operation> {
         let index = OperationIndex::Resource(operation.tenant.clone(), operation.resource.clone());
-        let mut latest = self.tables.listed_backwards(index, None).take(MAX_SEARCHED).map(|it| &**it);
-        latest.find(|it| it.approval.is_some() && it.action == operation.action && it.run.is_some_and(is_own))
+        let latest = self.tables.listed_backwards(index, None).take(MAX_SEARCHED).map(|it| &**it);
+        latest.filter(move |it| it.approval.is_some() && it.action == operation.action)
+    }
+
+    /// Returns whether an earlier operation is from the same run, or from another attempt of its job.
+    fn has_same_requester(&self, earlier: &Operation, operation: &Operation) -> bool {
+        let Some((other, run)) = earlier.run.zip(operation.run) else { return false };
+        other == run || self.job_of(run).is_some_and(|(_, history)| history.writers.contains(&other))
     }
 }

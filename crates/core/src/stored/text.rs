@@ -72,6 +72,8 @@ pub(crate) enum UnusedApproval {
     Outdated,
     Expired,
     Withdrawn,
+    /// From feature level 16.
+    OtherCommand,
 }
 
 /// Appends to the effect of an approval why its approver is asked again.
@@ -80,8 +82,33 @@ pub(crate) fn append_unused_approval(effect: &mut String, approver: &Principal, 
         UnusedApproval::Outdated => "the data changed, or its database restarted, before the write",
         UnusedApproval::Expired => "that approval expired before it was used",
         UnusedApproval::Withdrawn => "that approval was withdrawn before it was used",
+        UnusedApproval::OtherCommand => "that approval was for another command",
     };
     effect.extend(["; ", approver.as_str(), " approved an earlier request, but ", cause]);
+}
+
+/// Appends the columns and tables in which a request differs from the approved one, from feature level 16.
+pub(crate) fn append_differences(effect: &mut String, names: &[String]) {
+    const MAX_NAMES: usize = 8;
+
+    for (index, name) in names.iter().take(MAX_NAMES).enumerate() {
+        effect.extend([if index == 0 { "; this request differs in " } else { ", " }, name.as_str()]);
+    }
+    if names.len() > MAX_NAMES {
+        effect.extend([format!(" and {} more", names.len() - MAX_NAMES)]);
+    }
+}
+
+/// Appends to the effect of an approval that an earlier request was denied, from feature level 16.
+pub(crate) fn append_denial(
+    effect: &mut String,
+    approver: &Principal,
+    is_same: bool,
+    reason: Option<&Reason>,
+) {
+    let request = if is_same { "the same command before" } else { "an earlier request with another command" };
+    effect.extend(["; ", approver.as_str(), " denied ", request]);
+    effect.extend(reason.map(|reason| format!(": \"{reason}\"")));
 }
 
 /// Appends a part to the effect of an approval, such as `deploy release/prod-eu (environment: "prod-eu")`. A

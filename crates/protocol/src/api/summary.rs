@@ -2,7 +2,7 @@
 //! `crates/guard/schema/15_summaries.sql` computes and checks it.
 use super::Json;
 use crate::{Fingerprint, claims::SummaryClaim};
-use alloc::{format, string::String, vec::Vec};
+use alloc::{collections::BTreeSet, format, string::String, vec, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -89,6 +89,37 @@ pub struct ColumnChange {
     /// Whether a value was too long to include in full.
     #[serde(default)]
     pub truncated: bool,
+    /// Whether the approved write can have another value, as for a time or a generated key.
+    #[serde(default)]
+    pub unbound: bool,
+}
+
+impl TableChanges {
+    fn is_within(&self, earlier: &[Self]) -> bool {
+        earlier.iter().any(|it| {
+            it.table == self.table
+                && it.inserted >= self.inserted
+                && it.updated >= self.updated
+                && it.deleted >= self.deleted
+        })
+    }
+}
+
+impl RowChange {
+    /// Names the bound columns in which this differs from its closest earlier row, or its table if there is none.
+    fn differences(&self, earlier: &[Self]) -> Vec<String> {
+        // A new row can get another resource in each run.
+        let is_same_row = |it: &&Self| {
+            (&it.table, &it.change) == (&self.table, &self.change)
+                && (self.change == "inserted" || it.resource == self.resource)
+        };
+        let other_columns = |it: &Self| -> Vec<String> {
+            let others = self.columns.iter().filter(|column| !column.unbound && !it.columns.contains(column));
+            others.map(|column| format!("{}.{}", self.table, column.name)).collect()
+        };
+        let closest = earlier.iter().filter(is_same_row).map(other_columns).min_by_key(Vec::len);
+        closest.unwrap_or_else(|| vec![self.table.clone()])
+    }
 }
 
 /// Keeps `null` distinct from a missing member.
@@ -145,16 +176,25 @@ impl ChangeSummary {
     #[must_use]
     pub fn exceeds(&self, earlier: &Self) -> bool {
         let (now, earlier) = (self.content(), earlier.content());
-        let is_counted = |table: &TableChanges| {
-            earlier.tables.iter().any(|it| {
-                it.table == table.table
-                    && it.inserted >= table.inserted
-                    && it.updated >= table.updated
-                    && it.deleted >= table.deleted
-            })
-        };
-        !(now.tables.iter().all(is_counted)
+        !(now.tables.iter().all(|table| table.is_within(&earlier.tables))
             && now.unprotected_tables.iter().all(|table| earlier.unprotected_tables.contains(table)))
+    }
+
+    /// Names the columns with other values than in `earlier`, and the tables with other or more rows, in sorted order.
+    ///
+    /// From feature level 16, `apply` stores the result, so a change of this rule needs a new level.
+    #[must_use]
+    pub fn differences(&self, earlier: &Self) -> Vec<String> {
+        let (now, earlier) = (self.content(), earlier.content());
+        let grown = now.tables.iter().filter(|table| !table.is_within(&earlier.tables));
+        let mut names: BTreeSet<String> = grown.map(|table| table.table.clone()).collect();
+        names
+            .extend(now.unprotected_tables.into_iter().filter(|it| !earlier.unprotected_tables.contains(it)));
+
+        if let Some((rows, earlier_rows)) = now.rows.zip(earlier.rows) {
+            names.extend(rows.iter().flat_map(|row| row.differences(&earlier_rows)));
+        }
+        names.into_iter().collect()
     }
 
     /// Returns the claims `summary` and `fingerprint` of a statement for the command with this fingerprint.
@@ -218,6 +258,28 @@ mod tests {
             (json!({"unprotected_tables": ["log", "cable"]}), true),
         ] {
             assert_eq!(summary(&changes).unwrap().exceeds(&earlier), exceeds, "{changes}");
+        }
+    }
+
+    #[test]
+    fn a_difference_is_a_bound_column_or_a_table_with_other_rows() {
+        let payout = |account: &str, at: &str| {
+            let columns =
+                json!([{"name": "account", "new": account}, {"name": "at", "new": at, "unbound": true}]);
+            json!({"table": "payout", "resource": format!("payout/{at}"), "change": "inserted", "columns": columns})
+        };
+        let port = |resource: &str| json!({"table": "port", "resource": resource, "change": "deleted"});
+        let earlier =
+            summary(&json!({"rows": [payout("DE11", "1"), payout("FR22", "2"), port("port/1")]})).unwrap();
+
+        let more = json!([{"table": "port", "inserted": 0, "updated": 0, "deleted": 60}]);
+        for (changes, names) in [
+            (json!({"rows": [payout("FR22", "3"), port("port/1")]}), ""),
+            (json!({"rows": [payout("GB99", "3"), payout("GB98", "4")]}), "payout.account"),
+            (json!({"rows": [port("port/2")]}), "port"),
+            (json!({"tables": more, "unprotected_tables": ["log"]}), "log port"),
+        ] {
+            assert_eq!(summary(&changes).unwrap().differences(&earlier).join(" "), names, "{changes}");
         }
     }
 

@@ -111,7 +111,13 @@ impl State {
 
     pub(super) fn withdraw_approval(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
         if let Some(operation) = self.open_approval_operation(id, number).filter(Operation::has_not_begun) {
-            self.supersede_approval_of(&operation, None, apply);
+            // The next request tells its approver that the data has changed.
+            let is_stale = self.jobs.history(id).is_some_and(|history| {
+                let view = &history.entry(number).view;
+                view.is_stale || view.status == Some(PRECONDITION_FAILED)
+            });
+            let moved = if is_stale { self.outdated_resource(&operation) } else { None };
+            self.supersede_approval_of(&operation, moved, apply);
             self.mark_canceled(operation, CancelReason::Requested, None, apply);
         }
     }

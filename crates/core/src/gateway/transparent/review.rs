@@ -118,7 +118,8 @@ impl State {
         {
             return Ok(());
         }
-        self.require_reapproval(&Arc::new(operation.clone()), None, apply);
+        let moved = self.outdated_resource(operation);
+        self.require_reapproval(&Arc::new(operation.clone()), moved, apply);
         Err(WriteRefusal {
             operation: Some(operation.id),
             resource: operation.resource.clone(),
