@@ -84,7 +84,8 @@ impl Writer {
     /// savepoint, nothing is saved, and a success of `statements` becomes a 500.
     ///
     /// # Errors
-    /// Returns the error of a person's `statements`. An agent's error is returned as its response.
+    /// Returns the error of a person's `statements`. An agent's error is returned as its response, or as a 500 if
+    /// its status is below 400.
     #[cfg(feature = "sqlx")]
     pub async fn write<R: IntoResponse, E: IntoResponse>(
         self,
@@ -103,7 +104,8 @@ impl Writer {
     /// Like `write`, in a new transaction on a connection of tokio-postgres.
     ///
     /// # Errors
-    /// Returns the error of a person's `statements`. An agent's error is returned as its response.
+    /// Returns the error of a person's `statements`. An agent's error is returned as its response, or as a 500 if
+    /// its status is below 400.
     #[cfg(feature = "postgres")]
     pub async fn write_with_client<R: IntoResponse, E: IntoResponse>(
         self,
@@ -198,7 +200,7 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
                 }
             },
             Self::Admitted(mut write) => {
-                let (head, body) = result.into_response().into_parts();
+                let (head, body) = result.unwrap_or_else(failure).into_parts();
                 let outcome = match buffer(&head, body).await {
                     Ok(response) if response.status < 400 => note_writes(&mut write).await.map(|()| response),
                     other => other.map_err(Into::into),
@@ -210,6 +212,18 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
             }
         }
     }
+}
+
+/// Returns the response to an agent whose statements have failed. It would take a status below 400 for a commit.
+fn failure(error: impl IntoResponse) -> Response {
+    let response = error.into_response();
+    if response.status().as_u16() >= 400 {
+        return response;
+    }
+    reject(internal(
+        "an agent's write was rolled back, because its statements returned an error with a status below 400; \
+         return a status of 400 or more to reject a write, or `Ok` to commit it",
+    ))
 }
 
 async fn note_writes<S: Session>(write: &mut Write<S>) -> Result<(), GuardError<S::Error>> {

@@ -12,7 +12,7 @@ use axum::{
 use ringfence_guard::{
     Guard,
     cluster::StartingGuard,
-    http::{ProtectLayer, Route, Writer},
+    http::{ProtectLayer, Route, Routes, Writer},
     testing::TestGrants,
 };
 use std::sync::Arc;
@@ -30,6 +30,7 @@ const AGENT: (&str, &str) = ("x-agent", "bot");
 const POSITION: &str = "ringfence-read-position";
 
 /// The body `all` changes every note, `fail` rejects the request after its statement, and `ignore` ignores an error.
+/// `login` fails with a redirect, and `form` succeeds with one.
 async fn edit(
     State(db): State<Db>,
     Path(id): Path<i32>,
@@ -38,6 +39,11 @@ async fn edit(
 ) -> Result<Response, StatusCode> {
     let (mut db, is_for_all, fails) = (db.lock().await, body == "all", body == "fail");
     let ignores = body == "ignore";
+    let result = match body.as_str() {
+        "login" => Err(StatusCode::SEE_OTHER),
+        "form" => Ok(StatusCode::SEE_OTHER),
+        _ => Ok(StatusCode::NO_CONTENT),
+    };
     writer
         .write_with_client(&mut db, body, async |db| {
             db.execute("UPDATE notes SET value = value + 1 WHERE id = $1 OR $2", &[&id, &is_for_all])
@@ -46,7 +52,7 @@ async fn edit(
             if ignores {
                 db.execute("INSERT INTO notes VALUES (1, 0)", &[]).await.unwrap_err();
             }
-            if fails { Err(StatusCode::CONFLICT) } else { Ok(StatusCode::NO_CONTENT) }
+            if fails { Err(StatusCode::CONFLICT) } else { result }
         })
         .await
 }
@@ -214,6 +220,19 @@ async fn a_failed_statement_that_the_handler_ignores_is_never_a_success() {
 }
 
 #[tokio::test]
+async fn an_error_is_rolled_back_even_if_it_is_a_redirect() {
+    let grants = TestGrants::default();
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    let (grant, etag) = (grants.grant(&["note/1"]), notes.etag().await);
+    assert_eq!(notes.send("PUT /notes/1", &[], "login").await.status(), 303);
+    assert_eq!(notes.edit(&grant, &etag, "login").await, 500);
+    assert_eq!(notes.writes().await, 0);
+
+    assert_eq!(notes.edit(&grant, &etag, "form").await, 303);
+    assert_eq!(notes.writes().await, 1);
+}
+
+#[tokio::test]
 async fn an_agent_whose_login_runs_after_the_layer_is_rejected_with_the_remedy() {
     let grants = TestGrants::default();
     let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
@@ -334,4 +353,40 @@ async fn a_404_is_a_direct_read_only_if_the_resource_has_no_row() {
 
     assert!(!position_in(&notes.send("GET /notes/1", &headers, "").await).contains('='));
     assert!(position_in(&notes.send("GET /notes/3", &headers, "").await).starts_with("note/3="));
+}
+
+#[tokio::test]
+async fn the_options_of_a_route_and_its_layer_are_off_by_default() {
+    let grants = TestGrants::default();
+    let route = Route::write(Method::PUT, "/notes/{id}", "note/{id}", "edit");
+    let document = Routes::new(&grants.guard(), [route]).unwrap().discovery();
+    let published = &document["routes"][0];
+    assert_eq!((&published["versioned"], &published["creates"]), (&true.into(), &false.into()));
+    for option in ["summary", "further_actions", "covers"] {
+        assert!(published.get(option).is_none(), "{published}");
+    }
+
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    let read = notes.send("GET /notes/1", &[AGENT, ("want-ringfence-read-position", "true")], "").await;
+    assert!(!read.headers().contains_key(POSITION));
+
+    // `with_strict_keys` would reject this key.
+    let (grant, etag) = (grants.grant(&["note/1"]), notes.etag().await);
+    let headers = [AGENT, ("ringfence-grant", &grant), ("if-match", &etag), ("idempotency-key", "edit")];
+    let preview = [&headers[..], &[("ringfence-preview", "true")]].concat();
+    assert_eq!(notes.send("PUT /notes/1", &preview, "").await.status(), 400);
+    assert_eq!(notes.send("PUT /notes/1", &headers, "").await.status(), 204);
+}
+
+#[tokio::test]
+async fn positions_turn_no_other_option_on() {
+    let grants = TestGrants::default();
+    let options = |[read, write]: [Route; 2]| [read, write.positions()];
+    let notes = Notes::with_options(|db| grants.guard().with_lookups(db).into(), options).await;
+    let (grant, old) = (grants.grant(&["note/1"]), notes.position("GET /notes/1").await);
+    assert!(!old.contains('='), "{old}");
+
+    notes.db.lock().await.batch_execute("UPDATE notes SET views = 1").await.unwrap();
+    assert_eq!(notes.edit_from(&grant, &old, "old").await.status(), 412);
+    assert_eq!(notes.edit_from(&grant, &notes.position("GET /notes/1").await, "new").await.status(), 204);
 }
