@@ -66,10 +66,27 @@ def corrected_baseline():
     return document
 
 
+def with_later_rules(document):
+    """Add the rules that releases up to 0.1.8 enforced but did not describe."""
+    schemas = document["components"]["schemas"]
+    schemas["ApprovalId"]["pattern"] = "^apr_[0-7][0-9A-HJKMNP-TV-Z]{25}$"
+    if write := schemas.get("SendWrite"):
+        target = r'^[ -"$-9;->@-~]*://[ -"$-.0->A-~]*(/[ -"$->@-~]*)?$'
+        write["properties"]["target"] |= {"pattern": target, "maxLength": 2048}
+    for name, field in (("BeginStep", "reads"), ("WriteRoute", "headers"), ("WriteRoute", "withheld")):
+        if pairs := schemas.get(name, {}).get("properties", {}).get(field):
+            pairs["items"] |= {"minItems": 2, "maxItems": 2}
+    if resolve := document["paths"].get("/v1/assignments/{assignment}/resolve"):
+        [key] = (each for each in resolve["post"]["parameters"] if each["name"] == "Idempotency-Key")
+        key["required"] = True
+    return document
+
+
 @pytest.mark.parametrize("release", in_ci(RELEASES, RELEASES[0], RELEASES[-1]), ids=str)
 def test_a_running_node_is_compatible_with_the_release(make_cluster, release):
     current = make_cluster(1).leader().get("/openapi.json").raise_for_status().json()
     old = corrected_baseline() if release.version == "0.1.0" else release.read_json("openapi.json")
+    old = with_later_rules(old)
     changes, accepted = breaking_changes(old, current, EXTENSIBLE), ACCEPTED.get(release.version, {})
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)

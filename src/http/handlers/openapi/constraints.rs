@@ -45,6 +45,7 @@ const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
     ("AuditReceipt", "changed_fields", 0..=api::MAX_CHANGED_FIELDS),
     ("CreateAssignment", "write_set", 0..=api::MAX_WRITE_SET),
     ("CreateAssignment", "pool", 0..=api::MAX_POOL),
+    ("BeginStep", "reads/items", 2..=2),
     ("CreateAssignment", "workers", 0..=limits::MAX_WORKERS),
     ("CreateAssignment", "allow", 0..=limits::MAX_ALLOW),
     ("CreateOperation", "steps", 0..=api::MAX_STEPS),
@@ -57,6 +58,8 @@ const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
     ("Policies", "registered", 0..=api::MAX_REGISTERED),
     ("PolicyRule", "when", 1..=3),
     ("RenewLeases", "leases", 1..=api::MAX_RENEWALS),
+    ("WriteRoute", "headers/items", 2..=2),
+    ("WriteRoute", "withheld/items", 2..=2),
 ];
 
 const ACTION: &str = r"^([A-Za-z0-9._:-]{1,64}|\*)$";
@@ -69,9 +72,12 @@ const POINTER: &str = "^(/([^/~]|~[01])*)+$";
 /// A scope in which a segment can be `*`.
 const SCOPE_PATTERN: &str =
     r"^([A-Za-z0-9._~:@+-]{1,128}|\*)(/([A-Za-z0-9._~:@+-]{1,128}|\*)){0,15}(/\*\*)?$";
+/// A method and an absolute URL, in printable ASCII and without a user, a query or a fragment.
+const TARGET: &str = r#"^[ -"$-9;->@-~]*://[ -"$-.0->A-~]*(/[ -"$->@-~]*)?$"#;
 const PATTERNS: &[(&str, &str)] = &[
     ("Action", ACTION),
     ("Actions/items", ACTION),
+    ("ApprovalId", "^apr_[0-7][0-9A-HJKMNP-TV-Z]{25}$"),
     ("Heartbeat/properties/progress/propertyNames", "^lse_[0-7][0-9A-HJKMNP-TV-Z]{25}$"),
     ("LeaseId", "^lse_[0-7][0-9A-HJKMNP-TV-Z]{25}$"),
     ("OperationId", "^op_[0-7][0-9A-HJKMNP-TV-Z]{25}$"),
@@ -91,6 +97,7 @@ const PATTERNS: &[(&str, &str)] = &[
     ("Reason", r"^[^\x00-\x1f\x7f-\x9f]{0,256}$"),
     ("ResourceId", "^[A-Za-z0-9._~:@+-]{1,128}(/[A-Za-z0-9._~:@+-]{1,128}){0,15}$"),
     ("Scope", r"^[A-Za-z0-9._~:@+-]{1,128}(/[A-Za-z0-9._~:@+-]{1,128}){0,15}(/\*\*)?$"),
+    ("SendWrite/properties/target", TARGET),
     ("SummaryContent/properties/seal", "^[ -~]{1,4096}$"),
     ("Tenant", "^[A-Za-z0-9._-]{1,64}$"),
     ("Version", LINE),
@@ -117,6 +124,7 @@ pub(super) fn apply(document: &mut Value) {
         set(name, "if", json!({"properties": {"write_set": {"maxItems": 0}}}));
         set(name, "then", json!({"required": ["pool"], "properties": {"pool": {"minItems": 1}}}));
     }
+    set("SendWrite/properties/target", "maxLength", json!(limits::MAX_HISTORY_TARGET_BYTES));
     set("DefaultsRead", "additionalProperties", json!(false));
     for name in ["PolicyRule", "WriteTarget"] {
         let scope = &mut schemas[name]["properties"]["scope"];
@@ -161,7 +169,13 @@ fn members(object: &mut Value) -> impl Iterator<Item = &mut Value> {
 fn constrain_operation(operation: &mut Value) {
     let needs_key = matches!(
         operation["operationId"].as_str(),
-        Some("create_operation" | "requeue_operation" | "resume_operation" | "preempt_operation")
+        Some(
+            "create_operation"
+                | "requeue_operation"
+                | "resume_operation"
+                | "preempt_operation"
+                | "resolve_step"
+        )
     );
     for parameter in operation["parameters"].as_array_mut().into_iter().flatten() {
         match parameter["name"].as_str() {
