@@ -130,6 +130,9 @@ impl Options {
         let is_given = |name| self.0.get(name).copied();
         let field = problem.field.as_deref().unwrap_or_default();
         let is_missing = self.option(field).is_some_and(|(_, is_given)| !is_given);
+        let scope = problem.resource.as_deref().unwrap_or_default();
+        // Only a lease has a mode, and the commands that take one can wait for it.
+        let is_leased = is_given("scope") == Some(true) && is_given("wait-ms").is_some();
         match (problem.error, self.at_fault(problem)) {
             (ErrorCode::InvalidField, Some(option)) if is_missing => format!("add {option}"),
             (ErrorCode::InvalidField, Some(option)) if field.ends_with("_ms") => {
@@ -149,6 +152,11 @@ impl Options {
                 format!(
                     "a scope starts with its upstream or service, as in `code/acme/app/**`; if this is one, write --allow '{}/**'",
                     problem.resource.as_deref().unwrap_or("NAME")
+                )
+            }
+            (ErrorCode::ScopeTooBroad, _) if is_leased && scope.ends_with("/**") => {
+                format!(
+                    "to write anywhere in it beside other runs, pass --scope '{scope}:optimistic'; otherwise name a narrower scope"
                 )
             }
             (code, _) => ADVICE
@@ -185,6 +193,16 @@ mod tests {
                 assert!(!next.contains(term), "{code}: {next}");
             }
         }
+    }
+
+    #[test]
+    fn only_a_whole_collection_gets_the_advice_of_optimistic_mode() {
+        let next = |scope: &str| {
+            let problem = Problem::new(ErrorCode::ScopeTooBroad, "x").with_resource(scope);
+            options(&[("scope", true), ("wait-ms", false)]).next_step(&problem)
+        };
+        assert!(next("shop/**").contains("--scope 'shop/**:optimistic'"));
+        assert!(!next("shop").contains("optimistic"));
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl State {
             let lacks_positions = operation.read_positions.is_none() && claim.spec.read_positions.is_some();
             if moved.is_some()
                 || anothers.is_some()
-                || lacks_positions
+                || (lacks_positions && !self.leaves_positions_to_guard(&operation))
                 || !self.has_valid_or_pending_approval(&operation)
             {
                 if has_summary && !is_guards_extent {
@@ -157,6 +157,16 @@ impl State {
         }
         let operation = self.tables.operation(known).expect("the operation was just looked up");
         Ok(claimed(operation, ClaimOutcome::Replayed))
+    }
+
+    /// Whether an operation keeps an approval that has no read positions, although its retry has some.
+    ///
+    /// A gateway's run gets a position from its first write, also at a service that checks none, so the cluster cannot
+    /// tell whether the route needs them. If it does, its guard rejects the statement, and the next write asks again.
+    /// A request that is still pending is replaced, which costs no decision.
+    fn leaves_positions_to_guard(&self, operation: &Operation) -> bool {
+        let is_granted = operation.approval.is_some() && operation.state == OperationState::Queued;
+        self.level >= level::QUEUE && operation.kind() == OperationKind::Gateway && is_granted
     }
 
     /// Returns the run that a claim is for: the calling run, or the lease's run if the caller may hold leases

@@ -18,7 +18,7 @@ use crate::{
 use ringfence_client::Error;
 use ringfence_protocol::gateway::ReviewDepth;
 use ringfence_protocol::{
-    ErrorCode, Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId,
+    ErrorCode, Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, ResourceId, RunId,
     api::{CancelReason, Operation},
     gateway::{
         CheckStatus, GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, Inspection, PushedCommits,
@@ -194,9 +194,12 @@ impl Session {
     /// Keeps a guard's rejection for `exec` to print, because many tools show only the status of an error.
     pub(super) fn note_guard_response(&self, call: &Call<'_>, response: &Buffered) {
         let problem = response.decompressed().and_then(|body| serde_json::from_slice::<Problem>(&body).ok());
-        self.progress().rejection = problem.map(|Problem { error, detail, .. }| {
-            let remedy =
-                if error == ErrorCode::OutOfScope { "; under `exec`, pass it with --scope" } else { "" };
+        self.progress().rejection = problem.map(|Problem { error, detail, resource, .. }| {
+            let remedy = if error == ErrorCode::OutOfScope {
+                scope_remedy(self.claim.resource.as_str(), resource.as_deref())
+            } else {
+                String::new()
+            };
             let detail = detail.replace(char::is_control, " ");
             format!(
                 "the guard of {} rejected {} {}: {error}: {detail}{remedy}",
@@ -225,6 +228,23 @@ impl Session {
         let write = (run?, self.identity, finished?);
         Some(PendingDelivery::new(&self.deliveries, write))
     }
+}
+
+/// Returns the options of `exec` for a write that has changed `other` beside its `own` resource.
+///
+/// The guard names only the first such row, and a lease of the run replaces the automatic one. So the scopes cover both
+/// collections, which only the optimistic mode may.
+fn scope_remedy(own: &str, other: Option<&str>) -> String {
+    // The name comes from the upstream, and the advice is a command line.
+    let Some(other) = other.filter(|other| *other != own && other.parse::<ResourceId>().is_ok()) else {
+        return "; under `exec`, pass it with --scope".to_owned();
+    };
+    let mut options = Vec::from([own, other].map(|resource| {
+        let collection = resource.split_once('/').map_or(resource, |(first, _)| first);
+        format!("--scope '{collection}/**:optimistic'")
+    }));
+    options.dedup();
+    format!("; under `exec`, pass {}", options.join(" "))
 }
 
 fn was_withdrawn(operation: &Operation) -> bool {
