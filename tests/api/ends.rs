@@ -135,7 +135,7 @@ async fn invalid_terms_error_names_the_field() {
     let world = World::start().await;
     let run = world.run().await;
     for (field, value) in [
-        ("wait_ms", 300_001),
+        ("wait_ms", 2_592_000_001_u64),
         ("max_hold_ms", 999),
         ("stall_ms", 3_600_001),
         ("lock_delay_ms", 60_001),

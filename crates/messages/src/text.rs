@@ -435,7 +435,7 @@ fn of_conflict(first: Option<&Conflict>, queue_position: Option<u64>) -> String 
 
 /// Returns the end of a conflict's sentence, which names the blocker's run and the purpose of its lease.
 #[must_use]
-pub fn of_blocker(conflict: &Conflict, run_name: &Reason) -> String {
+pub fn of_blocking_run(conflict: &Conflict, run_name: &Reason) -> String {
     let named = format!("; {} is named {:?}", conflict.run, run_name.as_str());
     match conflict.purpose.as_ref().filter(|_| !is_reservation(conflict)) {
         Some(purpose) => format!("{named}, and its purpose is {:?}", purpose.as_str()),

@@ -140,7 +140,7 @@ pub(crate) fn explained(state: &ringfence_core::State, refusal: Refusal) -> Prob
         && let Some(conflict) = problem.conflicts.iter().flatten().next()
         && let Some(name) = state.run_name(conflict.run)
     {
-        problem.detail += &ringfence_messages::text::of_blocker(conflict, name);
+        problem.detail += &ringfence_messages::text::of_blocking_run(conflict, &name);
     }
     if problem.error == ErrorCode::LeaseEnded
         && let Some(lease) = problem.lease.filter(|lease| state.has_ended_with_lifetime(*lease))

@@ -70,6 +70,8 @@ def with_later_rules(document):
     """Add the rules that releases up to 0.1.8 enforced but did not describe."""
     schemas = document["components"]["schemas"]
     schemas["ApprovalId"]["pattern"] = "^apr_[0-7][0-9A-HJKMNP-TV-Z]{25}$"
+    if continuation := schemas.get("ContinueAssignment"):
+        continuation["properties"]["wait_ms"] |= {"minimum": 0, "maximum": 300_000}
     if write := schemas.get("SendWrite"):
         target = r'^[ -"$-9;->@-~]*://[ -"$-.0->A-~]*(/[ -"$->@-~]*)?$'
         write["properties"]["target"] |= {"pattern": target, "maxLength": 2048}

@@ -10,7 +10,7 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, Reason, RunId, Timestamp,
+    LeaseId, Timestamp,
     api::{Lease, LeaseState, WaitBlocker},
     problem::EndReason,
 };
@@ -80,14 +80,8 @@ impl State {
     pub fn first_blocker(&self, lease: LeaseId) -> Option<WaitBlocker> {
         let waiter = self.waiters.get(&lease)?;
         let conflict = self.conflict(self.all_blockers_of(waiter.as_request()).next()?)?;
-        let name = self.run_name(conflict.run)?.clone();
+        let name = self.run_name(conflict.run)?;
         Some(WaitBlocker::new(conflict, name))
-    }
-
-    /// Returns the name of a run, without checking access.
-    #[must_use]
-    pub fn run_name(&self, run: RunId) -> Option<&Reason> {
-        self.runs.get(&run).map(|record| &record.name)
     }
 
     /// Returns the error for a wait that ended without a lease.

@@ -172,5 +172,6 @@ const fn left(why: WaitEnd) -> Left {
         WaitEnd::Canceled => Left::Canceled,
         WaitEnd::Abandoned => Left::Abandoned,
         WaitEnd::RunEnded => Left::RunEnded,
+        WaitEnd::Forbidden | WaitEnd::Deadlock => panic!("a history is below the level that rejects waiters"),
     }
 }

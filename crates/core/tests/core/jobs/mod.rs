@@ -166,6 +166,7 @@ impl Job {
             reservation: LeaseId::from_bits(self.world.id()),
             job: "ship".parse().unwrap(),
             write_set: vec![entry("orders/7", Mode::Exclusive)],
+            pool: Default::default(),
             workers: Vec::new(),
             allow: None,
             expires_in_ms: 5000,

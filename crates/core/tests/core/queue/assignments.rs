@@ -30,6 +30,7 @@ impl Stage {
             reservation: LeaseId::from_bits(self.world.id()),
             job: "refund".parse().unwrap(),
             write_set: exclusive(scopes),
+            pool: Default::default(),
             workers: vec!["worker-*".into(), "cron".into()],
             allow: None,
             expires_in_ms: 5000,
