@@ -103,11 +103,6 @@ impl Attempts {
         }
     }
 
-    /// Returns whether an attempt has started.
-    pub(crate) const fn has_begun(&self) -> bool {
-        self.tries > 0
-    }
-
     fn is_running(&self) -> bool {
         !self.running.is_empty()
     }

@@ -9,6 +9,7 @@ use crate::{
     nodes::{NodeUrl, NodeUrlError, Ring},
     response::{ApiResponse, Reply, decode},
     transport::{Sharing, Tcp, Transport},
+    wait::{CreatedRuns, Poller, WaitObserver},
 };
 use bytes::Bytes;
 use http::HeaderValue;
@@ -225,6 +226,9 @@ impl ClientBuilder {
             compact_grants: self.compact_grants,
             revocations: Arc::default(),
             failed_takes: Arc::default(),
+            poller: Arc::default(),
+            created_runs: Arc::default(),
+            wait_observer: None,
             tasks: TaskTracker::new(),
         })
     }
@@ -259,12 +263,15 @@ impl ClientBuilder {
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) link: Arc<Link>,
-    token: Option<Token>,
+    pub(crate) token: Option<Token>,
     pub(crate) deadline: Duration,
     pub(crate) stale_reads: bool,
     compact_grants: bool,
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) failed_takes: Arc<FailedTakes>,
+    pub(crate) poller: Arc<Poller>,
+    pub(crate) created_runs: Arc<CreatedRuns>,
+    pub(crate) wait_observer: Option<WaitObserver>,
     pub(crate) tasks: TaskTracker,
 }
 
@@ -290,6 +297,7 @@ impl Client {
         let mut client = self.clone();
         client.token = Some(Token::fixed(token).ok_or(BuildError::Token)?);
         client.revocations = Arc::default();
+        client.poller = Arc::default();
         Ok(client)
     }
 

@@ -58,9 +58,10 @@
 //! - A lease expires locally no later than on the cluster, if their monotonic clock rates differ by at most
 //!   500 ppm. The deadline counts from the *send time* of the last acknowledged request, plus its queue wait,
 //!   minus a margin. The clock advances during suspend.
-//! - A queued request (`wait_ms`) keeps its position if its connection breaks or its node stops, by failing
-//!   over within the cluster's grace period. The position is lost only if the node becomes unresponsive
-//!   without closing the connection, which is detected within 7 s.
+//! - A queued request (`wait_ms`, up to 30 days) keeps its position if its connection breaks or its node stops, by
+//!   failing over within the cluster's grace period. A node that hangs is detected within 7 s, which can cost a
+//!   wait of up to five minutes its position. A client polls all its longer waits together.
+//! - A run that the client has created without a lifetime is extended by the time that its leases wait.
 //! - Loss of a lease is final and is reported once, with its reason ([`Lost`]). A lease survives an outage
 //!   shorter than its remaining time ([`Status::Unreachable`]).
 //! - An unanswered renewal, a black-holed node or an election leaves time for the next attempt.
@@ -92,6 +93,7 @@ mod response;
 mod tls;
 mod token;
 mod transport;
+mod wait;
 
 pub use api::{Api, operations::OperationFilter};
 pub use audit::{AuditExport, AuditFilter, BackupStream};

@@ -9,13 +9,14 @@ use crate::{
     hold::CancelOnDrop,
     query::{LeaseFilter, PageOf, Query, RunFilter},
     response::ApiResponse,
+    wait::millis,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
     api::{
         AcquireLease, AddMember, CancelLease, CancelledLease, ClusterStatus, CreateRun, CreateToken, EndRun,
-        Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan, Planned, RenewLease, RenewLeases,
-        RenewedLeases, Resource, RevokeLease, Run, Token, Verdict, Verify,
+        ExtendRun, Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan, Planned, RenewLease,
+        RenewLeases, RenewedLeases, Resource, RevokeLease, Run, Token, Verdict, Verify,
     },
     idempotency::IdempotencyKey,
 };
@@ -44,6 +45,10 @@ pub(crate) fn keyed(call: Call, key: Option<IdempotencyKey>) -> Call {
         Some(key) => call.key(key),
         None => call,
     }
+}
+
+pub(crate) fn extension(run: RunId, by: Duration) -> Call {
+    Call::post(format!("/v1/runs/{run}/extend"), &ExtendRun::new(millis(by)))
 }
 
 /// These methods return the same errors as [`Client::send`].
@@ -148,8 +153,23 @@ impl Client {
 
 impl Api<'_> {
     /// Creates a run. Its credential is in `token`.
+    ///
+    /// Without `lifetime_ms`, this client and its clones extend the run by the time that they wait for its leases.
     pub async fn create_run(&self, run: &CreateRun, key: Option<IdempotencyKey>) -> Result<Run> {
-        self.0.ask(keyed(Call::post("/v1/runs", run), key)).await
+        let created: ApiResponse<Run> = self.0.ask(keyed(Call::post("/v1/runs", run), key)).await?;
+        self.0.created_runs.insert(self.0, &created.body, run.lifetime_ms.is_none());
+        Ok(created)
+    }
+
+    /// Extends the lifetime of a run or a job, to at most 30 days after its creation.
+    ///
+    /// This needs the token of the creator or an admin. An ended run stays ended, and no lease's `max_hold_ms` changes.
+    pub async fn extend_run(&self, run: RunId, by: Duration, key: Option<IdempotencyKey>) -> Result<Run> {
+        let extended: ApiResponse<Run> = self.0.ask(keyed(extension(run, by), key)).await?;
+        if !extended.replayed {
+            self.0.created_runs.note_extension(run, by);
+        }
+        Ok(extended)
     }
 
     /// Returns a run with its live leases.
@@ -170,12 +190,14 @@ impl Api<'_> {
     /// under another ID, as with a queue's late message. [`Self::revoke_run`] cancels a job through any of its IDs.
     pub async fn end_run(&self, run: RunId, reason: Reason, key: Option<IdempotencyKey>) -> Result<Run> {
         self.0.check_not_late(run).await?;
+        self.0.created_runs.remove(run);
         let call = Call::post(format!("/v1/runs/{run}/end"), &EndRun { reason });
         self.0.ask(keyed(call, key)).await
     }
 
     /// Revokes a run's credential and ends its leases.
     pub async fn revoke_run(&self, run: RunId, reason: Reason, key: Option<IdempotencyKey>) -> Result<Run> {
+        self.0.created_runs.remove(run);
         let call = Call::post(format!("/v1/runs/{run}/revoke"), &EndRun { reason });
         self.0.ask(keyed(call, key)).await
     }
@@ -184,7 +206,10 @@ impl Api<'_> {
     ///
     /// A conflict returns `409 write_set_conflict` and is not retried. With `wait_ms`, the request joins the
     /// wait queue. If the connection breaks or the node stops, it fails over to another node and keeps its
-    /// position.
+    /// position. A wait of more than 30 days is shortened to that. If a wait of more than five minutes loses its
+    /// position, it joins the queue again with a new key, which dropping the future always cancels.
+    ///
+    /// With a `pool`, the lease also has one of its members, which is in `chosen`.
     ///
     /// To compute the lease's deadline, take the time before this call and add the response's `waited_ms`.
     /// Never count from when the call returns.
@@ -198,7 +223,7 @@ impl Api<'_> {
         let owned_here = key.is_none() && !wait.is_zero();
         let key = key.unwrap_or_else(fresh_key);
         let unwanted = owned_here.then(|| CancelOnDrop::new(self.0, lease.run, key.clone()));
-        let response = self.0.ask(Call::renewal("/v1/leases", lease).key(key).waiting(wait)).await;
+        let response = self.0.acquire_lease(lease, key).await.map(|acquired| acquired.response);
         if let Some(unwanted) = unwanted {
             unwanted.disarm();
         }

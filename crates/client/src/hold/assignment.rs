@@ -1,6 +1,6 @@
 //! Assignments: an orchestrator reserves a job's write set, and a worker in another process takes it over.
 use super::{HeldLease, KeepAlive, LeaseView, Lost, Renewals, Timing, task};
-use crate::{ApiResponse, Call, Client, Error, response::decode};
+use crate::{ApiResponse, Call, Client, Error, response::decode, wait::millis};
 use ringfence_protocol::{
     ErrorCode, RunId,
     api::{AcquireLease, Assignment, CreateAssignment, Run, TakeAssignment},
@@ -46,6 +46,9 @@ impl Client {
     /// # Errors
     /// Returns `write_set_conflict` if the write set is not free within `wait_ms`, and `assignment_finished` if the
     /// job is already done. See also [`Client::send`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job leaves the queue within seconds. It can still be reserved in that time.
     pub async fn assign_job(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
         let mut request = request.clone();
         request.strict = true;
@@ -59,8 +62,10 @@ impl Client {
     /// # Errors
     /// Returns `foreign_assignment` unless the caller is the assigner or a listed worker. See also [`Client::assign_job`].
     pub async fn continue_job(&self, id: RunId, wait: Duration) -> Result<ApiResponse<Assignment>, Error> {
-        let body = serde_json::json!({"wait_ms": u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)});
-        self.ask(Call::renewal(format!("/v1/assignments/{id}/continue"), &body).waiting(wait)).await
+        let path = format!("/v1/assignments/{id}/continue");
+        let call =
+            |wait_ms: Option<u64>| Call::renewal(path.as_str(), &serde_json::json!({"wait_ms": wait_ms}));
+        self.reserve(Some(millis(wait)), call).await
     }
 
     /// Superseded by [`Client::assign_job`]. Unless `request.strict` is set, a retry can skip or repeat a write.
@@ -69,8 +74,12 @@ impl Client {
     /// See [`Client::assign_job`].
     pub async fn assign(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
         warn_unless_strict(request.strict);
-        let wait = Duration::from_millis(request.wait_ms.unwrap_or(0));
-        self.ask(Call::renewal("/v1/assignments", request).waiting(wait)).await
+        let call = |wait_ms: Option<u64>| {
+            let mut request = request.clone();
+            request.wait_ms = wait_ms;
+            Call::renewal("/v1/assignments", &request)
+        };
+        self.reserve(request.wait_ms, call).await
     }
 
     /// Takes an assignment of either kind, for a caller that records the writes of a strict one.
@@ -131,15 +140,10 @@ impl Client {
         drop(take);
 
         let run: Run = decode(reply.response)?.body;
-        let view = run.leases.clone().and_then(|mut leases| {
+        let view = run.leases.as_ref().and_then(|leases| leases.last()).and_then(|lease| {
             let stall = terms.stall_ms.map(Duration::from_millis);
-            LeaseView::granted(
-                &leases.pop()?.into(),
-                stall,
-                reply.sent,
-                timing.margin,
-                self.link.clock.clone(),
-            )
+            let timed = (reply.sent, Duration::from_millis(lease.waited_ms));
+            LeaseView::granted(lease, stall, timed, timing.margin, self.link.clock.clone())
         });
         let client = run.token.as_deref().and_then(|token| self.with_token(token).ok());
         let (view, client) = view.zip(client).ok_or_else(|| Error::Unreadable {

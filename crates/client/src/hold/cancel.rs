@@ -9,7 +9,7 @@ use tokio::{
 
 /// Retries a rate-limited request after the indicated delay, for up to `within`. Background cleanup has no
 /// caller to retry it.
-pub(super) async fn retry_rate_limited<T, F: Future<Output = Result<T, Error>>>(
+pub(crate) async fn retry_rate_limited<T, F: Future<Output = Result<T, Error>>>(
     within: Duration,
     mut send: impl FnMut() -> F,
 ) -> Result<T, Error> {

@@ -54,7 +54,7 @@ impl Keeper {
         // Arm this before anything is sent, so that the task always learns if the caller is dropped.
         let guard = owner.clone().drop_guard();
         let (granted, response) = oneshot::channel();
-        let task = Task::new(self.client.clone(), &hold, owner.clone(), self.changes())?;
+        let task = Task::new(self.client.clone(), hold, owner.clone(), self.changes());
         let task = self.client.tasks.spawn(task.run(granted));
         let view = response.await.map_err(|_| task_is_gone())??;
         drop(guard.disarm());

@@ -13,7 +13,7 @@ mod view;
 mod work;
 
 pub use assignment::TakenAssignment;
-pub(crate) use cancel::CancelOnDrop;
+pub(crate) use cancel::{CancelOnDrop, retry_rate_limited};
 pub use deadline::local_deadline;
 pub(crate) use failed_takes::FailedTakes;
 pub use held::{Ending, HeldLease};

@@ -112,7 +112,7 @@ impl Renewer {
     /// Renews leases until the command channel closes.
     pub(super) async fn run(mut self, mut changes: mpsc::Receiver<Change>) {
         loop {
-            let pause = self.until_due();
+            let (pause, has_members) = (self.until_due(), !self.members.is_empty());
             tokio::select! {
                 // All branches are cancel safe. Removals take priority over new renewals.
                 biased;
@@ -122,7 +122,8 @@ impl Renewer {
                     None => return,
                 },
                 Some(ended) = self.running.join_next_with_id() => self.ended(ended),
-                () = sleep(pause) => self.renew_due(),
+                // A lease that still waits in the queue costs no timer.
+                () = sleep(pause), if has_members => self.renew_due(),
             }
         }
     }

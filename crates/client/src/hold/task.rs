@@ -9,20 +9,10 @@ use super::{
     renewer::Change,
     view::{LeaseView, Lost},
 };
-use crate::{
-    attempts::Attempts,
-    call::{Call, fresh_key},
-    client::Client,
-    clock::BootInstant,
-    error::Error,
-    response::{Reply, decode},
-};
-use ringfence_protocol::{LeaseId, RunId, body::Lease, idempotency::IdempotencyKey};
+use crate::{call::fresh_key, client::Client, error::Error, wait::Acquired};
+use ringfence_protocol::{LeaseId, api::AcquireLease, idempotency::IdempotencyKey};
 use std::time::Duration;
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::Instant,
-};
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum time to retry a cancellation, regardless of TTL, unless the client's deadline is longer.
@@ -32,12 +22,8 @@ const MAX_CANCEL_TIME: Duration = Duration::from_secs(60);
 pub(super) struct Task {
     client: Client,
     timing: Timing,
-    run: Option<RunId>,
-    stall: Option<Duration>,
+    request: AcquireLease,
     key: IdempotencyKey,
-    /// Timeout for the acquire request.
-    within: Duration,
-    acquire: Attempts,
     /// Cancelled when the lease's owner is dropped.
     owner: CancellationToken,
     renewer: mpsc::Sender<Change>,
@@ -46,48 +32,36 @@ pub(super) struct Task {
 impl Task {
     pub(super) fn new(
         client: Client,
-        hold: &Hold,
+        hold: Hold,
         owner: CancellationToken,
         renewer: mpsc::Sender<Change>,
-    ) -> Result<Self, Error> {
-        let (key, wait) = (fresh_key(), Duration::from_millis(hold.lease.wait_ms.unwrap_or(0)));
-        let call = Call::post("/v1/leases", &hold.lease).key(key.clone()).waiting(wait);
-        Ok(Self {
-            within: call.time(client.deadline),
-            acquire: client.attempts(call)?,
-            timing: hold.timing,
-            run: hold.lease.run,
-            stall: hold.lease.stall_ms.map(Duration::from_millis),
-            client,
-            key,
-            owner,
-            renewer,
-        })
+    ) -> Self {
+        Self { client, timing: hold.timing, request: hold.lease, key: fresh_key(), owner, renewer }
     }
 
     /// Acquires, holds and releases the lease. Returns `None` if no usable lease was acquired.
     pub(super) async fn run(
-        mut self,
+        self,
         granted: oneshot::Sender<Result<LeaseView, Error>>,
     ) -> Option<Result<Ending, Error>> {
-        let until = Instant::now() + self.within;
+        if self.owner.is_cancelled() {
+            return None;
+        }
         let acquired = tokio::select! {
             biased;
             () = self.owner.cancelled() => None,
-            // Cancel safe: `acquire` owns the attempts.
-            outcome = self.acquire.outcome(until) => Some(outcome.and_then(Acquired::read)),
+            // Dropping it stops all attempts. The cluster rejects one that arrives after the cancellation.
+            acquired = self.client.acquire_lease(&self.request, self.key.clone()) => Some(acquired),
         };
         let Some(acquired) = acquired else {
             self.withdraw().await;
             return None;
         };
-        let lease = acquired.as_ref().ok().map(|acquired| acquired.lease.id);
+        let lease = acquired.as_ref().ok().map(|acquired| acquired.response.body.id);
         match acquired.and_then(|acquired| self.admit(&acquired)) {
             Ok(view) => {
                 // A closed receiver means that the owner was dropped, which is handled below.
                 drop(granted.send(Ok(view.clone())));
-                // Abort any acquire attempts that are still in flight.
-                self.acquire.stop().await;
                 renew_until_dropped(&self.client, &view, self.timing, &self.owner, &self.renewer).await;
                 Some(end_lease(&self.client, &view).await)
             }
@@ -106,9 +80,10 @@ impl Task {
 
     /// Creates the view of a granted lease, unless its deadline has passed.
     fn admit(&self, acquired: &Acquired) -> Result<LeaseView, Error> {
-        let Acquired { lease, sent } = acquired;
-        let clock = self.client.link.clock.clone();
-        let view = LeaseView::granted(lease, self.stall, *sent, self.timing.margin, clock);
+        let Acquired { response, sent, waited } = acquired;
+        let (lease, clock) = (&response.body, self.client.link.clock.clone());
+        let stall = self.request.stall_ms.map(Duration::from_millis);
+        let view = LeaseView::granted(lease, stall, (*sent, *waited), self.timing.margin, clock);
         let view = view.ok_or_else(|| Error::Unreadable {
             status: 201,
             detail: "the lease has no grant or fence".to_owned(),
@@ -119,12 +94,8 @@ impl Task {
     /// Cancels an abandoned request by key, because it may be granted, queued or in transit. Retries for the
     /// lease's TTL, up to a limit.
     async fn withdraw(self) {
-        if self.acquire.has_begun() {
-            // Stop sending. The cluster rejects any attempt that arrives after the cancellation.
-            self.acquire.stop().await;
-            let within = self.timing.ttl.min(MAX_CANCEL_TIME).max(self.client.deadline);
-            cancel_by_key(&self.client, self.run, self.key, within).await;
-        }
+        let within = self.timing.ttl.min(MAX_CANCEL_TIME).max(self.client.deadline);
+        cancel_by_key(&self.client, self.request.run, self.key, within).await;
     }
 }
 
@@ -194,19 +165,5 @@ async fn release_lease(client: &Client, lease: LeaseId) -> Result<Ending, Error>
 async fn release_best_effort(client: &Client, lease: LeaseId) {
     if let Err(error) = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await {
         tracing::warn!(%lease, %error, "failed to release an unused lease; it will expire");
-    }
-}
-
-/// A granted lease and the send time of its request.
-struct Acquired {
-    lease: Lease,
-    sent: BootInstant,
-}
-
-impl Acquired {
-    fn read(reply: Reply) -> Result<Self, Error> {
-        let sent = reply.sent;
-        let lease = decode(reply.response)?.body;
-        Ok(Self { lease, sent })
     }
 }

@@ -4,7 +4,7 @@
 //! happens once and is final. This module sends no requests.
 use super::deadline::local_deadline;
 use crate::clock::{BootInstant, Clock};
-use ringfence_protocol::{Fence, LeaseId, Problem, RunId, body::Lease, problem::EndReason};
+use ringfence_protocol::{Fence, LeaseId, Problem, RunId, Scope, api::Lease, problem::EndReason};
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -36,7 +36,10 @@ pub enum Lost {
     #[error("no progress was reported within the lease's stall_ms")]
     NoProgress,
     /// Renewals were acknowledged, but could not extend the lease further.
-    #[error("the lease reached its max_hold_ms or the end of its run's lifetime")]
+    #[error(
+        "the lease reached its max_hold_ms or the end of its run's lifetime; set a longer limit, or extend the \
+         run before it ends"
+    )]
     LimitReached,
     /// The keep-alive task stopped, for example at runtime shutdown.
     #[error("the lease's keep-alive task stopped")]
@@ -137,6 +140,7 @@ struct Shared {
     id: LeaseId,
     run: RunId,
     fence: Fence,
+    chosen: Option<Scope>,
     margin: Duration,
     /// Remaining time after a renewal that no limit shortens.
     full_ttl: Duration,
@@ -171,6 +175,12 @@ impl LeaseView {
     #[must_use]
     pub fn fence(&self) -> Fence {
         self.0.fence
+    }
+
+    /// Returns the member that the cluster has chosen, if the request or the job has a pool.
+    #[must_use]
+    pub fn chosen(&self) -> Option<&Scope> {
+        self.0.chosen.as_ref()
     }
 
     /// Returns the grant to present to a target, if the lease is still valid.
@@ -241,18 +251,17 @@ impl LeaseView {
         self.progress_lock().reported.filter(|_| self.0.needs_progress)
     }
 
-    /// Creates the view for a lease requested at `sent`. Returns `None` if the response lacks a fence or
-    /// grant.
+    /// Creates the view for the response to a request that was sent at `sent`, and was queued for `waited`. Returns
+    /// `None` if the response lacks a fence or grant.
     pub(crate) fn granted(
         lease: &Lease,
         stall: Option<Duration>,
-        sent: BootInstant,
+        (sent, waited): (BootInstant, Duration),
         margin: Duration,
         clock: Arc<dyn Clock>,
     ) -> Option<Self> {
         let fence = lease.fence?;
         let authority = Authority { lease: lease.id, fence, grant: lease.grant.as_deref()?.into() };
-        let waited = Duration::from_millis(lease.waited_ms);
         let deadline = local_deadline(sent, waited, Duration::from_millis(lease.expires_in_ms), margin);
         let ttl = Duration::from_millis(lease.ttl_ms);
         let held = LocalState::Held { deadline, bound: DeadlineCause::Renewal, authority: authority.clone() };
@@ -260,6 +269,7 @@ impl LeaseView {
             id: lease.id,
             run: lease.run,
             fence,
+            chosen: lease.chosen.clone(),
             margin,
             full_ttl: stall.map_or(ttl, |stall| stall.min(ttl)),
             needs_progress: stall.is_some(),

@@ -14,6 +14,8 @@ mod following;
 #[cfg(test)]
 mod keeping;
 #[cfg(test)]
+mod long_waits;
+#[cfg(test)]
 mod many;
 #[cfg(test)]
 mod outages;

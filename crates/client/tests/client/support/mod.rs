@@ -3,6 +3,7 @@ mod clock;
 mod cluster;
 mod memory;
 mod operations;
+pub(crate) mod polled;
 mod queue;
 mod serving;
 mod table;

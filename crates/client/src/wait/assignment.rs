@@ -1,0 +1,84 @@
+//! The reservation of a job's write set, with or without a wait.
+use super::{QUEUED, Submitted, Wait, clamped, explain_missing_pools, millis};
+use crate::{
+    call::Call,
+    client::Client,
+    error::Error,
+    response::{ApiResponse, decode},
+};
+use ringfence_protocol::{
+    ErrorCode, Problem,
+    api::{Assignment, BATCH_POLL},
+};
+use std::time::Duration;
+
+impl Client {
+    /// Assigns or continues a job, with the request that `call` builds for a value of `wait_ms`.
+    pub(crate) async fn reserve(
+        &self,
+        wait_ms: Option<u64>,
+        call: impl Fn(Option<u64>) -> Call,
+    ) -> Result<ApiResponse<Assignment>, Error> {
+        let limit = clamped(wait_ms);
+        let permit = self.blocking_permit(limit);
+        let result = if limit.is_zero() || permit.is_some() {
+            self.ask(call(wait_ms).waiting(limit)).await
+        } else {
+            let wait = Wait::new(self, limit);
+            tokio::select! {
+                biased;
+                result = Box::pin(wait.for_job(limit, &call)) => result,
+                never = Box::pin(wait.report()) => match never {},
+            }
+        };
+        result.map_err(explain_missing_pools)
+    }
+}
+
+impl Wait<'_> {
+    async fn for_job(
+        &self,
+        mut limit: Duration,
+        call: &impl Fn(Option<u64>) -> Call,
+    ) -> Result<ApiResponse<Assignment>, Error> {
+        // A released node blocks instead of reporting that the request is queued.
+        let has_timed_out = |problem: &Problem| {
+            problem.error == ErrorCode::WriteSetConflict && problem.queue_position.is_some()
+        };
+        loop {
+            let error = match self.request_reservation(limit, call).await {
+                Err(error)
+                    if self.has_lost_position(&error) || error.problem().is_some_and(has_timed_out) =>
+                {
+                    error
+                }
+                result => return result,
+            };
+            limit = self.next_limit().await.ok_or(error)?;
+        }
+    }
+
+    async fn request_reservation(
+        &self,
+        limit: Duration,
+        call: &impl Fn(Option<u64>) -> Call,
+    ) -> Result<ApiResponse<Assignment>, Error> {
+        let Submitted { reply, blocking } =
+            self.submit(limit, |limit| call(Some(millis(limit))), |call| call.prefer(BATCH_POLL)).await?;
+        let mut response = decode::<Assignment>(reply.response)?;
+        if response.status != QUEUED {
+            return Ok(response);
+        }
+
+        let reservation = response.body.reservation.take().ok_or_else(|| Error::Unreadable {
+            status: QUEUED,
+            detail: "the queued assignment has no reservation".to_owned(),
+        })?;
+        if let Some(reply) = self.follow(reservation, response.body.id, blocking, None).await? {
+            return decode(reply.response);
+        }
+        response.raw = serde_json::json!(response.body).to_string().into();
+        response.status = 200;
+        Ok(response)
+    }
+}

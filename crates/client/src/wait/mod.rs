@@ -1,0 +1,250 @@
+//! Requests that wait in the queue for a write set.
+//!
+//! A short wait is one blocking request, which is the fastest way to receive a lease. Any other is queued with an
+//! immediate response, and keeps its position through the [batched polls](poller) of its credential. If the position
+//! is lost anyway, or the cluster limits a wait to five minutes, the client asks again for the time that is left.
+mod assignment;
+mod created_runs;
+mod lease;
+mod poller;
+
+pub(crate) use created_runs::CreatedRuns;
+pub(crate) use lease::Acquired;
+pub(crate) use poller::Poller;
+
+use crate::{call::Call, client::Client, error::Error, response::Reply};
+use poller::PollOutcome;
+use ringfence_protocol::{
+    ErrorCode, LeaseId, Problem, RunId,
+    api::{self, PollLeases, PolledLease, PolledLeases},
+    idempotency::IdempotencyKey,
+    problem::EndReason,
+};
+use std::{convert::Infallible, fmt, future::pending, sync::Arc, time::Duration};
+use tokio::{
+    sync::{SemaphorePermit, watch},
+    time::{Instant, sleep, timeout_at},
+};
+
+const MAX_WAIT: Duration = Duration::from_millis(api::MAX_WAIT_MS);
+/// The longest wait that every release accepts.
+const MAX_BLOCKING_WAIT: Duration = Duration::from_secs(300);
+/// Pause before a request joins the queue again.
+const REQUEUE_DELAY: Duration = Duration::from_millis(100);
+/// A wait that ends within this time is not reported.
+const FIRST_REPORT: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The status of a request that was queued.
+const QUEUED: u16 = 202;
+
+type Report = dyn Fn(Option<&PolledLease>) + Send + Sync;
+
+/// The function that receives the state of a client's waiters.
+#[derive(Clone)]
+pub(crate) struct WaitObserver(Arc<Report>);
+
+impl fmt::Debug for WaitObserver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WaitObserver")
+    }
+}
+
+impl Client {
+    /// Returns a clone that calls `report` every few seconds while it waits, with the waiter's position and blocker.
+    /// The argument is `None` if no node has described them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_wait_observer(&self, report: impl Fn(Option<&PolledLease>) + Send + Sync + 'static) -> Self {
+        let mut client = self.clone();
+        client.wait_observer = Some(WaitObserver(Arc::new(report)));
+        client
+    }
+
+    /// Returns a permit if the wait may be one blocking request. That has no lease ID to describe to an observer.
+    fn blocking_permit(&self, wait: Duration) -> Option<SemaphorePermit<'_>> {
+        if wait > MAX_BLOCKING_WAIT || self.wait_observer.is_some() {
+            return None;
+        }
+        self.poller.blocking.try_acquire().ok()
+    }
+}
+
+fn clamped(wait_ms: Option<u64>) -> Duration {
+    Duration::from_millis(wait_ms.unwrap_or(0)).min(MAX_WAIT)
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn concerns_field(error: &Error, code: ErrorCode, field: &str) -> bool {
+    error.problem().is_some_and(|problem| problem.error == code && problem.field.as_deref() == Some(field))
+}
+
+/// Replaces a released node's message, which would suggest a misspelled field.
+fn explain_missing_pools(mut error: Error) -> Error {
+    if concerns_field(&error, ErrorCode::UnknownField, "pool")
+        && let Error::Refused { problem, .. } = &mut error
+    {
+        "this node does not support pools; upgrade all nodes of the cluster".clone_into(&mut problem.detail);
+    }
+    error
+}
+
+/// Reports a failure after a request was queued, when its write set may be granted.
+fn in_doubt(key: Option<&IdempotencyKey>, error: &Error) -> Error {
+    let (tries, last) = if let Error::Unreachable { tries, last } | Error::Unknown { tries, last, .. } = error
+    {
+        (*tries, last.clone())
+    } else {
+        (1, error.to_string())
+    };
+    Error::Unknown { key: key.cloned(), tries, last }
+}
+
+const fn refused(problem: Box<Problem>) -> Error {
+    Error::Refused { problem, unanswered: None }
+}
+
+/// Returns whether a node may accept the same request later.
+fn is_transient(error: &Error) -> bool {
+    let status = match error {
+        Error::Refused { problem, .. } => problem.status,
+        Error::Unreadable { status, .. } => *status,
+        Error::Unreachable { .. } | Error::Unknown { .. } => return true,
+        Error::TooLate { .. } | Error::Invalid(_) => return false,
+    };
+    status == 429 || status >= 500
+}
+
+/// One caller's polled wait, which can take several requests.
+struct Wait<'a> {
+    client: &'a Client,
+    until: Instant,
+    /// The waiter of the current request, once that is queued.
+    waiter: watch::Sender<Option<LeaseId>>,
+}
+
+/// The response to a request for a write set.
+struct Submitted {
+    reply: Reply,
+    /// The same request without its preferences. Sending it continues the wait, as a blocking request.
+    blocking: Call,
+}
+
+impl<'a> Wait<'a> {
+    fn new(client: &'a Client, limit: Duration) -> Self {
+        Self { client, until: Instant::now() + limit, waiter: watch::Sender::new(None) }
+    }
+
+    fn left(&self) -> Duration {
+        self.until.saturating_duration_since(Instant::now())
+    }
+
+    fn waiter(&self) -> Option<LeaseId> {
+        *self.waiter.borrow()
+    }
+
+    /// Sends the request that `call` builds for a wait of `limit`, or for the most that an older cluster accepts.
+    async fn submit(
+        &self,
+        mut limit: Duration,
+        call: impl Fn(Duration) -> Call,
+        prefer: fn(Call) -> Call,
+    ) -> Result<Submitted, Error> {
+        self.waiter.send_replace(None);
+        loop {
+            let blocking = call(limit).waiting(limit);
+            match self.client.exchange(prefer(blocking.clone())).await {
+                Err(error)
+                    if limit > MAX_BLOCKING_WAIT
+                        && concerns_field(&error, ErrorCode::InvalidField, "wait_ms") =>
+                {
+                    tracing::debug!(
+                        "the cluster has no long waits; the request will join the queue repeatedly"
+                    );
+                    limit = MAX_BLOCKING_WAIT;
+                }
+                reply => return reply.map(|reply| Submitted { reply, blocking }),
+            }
+        }
+    }
+
+    /// Waits until a queued request is granted. Returns the response to `blocking`, if that had to replace the polls.
+    async fn follow(
+        &self,
+        lease: LeaseId,
+        run: RunId,
+        blocking: Call,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Option<Reply>, Error> {
+        self.waiter.send_replace(Some(lease));
+        // The creator's token polls for all its runs together.
+        let creator = self.client.as_creator_of(run);
+        let polled = poller::poll_until_settled(creator.as_ref().unwrap_or(self.client), lease);
+        let outcome = match timeout_at(self.until + self.client.deadline, polled).await {
+            Ok(outcome) => outcome,
+            Err(_) => self.final_outcome(lease).await.map_err(|error| in_doubt(key, &error))?,
+        };
+
+        match outcome {
+            PollOutcome::Held => Ok(None),
+            PollOutcome::Ended(problem) => Err(refused(problem)),
+            PollOutcome::Unsupported => {
+                let left = self.left().max(REQUEUE_DELAY);
+                self.client.exchange(blocking.waiting(left)).await.map(Some)
+            }
+        }
+    }
+
+    /// Ends a wait that the cluster has not ended in time. Its clock stops while it has no leader.
+    async fn final_outcome(&self, lease: LeaseId) -> Result<PollOutcome, Error> {
+        let described = self.describe(lease).await?;
+        Ok(described.as_ref().and_then(PollOutcome::of).unwrap_or_else(|| {
+            let detail = "the write set did not become free in time; retry with a longer wait";
+            let mut problem = Problem::new(ErrorCode::WriteSetConflict, detail);
+            problem.queue_position = described.as_ref().and_then(|polled| polled.queue_position);
+            PollOutcome::Ended(Box::new(problem))
+        }))
+    }
+
+    /// Returns whether a queued request has lost its position, or its grant has expired unseen.
+    fn has_lost_position(&self, error: &Error) -> bool {
+        let is_lost = |problem: &Problem| {
+            problem.error == ErrorCode::WriteSetConflict
+                || (problem.error == ErrorCode::LeaseEnded && problem.reason == Some(EndReason::Expired))
+        };
+        self.waiter().is_some() && error.problem().is_some_and(is_lost)
+    }
+
+    /// Pauses before another request, and returns its wait. Returns `None` if the time is up.
+    async fn next_limit(&self) -> Option<Duration> {
+        let limit = self.left().checked_sub(REQUEUE_DELAY).filter(|limit| *limit >= REQUEUE_DELAY)?;
+        tracing::debug!(?limit, "the request has left the queue, and joins it again");
+        sleep(REQUEUE_DELAY).await;
+        Some(limit)
+    }
+
+    async fn describe(&self, lease: LeaseId) -> Result<Option<PolledLease>, Error> {
+        let mut body = PollLeases::new(vec![lease], 0);
+        body.describe = true;
+        let polled = self.client.ask::<PolledLeases>(Call::read_only_post(poller::PATH, &body)).await?;
+        Ok(polled.body.results.into_iter().next())
+    }
+
+    /// Reports to the client's observer, if it has one.
+    async fn report(&self) -> Infallible {
+        let Some(WaitObserver(report)) = &self.client.wait_observer else { return pending().await };
+        sleep(FIRST_REPORT).await;
+        loop {
+            let described = match self.waiter() {
+                Some(lease) => self.describe(lease).await.ok().flatten(),
+                None => None,
+            };
+            if described.as_ref().and_then(PollOutcome::of).is_none() {
+                report(described.as_ref());
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+}
