@@ -26,7 +26,7 @@ const fn default_true() -> bool {
 }
 
 /// A unit of work to schedule.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Job {
@@ -34,6 +34,52 @@ pub struct Job {
     pub name: JobName,
     /// Scopes that the job writes or depends on: at most 256 non-overlapping entries.
     pub write_set: Vec<JobEntry>,
+}
+
+const NO_POOLS: &str = "a plan cannot have a pool, because its member is chosen only when the job is granted; name one \
+    member in `write_set`, or assign the job with a wait";
+
+/// Differs from the derived implementation only in its error for a pool, which is valid in an assignment.
+impl<'de> Deserialize<'de> for Job {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        const FIELDS: &[&str] = &["name", "write_set"];
+        struct Visitor;
+
+        impl<'de> de::Visitor<'de> for Visitor {
+            type Value = Job;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a job")
+            }
+
+            fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<Job, A::Error> {
+                let (mut name, mut write_set) = (None, None);
+                while let Some(field) = fields.next_key::<String>()? {
+                    match field.as_str() {
+                        "name" if name.is_none() => name = Some(fields.next_value()?),
+                        "write_set" if write_set.is_none() => write_set = Some(fields.next_value()?),
+                        "name" => return Err(de::Error::duplicate_field("name")),
+                        "write_set" => return Err(de::Error::duplicate_field("write_set")),
+                        "pool" | "one_of" => return Err(de::Error::custom(NO_POOLS)),
+                        other => return Err(de::Error::unknown_field(other, FIELDS)),
+                    }
+                }
+                let missing = <A::Error as de::Error>::missing_field;
+                Ok(Job {
+                    name: name.ok_or_else(|| missing("name"))?,
+                    write_set: write_set.ok_or_else(|| missing("write_set"))?,
+                })
+            }
+
+            fn visit_seq<A: de::SeqAccess<'de>>(self, fields: A) -> Result<Job, A::Error> {
+                let (name, write_set) =
+                    Deserialize::deserialize(de::value::SeqAccessDeserializer::new(fields))?;
+                Ok(Job { name, write_set })
+            }
+        }
+
+        deserializer.deserialize_struct("Job", FIELDS, Visitor)
+    }
 }
 
 /// One entry of a job's write set.
@@ -303,6 +349,19 @@ mod tests {
         ] {
             assert_eq!(entry(bad), Err((code, Some(field.into()))), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_pool_is_refused_with_the_reason() {
+        let refusal =
+            |job: &str| json::from_slice::<Plan>(format!(r#"{{"jobs":[{job}]}}"#).as_bytes()).unwrap_err();
+        let pool = refusal(r#"{"name":"a","pool":[{"scope":"a/b","mode":"exclusive"}]}"#);
+        assert_eq!((pool.error, pool.field.as_deref()), (ErrorCode::InvalidField, Some("jobs[0]")));
+        assert!(pool.detail.contains("cannot have a pool"), "{}", pool.detail);
+
+        let other = refusal(r#"{"name":"a","write_set":[],"poll":[]}"#);
+        assert_eq!((other.error, other.field.as_deref()), (ErrorCode::UnknownField, Some("jobs[0].poll")));
+        assert_eq!(refusal(r#"{"name":"a"}"#).field.as_deref(), Some("jobs[0].write_set"));
     }
 
     #[test]
