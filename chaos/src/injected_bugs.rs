@@ -41,11 +41,12 @@ const fn bug_case(
 }
 
 /// All test cases. The fastest come first and are part of the smoke suite.
-const BUG_CASES: [BugCase; 11] = [
+const BUG_CASES: [BugCase; 12] = [
     bug_case(Bug::QueueOvertaking.name(), &[Fault::LostResponses], 8, "no-overtaking"),
     bug_case(Bug::FenceFromRows.name(), &[Fault::LostResponses], 8, "fences-grow"),
     bug_case(Bug::UnconfirmedReads.name(), &[Fault::CutLeader], 12, "fresh-reads"),
     bug_case(Bug::MarksOutsideTransaction.name(), &[Fault::LostResponses], 12, "target-order"),
+    bug_case(Bug::PoolMemberTwice.name(), &[Fault::LostResponses], 8, "no-overlap"),
     bug_case(JOB_BUG, &[Fault::LostResponses], 12, "whole-jobs"),
     bug_case(Bug::SecondExecutor.name(), &[Fault::LostResponses], 15, "one-execution"),
     bug_case(Bug::GuardChecksWrittenScopeOnly.name(), &[Fault::LostResponses], 20, "target-order"),

@@ -135,6 +135,7 @@ impl HistoryBuilder {
             key: key.to_owned(),
             run: RunId::from_bits(1),
             write_set,
+            pool: Vec::new(),
             ttl_ms: 1000,
             wait_ms: 0,
         };

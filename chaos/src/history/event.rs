@@ -165,6 +165,9 @@ pub struct LeaseRequest {
     /// The requested write set. Includes a marker resource unique to the key, which links a grant in the log
     /// to this request.
     pub write_set: Vec<WriteSetEntry>,
+    /// The scopes of which the request needs any one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool: Vec<WriteSetEntry>,
     /// Lease TTL, in milliseconds.
     pub ttl_ms: u64,
     /// Maximum time in the wait queue, in milliseconds.

@@ -8,7 +8,8 @@ use rand::{RngExt, rngs::SmallRng};
 use ringfence_client::{ApiResponse, Client, Error, fresh_key};
 use ringfence_protocol::{
     ErrorCode, Fence, Mode, ResourceId, RunId, Scope,
-    body::{AcquireLease, Actions, Lease, LeaseState, RenewLease, WriteSetEntry},
+    api::AcquireLease,
+    body::{Actions, Lease, LeaseState, RenewLease, WriteSetEntry},
     idempotency::IdempotencyKey,
     problem::Applied,
 };
@@ -114,7 +115,7 @@ impl Agent {
         // This marker entry identifies the request's grant in the log.
         let mark = entry(&format!("key/{key}"), Mode::Optimistic);
         let write_set = write_set.into_iter().chain([mark]).collect();
-        Some(LeaseRequest { key, run, write_set, ttl_ms, wait_ms })
+        Some(LeaseRequest { key, run, write_set, pool: Vec::new(), ttl_ms, wait_ms })
     }
 
     /// Acquires a lease. Passing the same request again retries it, which only the same run can do because
@@ -125,19 +126,12 @@ impl Agent {
             return None;
         }
         let op = self.record_invocation(Invocation::Acquire(spec.clone()));
-        let body = AcquireLease {
-            run: None,
-            write_set: spec.write_set.clone(),
-            ttl_ms: Some(spec.ttl_ms),
-            wait_ms: (spec.wait_ms > 0).then_some(spec.wait_ms),
-            max_hold_ms: None,
-            stall_ms: None,
-            lock_delay_ms: None,
-            purpose: None,
-            break_glass: None,
-        };
+        let mut body = AcquireLease::new(spec.write_set.clone());
+        body.pool.clone_from(&spec.pool);
+        body.ttl_ms = Some(spec.ttl_ms);
+        body.wait_ms = (spec.wait_ms > 0).then_some(spec.wait_ms);
         let key = IdempotencyKey::from_text(&spec.key).ok();
-        let response = client.acquire(&body, key).await;
+        let response = client.acquire_v2(&body, key).await;
         let held = response.as_ref().ok().and_then(|response| held(&response.body));
         self.complete(op, &response, lease_outcome);
         held

@@ -1,4 +1,4 @@
-//! Lease workloads: mutual exclusion, scope trees, renewal, queueing and stale holders.
+//! Lease workloads: mutual exclusion, scope trees, renewal, queueing, pools and stale holders.
 use super::agent::{Agent, HeldLease, entry};
 use crate::wire::ClientFaults;
 use rand::RngExt;
@@ -115,6 +115,27 @@ pub(super) async fn queue(mut agent: Agent) {
             release_or_crash(&mut agent, &held, 0.97).await;
         }
         agent.pause(1, 30).await;
+    }
+}
+
+const MEMBERS: [&str; 2] = ["pool/a", "pool/b"];
+
+/// Queues for any member of a pool, and sometimes for a certain one. Until an upgrade is complete, the cluster
+/// refuses the pool, and only the second kind of request is granted.
+pub(super) async fn pools(mut agent: Agent) {
+    while !agent.should_stop() {
+        let (fixed, pool) = if agent.random.random_bool(0.2) {
+            (vec![entry(agent.one_of(&MEMBERS), Mode::Exclusive)], Vec::new())
+        } else {
+            (Vec::new(), MEMBERS.iter().map(|member| entry(member, Mode::Exclusive)).collect())
+        };
+        let Some(mut spec) = agent.lease_request(fixed, TTL_MS, 2000).await else { return };
+        spec.pool = pool;
+        if let Some(held) = agent.acquire(&spec).await {
+            agent.pause(30, 150).await;
+            release_or_crash(&mut agent, &held, 0.97).await;
+        }
+        agent.pause(10, 60).await;
     }
 }
 
