@@ -441,7 +441,7 @@ impl Tools {
             }
         }
         open.retain(is_unfinished);
-        match self.agent.client().run(self.run).await {
+        match self.agent.client().api().run(self.run).await {
             Ok(run) => ToolResponse::of("run", &run.body).with("not_over", &open).into(),
             Err(error) => ToolResponse::from_error(&error).with("not_over", &open).into(),
         }

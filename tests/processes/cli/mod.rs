@@ -8,6 +8,7 @@ mod deployment;
 mod ends;
 mod examples;
 mod exec;
+mod long_waits;
 #[cfg(feature = "mcp")]
 mod mcp;
 mod operations;

@@ -1,4 +1,5 @@
 //! `ringfence job`: assigns, continues, inspects, resolves and cancels jobs.
+use super::wait_notice;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
@@ -30,21 +31,25 @@ pub(crate) enum JobCommand {
         /// Name of the job, which you use for no other work.
         job: Reason,
         /// Scope that the job writes; may be repeated. MODE is `exclusive` (default), `shared` or `optimistic`.
-        #[arg(long = "scope", required = true, value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = scope::entry)]
+        #[arg(long = "scope", required_unless_present = "pool", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = scope::entry)]
         scopes: Vec<WriteSetEntry>,
+        /// Member of a pool, of which the first free one is reserved too; may be repeated, in order of preference. The
+        /// job's command finds it in RINGFENCE_CHOSEN.
+        #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = scope::entry)]
+        pool: Vec<WriteSetEntry>,
         /// Name of another orchestrator token that may take the job; may be repeated. A final `*` matches any rest.
         #[arg(long = "worker", value_name = "NAME")]
         workers: Vec<String>,
         /// Scope that a worker may use, which must include the write set; may be repeated. Default: it may read any.
         #[arg(long, value_name = "SCOPE", value_parser = explained::<Scope>)]
         allow: Vec<Scope>,
-        /// Time to wait for the write set, in milliseconds. Default: 0 (do not wait).
+        /// Time to wait for the write set, in milliseconds, up to 30 days. Default: 0 (do not wait).
         #[arg(long)]
         wait_ms: Option<u64>,
         /// Time without a worker after which the job expires, in milliseconds. Default: 10 min.
         #[arg(long)]
         expires_in_ms: Option<u64>,
-        /// Time for the job with all its attempts, in milliseconds. Default: 1 day.
+        /// Time for the job with all its attempts, from the reservation of its write set, in milliseconds. Default: 1 day.
         #[arg(long)]
         lifetime_ms: Option<u64>,
         /// Reopen a job that has finished or was canceled, and let it repeat the writes that a database restore has lost.
@@ -57,7 +62,7 @@ pub(crate) enum JobCommand {
     Continue {
         /// Name or ID of the job.
         job: Reason,
-        /// Time to wait for the write set, in milliseconds. Default: 0 (do not wait).
+        /// Time to wait for the write set, in milliseconds, up to 30 days. Default: 0 (do not wait).
         #[arg(long)]
         wait_ms: Option<u64>,
     },
@@ -120,14 +125,25 @@ pub(crate) async fn run(
     } else {
         target.client(Role::Orchestrator)?
     };
+    let client = wait_notice::reporting(&client, "the job's write set");
     match command {
-        JobCommand::Assign { job, scopes, workers, allow, wait_ms, expires_in_ms, lifetime_ms, redo } => {
-            scope::note_parents(scopes.iter().map(|entry| &entry.scope));
+        JobCommand::Assign {
+            job,
+            scopes,
+            pool,
+            workers,
+            allow,
+            wait_ms,
+            expires_in_ms,
+            lifetime_ms,
+            redo,
+        } => {
+            scope::note_parents(scopes.iter().chain(&pool).map(|entry| &entry.scope));
             let mut request = CreateAssignment::new(job, scopes);
             (request.workers, request.allow) = (workers, (!allow.is_empty()).then_some(allow));
             (request.wait_ms, request.expires_in_ms, request.lifetime_ms) =
                 (wait_ms, expires_in_ms, lifetime_ms);
-            request.redo = redo;
+            (request.pool, request.redo) = (pool, redo);
 
             let assignment = client.assign_job(&request).await?.body;
             print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)

@@ -2,6 +2,7 @@
 use super::{
     exec::{self, args::LeaseExecArgs},
     terms::Terms,
+    wait_notice,
 };
 use crate::shared::{
     connection::ConnectionArgs,
@@ -36,8 +37,11 @@ pub(crate) enum LeaseCommand {
     Acquire {
         /// Scope to lease; may be repeated. MODE is `exclusive` (default), `shared` or `optimistic`. ACTIONS
         /// is a comma-separated list.
-        #[arg(long = "scope", value_name = "SCOPE[:MODE][=ACTIONS]", required = true, value_parser = entry)]
+        #[arg(long = "scope", value_name = "SCOPE[:MODE][=ACTIONS]", required_unless_present = "pool", value_parser = entry)]
         scopes: Vec<WriteSetEntry>,
+        /// Member of a pool, of which the first free one is leased too; may be repeated, in order of preference.
+        #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry, conflicts_with = "break_glass")]
+        pool: Vec<WriteSetEntry>,
         /// ID of the run that will hold the lease. Not needed with a run credential.
         #[arg(long)]
         run: Option<RunId>,
@@ -111,10 +115,10 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Orchestrator);
     match command {
-        LeaseCommand::Acquire { scopes, run, terms, break_glass, key } => {
+        LeaseCommand::Acquire { scopes, pool, run, terms, break_glass, key } => {
             let role = if break_glass.is_some() { Role::Admin } else { Role::Orchestrator };
             let key = key.get()?.unwrap_or_else(fresh_key);
-            let mut body = terms.to_request(run, scopes, break_glass);
+            let mut body = terms.to_request(run, scopes, pool, break_glass);
             if body.break_glass.is_some() {
                 body.ttl_ms.get_or_insert(BREAK_GLASS_TTL_MS);
             }
@@ -155,6 +159,7 @@ async fn acquire(
     how: Output,
 ) -> Result<ExitCode, Failure> {
     let mut signals = crate::shared::signals::listen()?;
+    let client = wait_notice::reporting(client, "the lease");
     let api = client.api();
     let signal = tokio::select! {
         signal = signals.next() => signal,
@@ -164,9 +169,14 @@ async fn acquire(
             return show(how, &response);
         }
     };
+    let cancel = async {
+        // A request that has joined the queue again has another key, which the client cancels in the background.
+        client.settled().await;
+        client.cancel(&key, body.run).await
+    };
     tokio::select! {
         _ = signals.next() => {}
-        cancelled = client.cancel(&key, body.run) => {
+        cancelled = cancel => {
             cancelled?;
         }
     }

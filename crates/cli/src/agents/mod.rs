@@ -15,5 +15,6 @@ mod run_file;
 mod run_undo;
 pub(crate) mod terms;
 mod undo_report;
+mod wait_notice;
 pub(crate) mod watch;
 mod writer;

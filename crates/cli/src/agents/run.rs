@@ -1,4 +1,4 @@
-//! `ringfence run`: creates, inspects and ends runs.
+//! `ringfence run`: creates, inspects, extends and ends runs.
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
@@ -15,7 +15,7 @@ use ringfence_protocol::{
     jws,
     name::LabelKey,
 };
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 /// Manage runs: executions of an agent or job, each with its own credential.
 #[derive(Debug, Subcommand)]
@@ -80,6 +80,20 @@ pub(crate) enum RunCommand {
         /// ID of a run that you created. Not needed with a run credential.
         #[arg(long)]
         run: Option<RunId>,
+    },
+    /// Extend the lifetime of a run or a job, to at most 30 days after its creation.
+    ///
+    /// This needs the token of its creator or an admin. A run that has ended cannot be extended.
+    #[command(after_help = "Example:
+  ringfence run extend run_… --by 1h")]
+    Extend {
+        /// ID of the run or the job to extend.
+        run: RunId,
+        /// Time to add to the lifetime, in milliseconds.
+        #[arg(long)]
+        by_ms: u64,
+        #[command(flatten)]
+        key: Key,
     },
     /// End a run and its leases.
     End {
@@ -168,6 +182,9 @@ pub(crate) async fn run(
                 .await?;
             crate::shared::output::note(&note);
             show(how, &accepted)
+        }
+        RunCommand::Extend { run, by_ms, key } => {
+            show(how, &client()?.api().extend_run(run, Duration::from_millis(by_ms), key.get()?).await?)
         }
         RunCommand::End { run, reason, key } => {
             show(how, &client()?.api().end_run(run, reason, key.get()?).await?)

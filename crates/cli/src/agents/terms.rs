@@ -12,7 +12,7 @@ pub(crate) struct Terms {
     /// Time until the lease expires unless renewed, in milliseconds. Default: 10 s.
     #[arg(long)]
     ttl_ms: Option<u64>,
-    /// Time to wait in the queue on a conflict, in milliseconds. Default: 0 (do not wait).
+    /// Time to wait in the queue on a conflict, in milliseconds, up to 30 days. Default: 0 (do not wait).
     #[arg(long)]
     wait_ms: Option<u64>,
     /// Maximum time the lease can be held, including renewals, in milliseconds. Default: unlimited.
@@ -36,10 +36,12 @@ impl Terms {
         &self,
         run: Option<RunId>,
         write_set: Vec<WriteSetEntry>,
+        pool: Vec<WriteSetEntry>,
         break_glass: Option<Reason>,
     ) -> AcquireLease {
-        crate::shared::input::scope::note_parents(write_set.iter().map(|entry| &entry.scope));
+        crate::shared::input::scope::note_parents(write_set.iter().chain(&pool).map(|entry| &entry.scope));
         let mut request = AcquireLease::new(write_set);
+        request.pool = pool;
         request.run = run;
         request.ttl_ms = self.ttl_ms;
         request.wait_ms = self.wait_ms;

@@ -118,6 +118,10 @@ fn line(event: &WatchEvent) -> String {
 }
 
 fn scopes(write_set: &[WriteSetEntry]) -> String {
+    // A waiter can have only a pool.
+    if write_set.is_empty() {
+        return "-".to_owned();
+    }
     let texts: Vec<_> = write_set.iter().map(|entry| format!("{}:{}", entry.scope, entry.mode)).collect();
     texts.join(" ")
 }

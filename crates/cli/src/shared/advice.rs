@@ -89,11 +89,17 @@ impl Options {
         CURRENT.get_or_init(Self::default)
     }
 
+    /// Returns whether the user gave a long option.
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.0.get(name) == Some(&true)
+    }
+
     /// Returns the option that sets a field, and whether it was given.
     fn option(&self, field: &str) -> Option<(String, bool)> {
         let name = field.split(['.', '[']).next()?.to_ascii_lowercase().replace('_', "-");
         let names = match name.as_str() {
             "write-set" => ["scope", "lease"],
+            "pool" => ["one-of"; 2],
             "last-event-id" => ["after"; 2],
             name => [name, name.trim_end_matches('s')],
         };

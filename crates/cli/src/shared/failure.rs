@@ -180,6 +180,11 @@ impl Failure {
     fn next(&self, repeat: RetryMode) -> Option<String> {
         match self {
             Self::Call(error) => next_step(error, repeat),
+            Self::Lost { lost: Lost::LimitReached, .. } if !Options::current().is_given("max-hold-ms") => Some(
+                "the run or job has reached the end of its lifetime; check what was written, and retry with a \
+                 longer --lifetime, or use `ringfence run extend` in time"
+                    .to_owned(),
+            ),
             Self::Lost { lease, .. } => Some(format!(
                 "run `ringfence lease show {lease}` to see when the lease ended, and check what \
                  was written before you retry"

@@ -149,6 +149,15 @@ impl Rows for Run {
     }
 }
 
+/// Formats a lease's write set, and its pool while it waits.
+fn requested_scopes(lease: &Lease) -> String {
+    let fixed = write_set(&lease.write_set);
+    if lease.pool.is_empty() {
+        return if fixed.is_empty() { "-".to_owned() } else { fixed };
+    }
+    format!("{fixed} one-of({})", write_set(&lease.pool)).trim_start().to_owned()
+}
+
 fn lease_row(lease: &Lease) -> Vec<String> {
     vec![
         lease.id.to_string(),
@@ -157,7 +166,7 @@ fn lease_row(lease: &Lease) -> Vec<String> {
         optional(lease.queue_position.as_ref()),
         optional(lease.fence.as_ref()),
         lease.expires_in_ms.to_string(),
-        write_set(&lease.write_set),
+        requested_scopes(lease),
         optional(lease.purpose.as_ref()),
     ]
 }
@@ -176,8 +185,9 @@ impl Rows for Lease {
             let (scope, lease, run, ended) = (&previous.scope, previous.lease, previous.run, previous.ended);
             format!("note: the previous holder of {scope}, {run}, did not release {lease}: {ended}")
         });
+        let chosen = self.chosen.iter().map(|member| format!("chosen: {member}"));
         let lines: Vec<String> =
-            previous.chain(self.grant.iter().map(|grant| format!("grant: {grant}"))).collect();
+            previous.chain(chosen).chain(self.grant.iter().map(|grant| format!("grant: {grant}"))).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 }

@@ -31,6 +31,7 @@ pub(crate) struct Job {
     /// Whether the command gets the run's credential even if the caller already had it.
     pub(super) passes_credential: bool,
     pub(super) scopes: Vec<WriteSetEntry>,
+    pub(super) pool: Vec<WriteSetEntry>,
     pub(super) terms: Terms,
     pub(super) agent: Option<Reason>,
     pub(super) keeps_ssh: bool,
@@ -127,7 +128,7 @@ pub(crate) struct ExecArgs {
 ///
 /// The command's environment has RINGFENCE_FENCE, RINGFENCE_LEASE, RINGFENCE_GRANT and RINGFENCE_GRANT_FILE;
 /// the file contains the latest grant. With --stall-ms, the command must write an increasing number to
-/// RINGFENCE_PROGRESS_FILE.
+/// RINGFENCE_PROGRESS_FILE. With --one-of, RINGFENCE_CHOSEN has the member that was leased.
 ///
 /// This takes a lease, and does not ask for approval. If policy requires approval for a leased action, a
 /// warning is printed and the command still runs; only a guarded service or the gateway enforces that rule.
@@ -153,8 +154,11 @@ The command receives that run's credential in RINGFENCE_TOKEN instead of the orc
 pub(crate) struct LeaseExecArgs {
     /// Scope to lease; may be repeated. MODE is `exclusive` (default), `shared` or `optimistic`. ACTIONS is a
     /// comma-separated list.
-    #[arg(long = "scope", value_name = "SCOPE[:MODE][=ACTIONS]", required = true, value_parser = entry)]
+    #[arg(long = "scope", value_name = "SCOPE[:MODE][=ACTIONS]", required_unless_present = "pool", value_parser = entry)]
     scopes: Vec<WriteSetEntry>,
+    /// Member of a pool, of which the first free one is leased too; may be repeated, in order of preference.
+    #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry)]
+    pool: Vec<WriteSetEntry>,
     #[command(flatten)]
     terms: Terms,
     /// ID of the run that will hold the lease. Not needed with a run credential.
@@ -173,9 +177,11 @@ fn entry_with_action(text: &str) -> Result<(WriteSetEntry, Option<Action>), Stri
 }
 
 impl From<LeaseExecArgs> for Job {
-    fn from(LeaseExecArgs { scopes, terms, run, command }: LeaseExecArgs) -> Self {
-        let (name, allow) =
-            (Reason::shortened("lease exec"), scopes.iter().map(|it| it.scope.clone()).collect());
+    fn from(LeaseExecArgs { scopes, pool, terms, run, command }: LeaseExecArgs) -> Self {
+        let (name, allow) = (
+            Reason::shortened("lease exec"),
+            scopes.iter().chain(&pool).map(|it| it.scope.clone()).collect(),
+        );
         Self {
             name,
             allow,
@@ -186,6 +192,7 @@ impl From<LeaseExecArgs> for Job {
             retry: RetryOptions::default(),
             passes_credential: false,
             scopes,
+            pool,
             terms,
             agent: None,
             keeps_ssh: false,
@@ -308,6 +315,7 @@ impl ExecArgs {
             retry,
             passes_credential: true,
             scopes,
+            pool: Vec::new(),
             terms,
             confinement: confinement(confine, target, gateway.clone())?,
             gateway,

@@ -6,7 +6,7 @@ mod once;
 mod once_keys;
 mod supervision;
 
-use super::{own_run, terms::Terms};
+use super::{own_run, terms::Terms, wait_notice};
 use crate::shared::{
     advice::in_own_terms,
     connection::ConnectionArgs,
@@ -31,12 +31,12 @@ use ringfence_protocol::{
     api::{AssignedJob, Json, Operation},
 };
 
-use std::{convert::Infallible, mem, ops::ControlFlow, process::ExitCode, time::Duration};
+use std::{mem, ops::ControlFlow, process::ExitCode, time::Duration};
 use supervision::{Ended, Termination, margin};
 use tokio::time::sleep;
 
-/// Delay before reporting that the request is waiting for the lease.
-const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a signal does not interrupt the creation of the run.
+const RUN_CREATION_GRACE: Duration = Duration::from_secs(1);
 /// Polling interval while the run waits for admission.
 const ADMISSION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,7 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
     let run = tokio::select! {
         run = run => run?,
         // A run that is created at once is still ended, by the same signal later.
-        signal = sleep(WAIT_NOTICE_DELAY).then(|()| signals.next()) => return Ok(signal_exit_code(signal)),
+        signal = sleep(RUN_CREATION_GRACE).then(|()| signals.next()) => return Ok(signal_exit_code(signal)),
     };
     let own_run = run.as_ref().filter(|_| !job.joins).map(|run| run.id);
     let created = run.as_ref().map(|run| run.token.as_deref().unwrap_or_default());
@@ -126,7 +126,7 @@ fn keep_alive(job: &Job) -> KeepAlive {
 }
 
 fn hold(job: &Job) -> Result<Hold, Failure> {
-    let body = job.terms.to_request(job.run, job.scopes.clone(), None);
+    let body = job.terms.to_request(job.run, job.scopes.clone(), job.pool.clone(), None);
     Hold::of(body, keep_alive(job)).map_err(|error| Failure::Usage(in_own_terms(&error.to_string())))
 }
 
@@ -212,12 +212,9 @@ impl Session<'_> {
             }
         }
         let mut lease = None;
-        if !job.scopes.is_empty() {
-            let hold = hold(job)?;
-            lease = Some(tokio::select! {
-                lease = once_admitted(async || holder.hold(hold.clone()).await) => lease?,
-                never = report_waiting(&job.terms) => match never {},
-            });
+        if !(job.scopes.is_empty() && job.pool.is_empty()) {
+            let (hold, waiter) = (hold(job)?, wait_notice::reporting(holder, "the lease"));
+            lease = Some(once_admitted(async || waiter.hold(hold.clone()).await).await?);
         }
         Ok(ControlFlow::Continue(Ready { gateway, operation, lease }))
     }
@@ -338,14 +335,6 @@ const fn is_still_running(outcome: &Result<ExitCode, Failure>) -> bool {
     matches!(outcome, Err(Failure::GoesOn { .. }))
 }
 
-async fn report_waiting(terms: &Terms) -> Infallible {
-    if terms.waits() {
-        sleep(WAIT_NOTICE_DELAY).await;
-        output::note("note: waiting for the lease");
-    }
-    std::future::pending().await
-}
-
 async fn release_lease(lease: HeldLease) {
     let id = lease.id();
     if let Err(error) = lease.release().await {
@@ -366,6 +355,7 @@ fn lease_variables(
     Ok(vec![
         ("RINGFENCE_FENCE", Some(authority.fence.to_string().into())),
         ("RINGFENCE_LEASE", Some(authority.lease.to_string().into())),
+        ("RINGFENCE_CHOSEN", lease.chosen().map(|member| member.as_str().into())),
         ("RINGFENCE_GRANT", Some((&*authority.grant).into())),
         ("RINGFENCE_GRANT_FILE", Some(workspace.write(GRANT, &*authority.grant)?.into())),
         (
