@@ -43,8 +43,8 @@ pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 
 use handlers::{
     approvals, assignments, audit, cluster, cluster_health, gateway, health, jwks, leases, metrics, openapi,
-    operations, overview, plan, policies, problems, renewals, resources, runs, sessions, stream, tokens,
-    undo, verify,
+    operations, overview, plan, policies, polls, problems, renewals, resources, runs, sessions, stream,
+    tokens, undo, verify,
 };
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};

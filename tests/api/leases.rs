@@ -175,9 +175,13 @@ async fn overlapping_entries_and_out_of_range_numbers_are_rejected() {
         {"scope": "a/b/**", "mode": "shared"}, {"scope": "a/b/c", "mode": "exclusive"}]});
     assert_eq!(refused(overlapping).await, "write_set[1].scope");
     assert_eq!(refused(json!({"write_set": []})).await, "write_set");
-    for (field, value) in
-        [("ttl_ms", 999), ("ttl_ms", 3_600_001), ("wait_ms", 2_592_000_001_u64), ("stall_ms", 1), ("max_hold_ms", 1)]
-    {
+    for (field, value) in [
+        ("ttl_ms", 999),
+        ("ttl_ms", 3_600_001),
+        ("wait_ms", 2_592_000_001_u64),
+        ("stall_ms", 1),
+        ("max_hold_ms", 1),
+    ] {
         let mut body = lease_spec("a/b");
         body[field] = json!(value);
         assert_eq!(refused(body).await, field);

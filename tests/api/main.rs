@@ -26,6 +26,7 @@ mod open_routes;
 mod operations;
 mod plan;
 mod policies;
+mod polls;
 mod queue;
 mod quorum;
 mod rights;

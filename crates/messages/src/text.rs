@@ -4,7 +4,7 @@ use alloc::{
     string::{String, ToString},
 };
 use ringfence_protocol::{
-    LeaseId, OperationState, Reason, ResourceId,
+    LeaseId, OperationState, Reason, ResourceId, Scope,
     api::{ChangeOrigin, UnseenChange},
     api::{Conflict, LeaseState},
     problem::{WaitsFor, conflict_detail},
@@ -50,12 +50,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         }
         Refusal::CredentialRevoked => "the token or run was revoked; obtain a new credential".into(),
         Refusal::RunEnded(run) => format!("{run} has ended; create a new run"),
-        Refusal::ScopeTooBroad(scope) if scope.is_subtree() => format!(
-            "{scope} is too broad; use a scope with at least two segments, or lease it in optimistic mode"
-        ),
-        Refusal::ScopeTooBroad(scope) => {
-            format!("{scope} is too broad; use a scope with at least two segments, such as `locks/{scope}`")
-        }
+        Refusal::ScopeTooBroad(scope) => of_broad_scope(scope),
         Refusal::OutsideAllowance(scope) => {
             format!("{scope} is outside the run's `allow` list; use a run that allows it")
         }
@@ -107,6 +102,16 @@ pub fn of_refusal(refusal: &Refusal) -> String {
             of_conflict(conflicts.first(), *queue_position)
         }
         Refusal::Deadlock(cycle) => of_deadlock(cycle),
+    }
+}
+
+fn of_broad_scope(scope: &Scope) -> String {
+    if scope.is_subtree() {
+        format!(
+            "{scope} is too broad; use a scope with at least two segments, or lease it in optimistic mode"
+        )
+    } else {
+        format!("{scope} is too broad; use a scope with at least two segments, such as `locks/{scope}`")
     }
 }
 

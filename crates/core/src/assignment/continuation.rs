@@ -50,7 +50,7 @@ impl State {
         if self.level >= level::CONTINUATION {
             self.job_waits.remove(&id);
             self.jobs.update_history(id, |history| {
-                (history.options, history.pool, history.idle_attempts) = Default::default()
+                (history.options, history.pool, history.idle_attempts) = Default::default();
             });
         }
     }

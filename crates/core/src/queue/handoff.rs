@@ -122,6 +122,8 @@ impl State {
         };
         if let Some(member) = member {
             request.choose(member);
+            // Later waiters for the member now wait for this run.
+            apply.may_deadlock.push(waiter.run);
         }
         self.grant(waiter.run, request, waiter.key, apply);
     }

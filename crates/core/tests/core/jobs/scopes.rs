@@ -59,3 +59,25 @@ fn attempts_share_a_private_scope_that_a_later_job_reuses() {
     job.assign_collection("third", Mode::Optimistic).unwrap();
     assert!([first, second].contains(&job.private_scope()));
 }
+
+#[test]
+fn a_job_keeps_its_member_of_a_pool_in_the_archive() {
+    let mut job = Job::at_level(level::QUEUE);
+    let assign = |job: &mut Job, members: [&str; 2]| {
+        let pool = members.map(|member| entry(member, Mode::Exclusive)).to_vec().into();
+        let new =
+            NewAssignment { job: "deploy".parse().unwrap(), write_set: Vec::new(), pool, ..job.request() };
+        job.id = new.id;
+        let request = Box::new(AssignmentRequest::CreateStrict { new, redo: false });
+        job.ask_loaded(job.planner, None, RequestKind::Assignment(request))
+    };
+    assign(&mut job, ["staging/a", "staging/b"]).unwrap();
+    job.take(None).unwrap();
+    job.pause().unwrap();
+    job.tick(DAY_MS);
+    assert!(job.disk.iter().any(|part| part.view.as_ref().is_some_and(|view| view.id == job.id)));
+
+    assign(&mut job, ["staging/b", "staging/c"]).unwrap_err();
+    assign(&mut job, ["staging/b", "staging/a"]).unwrap();
+    assert_eq!(job.view().write_set, [entry("staging/a", Mode::Exclusive)]);
+}

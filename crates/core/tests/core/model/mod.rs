@@ -1,6 +1,7 @@
 //! A minimal reference model. It uses lists and full scans, and shares no logic with the code under test.
 mod operations;
 mod overlap;
+pub(crate) mod pools;
 mod queue;
 mod requests;
 mod upkeep;

@@ -2,13 +2,20 @@
 mod assignments;
 mod bounds;
 mod break_glass;
+mod day;
 mod deadlocks;
+mod extension;
 mod judged;
 mod keys;
 mod leaders;
 mod lifetimes;
 mod lock_delay;
+mod long_waits;
 mod order;
+mod pool_histories;
+mod pools;
+mod presence;
+mod support;
 
 use crate::world::{World, entry};
 use ringfence_core::{

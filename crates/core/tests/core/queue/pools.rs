@@ -1,0 +1,160 @@
+//! Requests for any one member of a pool.
+use super::{support::*, *};
+use ringfence_core::{AssignmentRequest, Continuation, State, level};
+use ringfence_protocol::ErrorCode;
+use serde_json::json;
+
+/// Returns a stage on which the first three runs hold the members.
+fn full_pool(runs: usize) -> (Stage, Vec<LeaseId>) {
+    let mut stage = current_stage(runs);
+    let holders = (0..3).map(|run| held(stage.any_of(run, &[], STAGING, 0).unwrap()).id).collect();
+    (stage, holders)
+}
+
+fn invalid_field(refusal: Refusal) -> String {
+    let Refusal::InvalidField { field, .. } = refusal else { panic!("{refusal:?}") };
+    field
+}
+
+#[test]
+fn a_request_gets_its_fixed_scopes_and_the_first_free_member() {
+    let mut stage = current_stage(2);
+    stage.holds(0, &["staging/a"], Terms::ttl(HOUR));
+    let lease = held(stage.any_of(1, &["repo/api"], STAGING, 0).unwrap());
+    assert_eq!((chosen(&lease), &lease.write_set), ("staging/b", &exclusive(&["repo/api", "staging/b"])));
+    assert_eq!(lease.pool, []);
+    assert_eq!(chosen(&stage.renew(1, lease.id, None).unwrap()), "staging/b");
+}
+
+#[test]
+fn a_full_pool_reports_the_holder_of_each_member() {
+    let (mut stage, holders) = full_pool(4);
+    let blockers = in_the_way(&stage.any_of(3, &[], STAGING, 0).unwrap_err());
+    assert_eq!(blockers, Vec::from_iter(holders.into_iter().map(|lease| (lease, LeaseState::Held))));
+}
+
+#[test]
+fn waiters_choose_in_order_of_arrival_also_after_a_snapshot() {
+    let (mut stage, holders) = full_pool(6);
+    let waiters = [3, 4, 5].map(|run| waiting(stage.any_of(run, &[], STAGING, HOUR).unwrap()));
+    assert_eq!(waiters.each_ref().map(|it| it.queue_position.unwrap()), [1, 2, 3]);
+    assert_eq!((&waiters[0].pool, waiters[0].write_set.len()), (&exclusive(STAGING), 0));
+    stage.world.state = State::from_bytes(&stage.world.state.to_bytes()).unwrap();
+
+    for (waiter, run) in waiters.iter().zip([2, 0, 1]) {
+        assert_eq!(granted(&stage.release(run, holders[run])), [waiter.id]);
+        assert_eq!(chosen(&stage.read(waiter.id)), STAGING[run]);
+    }
+    stage.world.state.check_invariants().unwrap();
+}
+
+#[test]
+fn a_waiter_reserves_its_fixed_scopes_but_no_member() {
+    let mut stage = current_stage(3);
+    stage.holds(0, &["repo/api"], Terms::ttl(HOUR));
+    let waiter = waiting(stage.any_of(1, &["repo/api", "repo/web"], STAGING, HOUR).unwrap()).id;
+    stage.holds(2, STAGING, Terms::ttl(HOUR));
+    assert_eq!(
+        in_the_way(&stage.refused(2, &["repo/web"], Terms::ttl(HOUR))),
+        [(waiter, LeaseState::Waiting)]
+    );
+}
+
+#[test]
+fn a_run_can_take_further_members_until_it_has_them_all() {
+    let mut stage = current_stage(1);
+    let shared: Vec<_> = STAGING.iter().map(|scope| entry(scope, Mode::Shared)).collect();
+    let mut take = || {
+        let request = stage.pool_request(&[], &shared, HOUR);
+        stage.world.ask(Actor::Run(stage.runs[0]), None, request).reply
+    };
+    for member in STAGING {
+        assert_eq!(chosen(&held(take().unwrap())), *member);
+    }
+    assert_eq!(take().unwrap_err().code(), ErrorCode::AlreadyHeld);
+}
+
+#[test]
+fn a_grant_of_a_member_that_closes_a_cycle_rejects_a_waiter() {
+    let mut stage = current_stage(3);
+    let holder = stage.holds(0, &["staging/a"], Terms::ttl(HOUR));
+    stage.holds(2, &["repo/api"], Terms::ttl(HOUR));
+    let of_pool = waiting(stage.any_of(1, &[], &["staging/a"], HOUR).unwrap()).id;
+    stage.waits(1, &["repo/api"], HOUR);
+    let fixed = stage.waits(2, &["staging/a"], HOUR);
+
+    let events = stage.release(0, holder.id);
+    assert_eq!((granted(&events), left(&events)), (vec![of_pool], vec![(fixed, WaitEnd::Deadlock)]));
+}
+
+#[test]
+fn every_member_must_be_valid_allowed_and_permitted() {
+    let mut stage = current_stage(1);
+    let mut field =
+        |fixed: &[&str], pool: &[&str]| invalid_field(stage.any_of(0, fixed, pool, 0).unwrap_err());
+    assert_eq!(field(&[], &[]), "write_set");
+    assert_eq!(field(&[], &["staging/a", "staging/a"]), "pool[1].scope");
+    assert_eq!(field(&["staging/a/**"], &["staging/b", "staging/a/db"]), "pool[1].scope");
+    assert_eq!(field(&[], &["staging/a", "ringfence-job/1"]), "write_set");
+    assert_eq!(stage.any_of(0, &[], &["staging/a", "b"], 0).unwrap_err().code(), ErrorCode::ScopeTooBroad);
+
+    let confined = RunId::from_bits(stage.world.id());
+    let create = crate::world::run_operation(confined, Some(&["staging/a"]), HOUR);
+    stage.world.ask(stage.planner, None, create).reply.unwrap();
+    stage.runs.push(confined);
+    assert_eq!(stage.any_of(1, &[], STAGING, 0).unwrap_err().code(), ErrorCode::OutsideAllowance);
+
+    stage.put_rule(0, &json!({"scope": "staging/c", "lease": "forbidden"}));
+    assert_eq!(stage.any_of(0, &[], STAGING, 0).unwrap_err().code(), ErrorCode::LeaseForbidden);
+    stage.any_of(0, &[], &STAGING[..2], 0).unwrap();
+}
+
+#[test]
+fn a_pool_needs_its_feature_level() {
+    let mut stage = stage(1);
+    stage.world.apply(Request::RaiseLevel(level::POSITIONS));
+    assert_eq!(stage.any_of(0, &[], STAGING, 0).unwrap_err().code(), ErrorCode::InvalidTransition);
+}
+
+#[test]
+fn a_job_keeps_its_member_from_its_first_attempt_and_waits_for_it_as_a_fixed_scope() {
+    let mut stage = current_stage(2);
+    let first = stage.holds(0, &["staging/a"], Terms::ttl(HOUR));
+    let job = stage.new_job("deploy", &[], STAGING, 0);
+    stage.assign_strict(&job).unwrap();
+    let attempt = stage.take_strict(job.id, 1000);
+    assert_eq!(chosen(&attempt), "staging/b");
+    assert!(stage.assign_strict(&job).unwrap().replayed);
+
+    stage.release(0, first.id);
+    stage.world.tick(1000);
+    let retry = stage.take_strict(job.id, 1000);
+    assert_eq!(chosen(&retry), "staging/b");
+    stage.job_request(Actor::Run(retry.run), AssignmentRequest::Pause(job.id)).unwrap();
+
+    let without = stage.new_job("deploy", &[], &["staging/a", "staging/c"], 0);
+    assert_eq!(invalid_field(stage.assign_strict(&without).unwrap_err()), "pool");
+
+    let holder = stage.holds(1, &["staging/b"], Terms::ttl(HOUR));
+    let next = stage.new_job("deploy", &[], &[], 0);
+    let continuation =
+        Continuation { assignment: job.id, id: next.id, reservation: next.reservation, wait_ms: HOUR };
+    let reservation =
+        waiting(stage.job_request(stage.planner, AssignmentRequest::Continue(continuation)).unwrap());
+    assert_eq!((reservation.write_set, reservation.pool), (exclusive(&["staging/b"]), Vec::new()));
+    stage.release(1, holder.id);
+    assert_eq!(chosen(&stage.take_strict(next.id, 1000)), "staging/b");
+}
+
+#[test]
+fn a_job_that_no_worker_has_taken_chooses_again_and_another_pool_is_another_assignment() {
+    let mut stage = current_stage(1);
+    let job = stage.new_job("deploy", &[], STAGING, 0);
+    stage.assign_strict(&job).unwrap();
+    let other = stage.new_job("deploy", &[], &STAGING[1..], 0);
+    assert_eq!(stage.assign_strict(&other).unwrap_err().code(), ErrorCode::FingerprintConflict);
+
+    stage.world.tick(600_000);
+    stage.assign_strict(&other).unwrap();
+    assert_eq!(chosen(&stage.take_strict(other.id, 1000)), "staging/b");
+}
