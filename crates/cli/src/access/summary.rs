@@ -2,6 +2,9 @@
 use crate::shared::{output::escape, show::columns};
 use ringfence_protocol::api::{ColumnChange, Json, RowChange, SummaryContent, TableChanges};
 
+/// Marks what the guard does not compare when the approved write runs.
+const UNBOUND: &str = " (can still differ)";
+
 /// Returns the table of changes, and what it leaves out.
 pub(super) fn describe(summary: &SummaryContent) -> String {
     let mut sections = vec![escape(&summary.title)];
@@ -18,6 +21,12 @@ pub(super) fn describe(summary: &SummaryContent) -> String {
         }
     }
 
+    if summary.binds_only_counts() {
+        sections.push(
+            "warning: all rows and values can still differ, because this service's guard is older than 0.1.9"
+                .to_owned(),
+        );
+    }
     if !summary.unprotected_tables.is_empty() {
         let tables = escape(&summary.unprotected_tables.join(", "));
         sections.push(format!(
@@ -34,30 +43,32 @@ fn counts(TableChanges { table, inserted, updated, deleted, .. }: &TableChanges)
 fn row(row: &RowChange) -> Vec<String> {
     let or_dash =
         |text: Option<String>| text.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned());
+    let unbound = if row.has_unbound_resource { UNBOUND } else { "" };
     let changed: Vec<_> = row.columns.iter().map(column).collect();
     vec![
         row.change.clone(),
         row.table.clone(),
-        or_dash(row.resource.clone()),
+        or_dash(row.resource.as_ref().map(|resource| format!("{resource}{unbound}"))),
         or_dash(row.name.as_ref().map(|name| serde_json::json!(name).to_string())),
         or_dash(Some(changed.join(", "))),
     ]
 }
 
 /// Values keep their quotes, so that one cannot pose as a further column or as `null`.
-fn column(ColumnChange { name, old, new, truncated, unbound, .. }: &ColumnChange) -> String {
+fn column(ColumnChange { name, old, new, truncated, is_unbound, .. }: &ColumnChange) -> String {
     let values: Vec<_> = [old, new].into_iter().flatten().map(Json::as_str).collect();
     if values.is_empty() {
         return format!("{name} (value not shown)");
     }
     let truncated = if *truncated { " (truncated)" } else { "" };
-    let unbound = if *unbound { " (can still differ)" } else { "" };
+    let unbound = if *is_unbound { UNBOUND } else { "" };
     format!("{name}: {}{truncated}{unbound}", values.join(" -> "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringfence_protocol::api::ChangeSummary;
     use serde_json::json;
 
     fn text(members: &serde_json::Value) -> String {
@@ -89,10 +100,19 @@ mod tests {
 
     #[test]
     fn only_a_value_that_is_not_bound_is_marked() {
-        let columns =
-            json!([{"name": "id", "new": "7", "unbound": true}, {"name": "account", "new": "DE11"}]);
-        let text = text(&json!({"rows": [{"table": "payout", "change": "inserted", "columns": columns}]}));
-        assert!(text.ends_with(r#"id: "7" (can still differ), account: "DE11""#), "{text}");
+        let columns = json!([{"name": "id", "new": "7"}, {"name": "account", "new": "DE11"}]);
+        let rows =
+            json!([{"table": "payout", "resource": "payout/7", "change": "inserted", "columns": columns}]);
+        let text = |seal: &str| {
+            let summary = json!({"title": "Pay", "tables": [], "rows": rows, "seal": seal});
+            describe(&serde_json::from_value::<ChangeSummary>(summary).unwrap().content())
+        };
+
+        let marked = text("p;c;;rows=a;unbound=0:r.0;mac");
+        assert!(marked.contains("payout/7 (can still differ)"), "{marked}");
+        assert!(marked.ends_with(r#"id: "7" (can still differ), account: "DE11""#), "{marked}");
+        assert!(!text("p;c;;rows=a;mac").contains("differ"));
+        assert!(text("p;c;;mac").contains("all rows and values can still differ"));
     }
 
     #[test]

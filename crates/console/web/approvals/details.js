@@ -40,6 +40,23 @@ function ExtentNotice({ approval, extent: { status, operation } }) {
   <//>`;
 }
 
+/**
+ * Shows the part of the effect that a summary or a gateway's view lacks: the fields that a rule shows, and the reason
+ * that a request is repeated.
+ * @param {Props} props
+ */
+function EffectNote({ approval: { effect, action, resource }, extent: { status, operation } }) {
+  if (!effect || status === "loading") return null;
+
+  const { further_actions: actions = [], covers } = operation;
+  const subject = [`${action} ${resource}`, ...actions].join(", as ");
+  const text = covers ? effect.replace(`; also covers ${covers.join(", ")}`, "") : effect;
+  if (text === subject) return null;
+
+  const note = text.startsWith(`${subject}; `) ? text.slice(`${subject}; `.length) : text;
+  return html`<p class="effect-note prose"><span class="label">Note</span><${Text} value=${note} /></p>`;
+}
+
 /** @param {{approval: any}} props */
 const ExactCommand = ({ approval: { command, steps, fingerprint } }) => html`<div>
   ${
@@ -58,7 +75,8 @@ function SummarizedApproval({ approval, extent }) {
       </div>`
     : html`<${ExactCommand} approval=${approval} />`;
 
-  return html`${call && html`<${GatewayWarnings} call=${call} />`}
+  return html`<${EffectNote} approval=${approval} extent=${extent} />
+    ${call && html`<${GatewayWarnings} call=${call} />`}
     <div class="review summarized">
       <${Changes} summary=${extent.summary} resource=${approval.resource} />
       <${Facts} approval=${approval} extent=${extent} />
@@ -72,6 +90,7 @@ function PlainApproval({ approval, extent }) {
   if (call) {
     return html`<${DefinitionList} items=${[["Run", requestingRun(approval)]]} />
       <${GatewayEffect} call=${call} effect=${approval.effect} />
+      ${call.view?.summary && html`<${EffectNote} approval=${approval} extent=${extent} />`}
       <div class="review">
         <${GatewayRequest} call=${call} /><${Facts} approval=${approval} extent=${extent} withoutRun />
       </div>

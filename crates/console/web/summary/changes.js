@@ -12,7 +12,7 @@ import { ChangedRows, KINDS } from "./rows.js";
 /** @import { Summary, TableCounts } from "./read.js" */
 
 /** @param {{summary: Summary}} props */
-const Omissions = ({ summary: { rows, unprotected_tables: unprotected = [] } }) => html`
+const Omissions = ({ summary: { rows, unprotected_tables: unprotected = [], bindsOnlyCounts } }) => html`
   ${
     unprotected.length > 0 &&
     html`<${Notice} tone="warning">
@@ -25,6 +25,13 @@ const Omissions = ({ summary: { rows, unprotected_tables: unprotected = [] } }) 
     !rows &&
     html`<${Notice} tone="warning">
       <strong>Only counts are shown.</strong> The write changes too much to list its rows and values.
+    <//>`
+  }
+  ${
+    bindsOnlyCounts &&
+    html`<${Notice} tone="warning">
+      <strong>All rows and values can still differ.</strong> This service's guard is older than 0.1.9, and holds the
+      write only to the numbers of rows.
     <//>`
   }
   ${

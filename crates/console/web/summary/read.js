@@ -1,14 +1,17 @@
 // Reads the summary that a guard has made of a write, and arranges its rows for display.
 
 import { groupBy } from "../lib/group.js";
+import { withSealMarks } from "./seal.js";
 
 /**
  * @typedef {"inserted" | "updated" | "deleted"} Change
- * @typedef {{name: string, old?: string | null, new?: string | null, truncated?: boolean}} Column
- * @typedef {{table: string, change: Change, resource?: string, name?: string | null, columns?: Column[]}} Row
+ * @typedef {{name: string, old?: string | null, new?: string | null, truncated?: boolean,
+ *   isUnbound?: boolean}} Column
+ * @typedef {{table: string, change: Change, resource?: string, name?: string | null, columns?: Column[],
+ *   isUnbound?: boolean}} Row `isUnbound` is about its resource.
  * @typedef {{table: string} & Record<Change, number>} TableCounts
  * @typedef {{title: string, account?: string, tables: TableCounts[], rows?: Row[],
- *   unprotected_tables?: string[]}} Summary
+ *   unprotected_tables?: string[], seal?: string, bindsOnlyCounts?: boolean}} Summary
  * @typedef {{rows: Row[], columns: Column[]}} Group Rows whose change reads the same.
  * @typedef {{table: string, change: Change, count: number, groups: Group[]}} Section
  * @typedef {(value: any) => boolean} Check
@@ -83,7 +86,8 @@ function listsItsCounts({ tables, rows }) {
  * @param {any} value
  * @returns {Summary | undefined}
  */
-export const readSummary = (value) => (isSummary(value) && listsItsCounts(value) ? value : undefined);
+export const readSummary = (value) =>
+  isSummary(value) && listsItsCounts(value) ? withSealMarks(value) : undefined;
 
 /** @param {{columns?: Column[]}} row */
 export const isTruncated = ({ columns = [] }) => columns.some((column) => column.truncated);

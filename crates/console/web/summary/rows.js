@@ -20,6 +20,9 @@ export const KINDS = {
   deleted: { verb: "Delete", tone: "danger", headers: ["Row", "Values"] },
 };
 
+/** Marks what the guard does not compare when the approved write runs, such as a time or a generated key. */
+const unboundMark = (isUnbound = false) => isUnbound && html`${" "}<${Badge}>Can still differ<//>`;
+
 /**
  * Only data is in a box, so that the text "null" or "not shown" cannot pass for the console's own words.
  * @param {{value: string | null | undefined, side: "old" | "new"}} props
@@ -35,10 +38,10 @@ const ColumnName = ({ column }) => html`<${Text} mono ordered value=${column.nam
   ${column.truncated && html`${" "}<${Badge} tone="warning">Truncated<//>`}`;
 
 /** @param {{row: Row}} props */
-function RowName({ row: { name, resource } }) {
+function RowName({ row: { name, resource, isUnbound } }) {
   if (!name && !resource) return html`<em class="muted">unnamed</em>`;
   return html`${name && html`<strong><${Text} value=${name} /></strong>${" "}`}
-    ${resource && html`<span class="small"><${ResourceLink} resource=${resource} /></span>`}`;
+    ${resource && html`<span class="small"><${ResourceLink} resource=${resource} /></span>${unboundMark(isUnbound)}`}`;
 }
 
 /** @param {Column} column */
@@ -48,7 +51,7 @@ function oldAndNewCells(column) {
   }
 
   const before = html`<${Value} side="old" value=${column.old} />`;
-  const after = html`<${Value} side="new" value=${column.new} />`;
+  const after = html`<${Value} side="new" value=${column.new} />${unboundMark(column.isUnbound)}`;
   const isLong = [column.old, column.new].some((value) => (value ?? "").length > MAX_NARROW_LENGTH);
   return isLong
     ? html`<td colspan="2" class="whole long"><div><span>Old</span><p>${before}</p><span>New</span><p>${after}</p></div></td>`
@@ -64,7 +67,7 @@ const updateCells = (column) => html`<td><${ColumnName} column=${column} /></td>
  */
 const valueCell = (columns, side) => html`<td class="whole">
   <ul class="plain-list values">
-    ${columns.map((column) => html`<li><${ColumnName} column=${column} /> <${Value} side=${side} value=${column[side]} /></li>`)}
+    ${columns.map((column) => html`<li><${ColumnName} column=${column} /> <${Value} side=${side} value=${column[side]} />${unboundMark(column.isUnbound)}</li>`)}
   </ul>
 </td>`;
 

@@ -2,7 +2,13 @@
 //! `crates/guard/schema/15_summaries.sql` computes and checks it.
 use super::Json;
 use crate::{Fingerprint, claims::SummaryClaim};
-use alloc::{collections::BTreeSet, format, string::String, vec, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    vec,
+    vec::Vec,
+};
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -10,6 +16,8 @@ use sha2::{Digest, Sha256};
 const MAX_CONTENT_BYTES: usize = 16 << 10;
 const MAX_SEAL_BYTES: usize = 4096;
 const SEAL: &str = "seal";
+/// The position, the counts, the unprotected tables and the MAC.
+const SEAL_FIELDS_OF_0_1_8: usize = 4;
 
 /// A guard's summary of a write, exactly as its `409 approval_required` has it.
 ///
@@ -71,6 +79,9 @@ pub struct RowChange {
     /// The changed columns of an update, and otherwise the shown ones.
     #[serde(default)]
     pub columns: Vec<ColumnChange>,
+    /// Whether the approved write can give the row another resource. [`ChangeSummary::content`] reads this from the seal.
+    #[serde(skip)]
+    pub has_unbound_resource: bool,
 }
 
 /// The change of one column. Only a shown column has values.
@@ -89,9 +100,47 @@ pub struct ColumnChange {
     /// Whether a value was too long to include in full.
     #[serde(default)]
     pub truncated: bool,
-    /// Whether the approved write can have another value, as for a time or a generated key.
-    #[serde(default)]
-    pub unbound: bool,
+    /// Whether the approved write can have another new value, as for a time. [`ChangeSummary::content`] reads this from
+    /// the seal.
+    #[serde(skip)]
+    pub is_unbound: bool,
+}
+
+impl SummaryContent {
+    /// Returns whether the guard is older than 0.1.9, and holds the approved write only to its numbers of rows.
+    #[must_use]
+    pub fn binds_only_counts(&self) -> bool {
+        self.seal.split(';').count() == SEAL_FIELDS_OF_0_1_8
+    }
+
+    /// Returns the items of a named field of the seal, each as the parts before and after its colon.
+    fn seal_items(&self, name: &str) -> Vec<(String, String)> {
+        let field = self.seal.split(';').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+        let items = field.unwrap_or_default().split(',').filter_map(|item| item.split_once(':'));
+        items.map(|(key, value)| (key.into(), value.into())).collect()
+    }
+
+    /// The seal has the marks, because a console of 0.1.8 rejects a summary with a further member.
+    fn mark_unbound(&mut self) {
+        for (index, items) in self.seal_items("unbound") {
+            let row = index.parse::<usize>().ok().and_then(|index| self.rows.as_mut()?.get_mut(index));
+            let Some(row) = row else { continue };
+
+            for item in items.split('.') {
+                row.has_unbound_resource |= item == "r";
+                if let Some(column) = item.parse::<usize>().ok().and_then(|index| row.columns.get_mut(index))
+                {
+                    column.is_unbound = true;
+                }
+            }
+        }
+    }
+
+    /// Returns the digest of the existing rows that change in each table. Only a summary without rows has these.
+    fn table_digests(&self) -> BTreeMap<&str, String> {
+        let tables = self.tables.iter().filter(|it| it.updated > 0 || it.deleted > 0);
+        tables.zip(self.seal_items("tables")).map(|(it, (_, digest))| (it.table.as_str(), digest)).collect()
+    }
 }
 
 impl TableChanges {
@@ -105,16 +154,21 @@ impl TableChanges {
     }
 }
 
+impl ColumnChange {
+    fn matches(&self, earlier: &Self) -> bool {
+        self.name == earlier.name && self.old == earlier.old && (self.is_unbound || self.new == earlier.new)
+    }
+}
+
 impl RowChange {
     /// Names the bound columns in which this differs from its closest earlier row, or its table if there is none.
     fn differences(&self, earlier: &[Self]) -> Vec<String> {
-        // A new row can get another resource in each run.
         let is_same_row = |it: &&Self| {
             (&it.table, &it.change) == (&self.table, &self.change)
-                && (self.change == "inserted" || it.resource == self.resource)
+                && (self.has_unbound_resource || it.resource == self.resource)
         };
         let other_columns = |it: &Self| -> Vec<String> {
-            let others = self.columns.iter().filter(|column| !column.unbound && !it.columns.contains(column));
+            let others = self.columns.iter().filter(|column| !it.columns.iter().any(|it| column.matches(it)));
             others.map(|column| format!("{}.{}", self.table, column.name)).collect()
         };
         let closest = earlier.iter().filter(is_same_row).map(other_columns).min_by_key(Vec::len);
@@ -161,7 +215,9 @@ impl ChangeSummary {
     /// Returns the members.
     #[must_use]
     pub fn content(&self) -> SummaryContent {
-        serde_json::from_str(self.0.as_str()).unwrap_or_default()
+        let mut content: SummaryContent = serde_json::from_str(self.0.as_str()).unwrap_or_default();
+        content.mark_unbound();
+        content
     }
 
     /// Returns the size of the JSON text.
@@ -188,11 +244,18 @@ impl ChangeSummary {
         let (now, earlier) = (self.content(), earlier.content());
         let grown = now.tables.iter().filter(|table| !table.is_within(&earlier.tables));
         let mut names: BTreeSet<String> = grown.map(|table| table.table.clone()).collect();
-        names
-            .extend(now.unprotected_tables.into_iter().filter(|it| !earlier.unprotected_tables.contains(it)));
+        names.extend(
+            now.unprotected_tables.iter().filter(|it| !earlier.unprotected_tables.contains(it)).cloned(),
+        );
 
-        if let Some((rows, earlier_rows)) = now.rows.zip(earlier.rows) {
-            names.extend(rows.iter().flat_map(|row| row.differences(&earlier_rows)));
+        let earlier_digests = earlier.table_digests();
+        for (table, digest) in now.table_digests() {
+            if earlier_digests.get(table).is_some_and(|it| *it != digest) {
+                names.insert(table.into());
+            }
+        }
+        if let Some((rows, earlier_rows)) = now.rows.as_ref().zip(earlier.rows.as_ref()) {
+            names.extend(rows.iter().flat_map(|row| row.differences(earlier_rows)));
         }
         names.into_iter().collect()
     }
@@ -264,23 +327,30 @@ mod tests {
     #[test]
     fn a_difference_is_a_bound_column_or_a_table_with_other_rows() {
         let payout = |account: &str, at: &str| {
-            let columns =
-                json!([{"name": "account", "new": account}, {"name": "at", "new": at, "unbound": true}]);
+            let columns = json!([{"name": "account", "new": account}, {"name": "at", "new": at}]);
             json!({"table": "payout", "resource": format!("payout/{at}"), "change": "inserted", "columns": columns})
         };
         let port = |resource: &str| json!({"table": "port", "resource": resource, "change": "deleted"});
-        let earlier =
-            summary(&json!({"rows": [payout("DE11", "1"), payout("FR22", "2"), port("port/1")]})).unwrap();
+        let listing = |rows: Value| json!({"rows": rows, "seal": "p;c;;unbound=1:r.1,2:r.1;mac"});
+        let earlier = listing(json!([port("port/1"), payout("DE11", "1"), payout("FR22", "2")]));
 
         let more = json!([{"table": "port", "inserted": 0, "updated": 0, "deleted": 60}]);
         for (changes, names) in [
-            (json!({"rows": [payout("FR22", "3"), port("port/1")]}), ""),
-            (json!({"rows": [payout("GB99", "3"), payout("GB98", "4")]}), "payout.account"),
-            (json!({"rows": [port("port/2")]}), "port"),
+            (listing(json!([port("port/1"), payout("FR22", "3")])), ""),
+            (listing(json!([port("port/1"), payout("GB99", "3"), payout("GB98", "4")])), "payout.account"),
+            (listing(json!([port("port/2")])), "port"),
             (json!({"tables": more, "unprotected_tables": ["log"]}), "log port"),
         ] {
-            assert_eq!(summary(&changes).unwrap().differences(&earlier).join(" "), names, "{changes}");
+            let differences = summary(&changes).unwrap().differences(&summary(&earlier).unwrap());
+            assert_eq!(differences.join(" "), names, "{changes}");
         }
+    }
+
+    #[test]
+    fn without_rows_the_digest_of_a_table_shows_a_difference() {
+        let sealed = |digest: &str| summary(&json!({"seal": format!("p;c;;tables=7:{digest};mac")})).unwrap();
+        assert!(sealed("a").differences(&sealed("a")).is_empty());
+        assert_eq!(sealed("b").differences(&sealed("a")), ["port"]);
     }
 
     #[test]

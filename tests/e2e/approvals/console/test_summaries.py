@@ -6,9 +6,10 @@ import pytest
 from playwright.sync_api import expect
 
 from approvals.rules.tenant import Tenant
+from harness import wait_until
 
 from .browser import check_appearance
-from .inventory import Inventory, Write
+from .inventory import ROWS, TIMEOUT_S, Inventory, Write
 from .scenarios import approve, button, changed_rows, definition, part, request_rows
 from .tab import navigate
 
@@ -146,3 +147,27 @@ def test_the_gateway_asks_a_person_only_for_a_refund_over_100(inventory, review)
     agent = inventory.run_under_exec(refund(100))
     assert agent.wait() == 0, agent.stdout + agent.stderr
     assert (inventory.value("SELECT refunded FROM payment"), inventory.approvals()) == (201, earlier)
+
+
+def test_a_call_that_is_sent_again_after_a_denial_mentions_it(inventory, open_console):
+    def new_request(agent):
+        def pending():
+            assert agent.running, agent.stdout + agent.stderr
+            return inventory.tenant.approver.items("/v1/approvals", state="pending")
+
+        return wait_until("a person is asked", pending, TIMEOUT_S)[0]["id"]
+
+    def deny(approval, agent):
+        inventory.cli("approval", "deny", approval, "--reason", "too cheap")
+        assert agent.wait(TIMEOUT_S) != 0
+
+    inventory.db.execute(ROWS)
+    write = Write("PUT", "/products/1", {"cents": 1})
+    deny(new_request(agent := inventory.run_under_exec(write)), agent)
+    approval = new_request(agent := inventory.run_under_exec(write))
+
+    page = open_console(f"/ui/approvals/{approval}", "approver", tenant=inventory.tenant)
+    cause, shown = 'denied the same command before: "too cheap"', inventory.cli("approval", "show", approval)
+    expect(page.locator(".effect-note")).to_contain_text(cause)
+    assert "denied the same command before" in shown and shown.count(title(page).inner_text()) == 1
+    deny(approval, agent)

@@ -165,3 +165,43 @@ def test_a_request_has_no_empty_fields_and_explains_the_last_change(open_console
         navigate(page, approval_page(operation))
         expect(definition(page, "Last change")).to_contain_text(f"changed artifact of {RELEASE}")
         expect(definition(page, "Last change")).to_contain_text(text)
+
+
+def test_a_value_that_is_not_bound_is_marked(show):
+    columns = [{"name": "account", "new": "DE11"}, {"name": "created", "new": "2030-01-02 12:00:00+00"}]
+    payout = {"table": "public.payout", "change": "inserted", "resource": "payout/7", "columns": columns}
+    changed = {"name": "changed", "old": "2030-01-01", "new": "2030-01-02"}
+    tables = [counts("public.payout", inserted=1), counts("public.product", updated=1)]
+    summary = summary_of(payout, update("Widget", REPRICED, changed), tables=tables)
+
+    card = show(summary=summary | {"seal": "p;c;;rows=a,b;unbound=0:r.1,1:1;mac"})
+    marked = part(card, "Changes").locator("th, td:not(:has(li)), li").filter(has_text="Can still differ")
+    expect(marked).to_contain_text(["payout/7", "created", "2030-01-02"])
+    expect(marked).to_have_count(3)
+    expect(card.locator(".notice")).to_have_count(0)
+    check_appearance(card.page, "summary-unbound")
+
+    card = show(summary=summary | {"seal": "p;c;;mac"})
+    expect(card.locator(".notice")).to_contain_text("All rows and values can still differ")
+
+
+def test_a_summary_comes_with_the_rest_of_its_effect(open_console, tenant):
+    _, operation = pending(tenant)
+    page = open_console("/ui/runs", "approver")
+    approval = tenant.approver.call("GET", f"/v1/approvals/{operation['approval']}")
+    members = {"summary": PRICE, "covers": ["port/1", "port/2"]}
+    page.route(f"**/v1/operations/{operation['id']}", lambda route: route.fulfill(json=operation | members))
+
+    known, cause = (
+        f"deploy {RELEASE}; also covers port/1, port/2",
+        "approver:ada denied the same command before",
+    )
+    shown = f"deploy {RELEASE} (artifact: 7)"
+    for effect, notes in ((known, []), (shown, [f"Note{shown}"]), (f"{known}; {cause}", [f"Note{cause}"])):
+        body = approval | {"effect": effect}
+        page.route(f"**/v1/approvals/{approval['id']}", lambda route, _, body=body: route.fulfill(json=body))
+        navigate(page, "/ui/runs")
+        navigate(page, approval_page(operation))
+        expect(part(page, "Changes")).to_be_visible()
+        expect(page.locator(".effect-note")).to_have_text(notes)
+    check_appearance(page, "summary-note")

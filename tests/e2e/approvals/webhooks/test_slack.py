@@ -64,3 +64,12 @@ def test_a_long_command_is_shortened_with_a_notice(tenant, slack, receiver, char
 
 def test_a_webhook_without_a_secret_is_not_signed(cluster, tenant, slack):
     assert "webhook-signature" not in slack.wait_accepted(freeze(cluster, tenant.name)).headers
+
+
+def test_the_title_of_a_summary_is_a_detail_of_each_format(tenant, slack, receivers):
+    approval = request_approval(tenant, summary={"title": MARKUP, "tables": [], "seal": "s"})
+
+    assert f"Change: {ESCAPED}" in texts(slack.wait_accepted(approval).json["blocks"], "plain_text")
+    assert receivers["all"].wait_accepted(approval).json["data"]["title"] == MARKUP
+    assert "title" not in receivers["brief"].wait_accepted(approval).json["data"]
+    assert "title" not in receivers["all"].wait_accepted(request_approval(tenant)).json["data"]

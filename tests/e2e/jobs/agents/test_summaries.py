@@ -124,3 +124,19 @@ def test_a_repetition_that_changes_more_replaces_the_request(take, catalog, prod
     product.decide("approve")
     assert not clear(worker, product, read).error
     assert worker.finish().unapplied == [] and (product.price, product.offers) == (90, 0)
+
+
+@pytest.mark.parametrize("product", ["guard"], indirect=True)
+def test_a_request_after_an_edit_says_that_the_data_changed_and_where(take, product):
+    """The write that the edit has made stale is rejected before its approval is used."""
+    worker = take()
+    clear(worker, product, read := product.read(worker))
+    product.decide("approve")
+    product.edit(200)
+    assert "412" in clear(worker, product, read).text
+
+    product.edit_offers(60)
+    clear(worker, product, product.read(worker, "price", read))
+    [request] = product.pending
+    assert "but the data changed" in request["effect"]
+    assert request["effect"].endswith("; this request differs in public.offers.price")

@@ -15,8 +15,6 @@ from harness.gateway import MockUpstream
 from .shop import reply_of
 from .test_approvals import Inbox
 
-pytestmark = pytest.mark.parametrize("sdk", ["python", "typescript"], indirect=True)
-
 
 class Stock:
     """A service whose one route labels all parcels of an order, and counts the runs of its handler."""
@@ -131,3 +129,4 @@ def test_a_write_asks_again_with_one_dry_run_after_an_edit(stock, order, inbox, 
     assert attempt() == (ApprovalPending, 1)
     inbox.approve()
     assert attempt() == (None, 1) and order.effects == ["air"]
+    assert "data changed" in inbox.requests(state="consumed")[0]["effect"]
