@@ -19,6 +19,7 @@ from . import (
     peers,
     protected,
     queue,
+    rust,
     settings,
     transparent,
     up,
@@ -39,6 +40,7 @@ GROUPS = {
     "credentials": credentials.write,
     "settings": settings.write,
     "api": api.write,
+    "rust": rust.write,
 }
 # This group is large, and an earlier release's file covers its formats while they are unchanged.
 ON_REQUEST = {"compressed"}

@@ -32,6 +32,11 @@ class Suite:
 _GUIDES, _NO_HARNESS = ["tests/e2e/docs/guides/test_*.py"], ["-k", "not test_harness"]
 # The cases that the release itself ran on every commit.
 GUIDES = Suite("guides", _GUIDES, [*_NO_HARNESS, "-m", "not long"])
+RUST_GUIDES = Suite(
+    "guides-rust",
+    ["tests/e2e/docs/test_rust_guides.py", "tests/e2e/docs/guides/test_tutorial.py"],
+    ["-k", "rust"],
+)
 # Up to 0.1.7, the tests were not grouped by the manual's parts.
 _AGENTS = ["tests/e2e/sdk_examples/test_*.py", "tests/e2e/jobs/examples/test_*.py"]
 _SERVICES = ["tests/e2e/sdk_guard/test_*.py", "tests/e2e/guard/python_sdk/test_*.py"]

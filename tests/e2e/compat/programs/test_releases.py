@@ -8,10 +8,11 @@ import re
 
 import pytest
 
+from . import rust_programs
 from .exceptions import EXCEPTIONS, problems
 from .moves import follow_moves, sources
 from .runners import CLEANUP_TIMEOUT_S, TIMEOUT_S
-from .suites import GUIDES, LATEST, PROGRAMS, TESTS
+from .suites import GUIDES, LATEST, PROGRAMS, RUST_GUIDES, TESTS
 from .tree import extract
 
 pytestmark = pytest.mark.timeout(TIMEOUT_S + 2 * CLEANUP_TIMEOUT_S)
@@ -33,6 +34,15 @@ def check(release, suite, tree, bin_dir):
 )
 def test_programs_run(release, suite, binaries, tmp_path):
     check(release, suite, extract(release, tmp_path / "tree"), binaries.ringfence.parent)
+
+
+@latest
+def test_rust_programs_run(release, binaries, tmp_path):
+    copied = {file: file.read_text() for file in rust_programs.COPY.rglob("*.rs")}
+    assert copied == rust_programs.sources(release), "run scripts/write-fixtures with `--only rust`"
+
+    bin_dir = rust_programs.link_binaries(binaries, tmp_path / "bin")
+    check(release, RUST_GUIDES, extract(release, tmp_path / "tree"), bin_dir)
 
 
 @pytest.mark.long
@@ -62,5 +72,5 @@ def test_every_private_module_of_a_replayed_test_is_found(release, tmp_path):
 
 def test_exceptions_name_existing_suites():
     """When a release is recorded, this finds the entries of the tests that are no longer replayed."""
-    suites = {*PROGRAMS, *((LATEST.version, name) for name in TESTS)}
+    suites = {*PROGRAMS, *((LATEST.version, name) for name in (*TESTS, RUST_GUIDES.name))}
     assert {(each.release, each.suite) for each in EXCEPTIONS} <= suites
