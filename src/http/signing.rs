@@ -14,10 +14,10 @@ use crate::{ids, stages::Stage};
 use ringfence_core::{Now, PolicyEvaluator, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
 use ringfence_protocol::{
     Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
-    api::{Approval, ApprovalState, Lease, Policies, Run, Step, StepKeys, StepStatement, WriteSetEntry},
+    api::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
     claims::{
-        APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantRule, GrantScope,
-        RUN_TYPE, RunClaims, StatementPayload,
+        APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantScope, RUN_TYPE,
+        RunClaims, StatementPayload,
     },
     name::Version,
 };
@@ -109,12 +109,12 @@ pub(crate) fn sign_grant(
     };
     let mut claims = GrantPayload::from(claims);
     claims.denials = !wanted.is_empty();
-    let rules = |select: fn(&Policies, &[WriteSetEntry]) -> Vec<GrantRule>| {
-        let own = of_write.as_ref().and_then(WriteGrant::policies);
-        app.consensus
-            .read(|state, _| own.or_else(|| state.policies(tenant)).map(|it| select(it, &lease.write_set)))
-    };
-    claims.rules = rules(grant_rules).unwrap_or_default();
+    let own = of_write.as_ref().and_then(WriteGrant::policies);
+    let rules = app.consensus.read(|state, _| {
+        let policies = own.or_else(|| state.policies(tenant))?;
+        Some((grant_rules(policies, &lease.write_set), state.deletion_rules(policies, &lease.write_set)))
+    });
+    (claims.rules, claims.deletions) = rules.unwrap_or_default();
     let sign_claims = |claims: &GrantPayload, compacts: bool| {
         if of_write.is_none() && !compacts {
             return sign(app, GRANT_TYPE, claims);
@@ -130,7 +130,10 @@ pub(crate) fn sign_grant(
     let mut token = sign_claims(&claims, false)?;
     // A long policy must not make every grant of its tenant too large for a proxy.
     if token.len() > MAX_PORTABLE_GRANT_BYTES && !claims.rules.is_empty() {
-        let leased = rules(leased_grant_rules).unwrap_or_default();
+        let leased = app.consensus.read(|state, _| {
+            let policies = own.or_else(|| state.policies(tenant));
+            policies.map(|it| leased_grant_rules(it, &lease.write_set)).unwrap_or_default()
+        });
         if leased != claims.rules {
             entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
             claims.rules = leased;

@@ -63,6 +63,7 @@ impl WriteGrant {
                 claims.base.fence = *fence;
                 claims.base.scopes = scopes.iter().map(|scope| entry(scope, Mode::Exclusive)).collect();
                 claims.rules.clear();
+                claims.deletions.clear();
             }
         }
     }

@@ -66,7 +66,11 @@ fn report(state: &State, index: u64, lease: LeaseId, follower: &FollowUp) {
     let has_no_rules = |granted: &GrantedLease| {
         let policies = state.policies(&granted.tenant);
         state.required_approvals(granted).is_empty()
-            && policies.is_none_or(|policies| grant_rules(policies, &granted.lease.write_set).is_empty())
+            && policies.is_none_or(|policies| {
+                let write_set = &granted.lease.write_set;
+                grant_rules(policies, write_set).is_empty()
+                    && state.deletion_rules(policies, write_set).is_empty()
+            })
     };
     if let Some(granted) = held.filter(has_no_rules) {
         follower.report_grant(GrantReport { granted, index, log_ms });

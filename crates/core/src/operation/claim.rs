@@ -108,7 +108,8 @@ impl State {
         // scopes depend on the rows of the moment.
         let is_guards_extent = self.level >= level::POSITIONS && operation.kind() == OperationKind::Gateway;
         let has_summary = operation.summary.is_some() || claim.spec.summary.is_some();
-        let has_other_extent = operation.further_actions != claim.spec.further_actions
+        let has_other_extent = self.declared_actions(&operation.further_actions, operation.summary.as_ref())
+            != self.declared_actions(&claim.spec.further_actions, claim.spec.summary.as_ref())
             || (!has_summary && operation.covers != claim.spec.covers);
         let is_other = operation.business_key != claim.spec.business_key
             || operation.undoes != claim.spec.undoes
@@ -140,6 +141,9 @@ impl State {
                 if has_summary && !is_guards_extent {
                     operation.summary.clone_from(&claim.spec.summary);
                     operation.covers.clone_from(&claim.spec.covers);
+                    if self.level >= level::QUEUE {
+                        operation.further_actions.clone_from(&claim.spec.further_actions);
+                    }
                 }
                 let mut requirements = self.requirements_of(&operation)?;
                 self.check_new_approval(&operation.tenant, claim.approval)?;

@@ -8,7 +8,6 @@ use crate::{
         operation::{ApprovalRefusal, OperationRefusal},
     },
     permission::Caller,
-    policy::parts_of_operation,
     state::{
         ApplyContext, State,
         operation_tables::{ApprovalTimer, OperationIndex},
@@ -171,7 +170,7 @@ impl State {
             return Ok(run);
         }
         let writes = self.runs.get(&run).is_some_and(|run| run.authority == Authority::Write);
-        for part in parts_of_operation(operation) {
+        for part in self.leased_parts(operation) {
             let entry = record.write_set.iter().find(|entry| entry.scope.covers(part.resource));
             let entry = entry.ok_or_else(|| Refusal::OutOfScope(part.resource.clone()))?;
             if !(writes && entry.mode.may_write() && entry.actions.allows(part.action)) {

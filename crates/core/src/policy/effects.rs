@@ -135,9 +135,9 @@ impl Requirements {
         input: &PolicyInput<'_>,
     ) -> Result<(), Refusal> {
         for scope in input.covers {
-            for part in &input.parts {
-                check_spelling(policies, scope, part.action)?;
-                for found in matching::of_guarded_action(policies, scope, part.action) {
+            for action in input.parts.iter().map(|part| part.action).chain(&input.covered_action) {
+                check_spelling(policies, scope, action)?;
+                for found in matching::of_guarded_action(policies, scope, action) {
                     let rule = &policies.rules[found.index];
                     if rule.deny || !rule.holds_writes() {
                         continue;

@@ -13,7 +13,7 @@ use ringfence_protocol::{
 const MAX_FORMS: usize = 8;
 
 /// Returns the forms of a rule for the parts of `scopes` that it reaches.
-fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
+pub(super) fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
     let Some(actions) = guarded_actions(rule) else { return Vec::new() };
     // A guard of 0.1.2 does not know `*`, so each is replaced by the lease's own segment if there is one.
     let regions = scopes

@@ -3,6 +3,7 @@
 //! The first rule that matches a resource and action applies. A lease request can cover many resources, and
 //! is subject to every rule that applies to any of them, so a broad scope cannot bypass a narrow rule.
 mod budgets;
+mod deletions;
 mod effects;
 pub(crate) mod grant_rules;
 mod matching;
@@ -37,8 +38,8 @@ use matching::{applicable_rules, covers, holds_under};
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
     api::{
-        ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies, PolicyRule,
-        RequiredBound, Step, WriteSetEntry,
+        ApprovalRule, BusinessKeyRule, ChangeSummary, CreateOperation, Json, LeaseRule, Operation, Policies,
+        PolicyRule, RequiredBound, Step, WriteSetEntry,
     },
     gateway::WriteReach,
     refusal::{Detail, Violation},
@@ -151,6 +152,9 @@ struct PolicyInput<'a> {
     top_level: Option<(&'a ResourceId, &'a Action)>,
     aliases: &'a [ResourceId],
     covers: &'a [Scope],
+    /// An action that applies to the covered scopes, but to no part.
+    covered_action: Option<Action>,
+    summary: Option<&'a ChangeSummary>,
     has_business_key: bool,
     is_rollback: bool,
 }
@@ -170,6 +174,8 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
         Self {
             parts: with_aliases(with_further_actions(parts, &request.further_actions), &request.aliases),
             covers: &request.covers,
+            covered_action: None,
+            summary: request.summary.as_ref(),
             top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
             aliases: &request.aliases,
             has_business_key: request.business_key.is_some(),
@@ -185,6 +191,8 @@ impl<'a> From<&'a Operation> for PolicyInput<'a> {
             top_level: (!operation.steps.is_empty()).then_some((&operation.resource, &operation.action)),
             aliases: &operation.aliases,
             covers: &operation.covers,
+            covered_action: None,
+            summary: operation.summary.as_ref(),
             has_business_key: operation.business_key.is_some(),
             is_rollback: operation.undoes.is_some(),
         }
@@ -299,18 +307,18 @@ impl State {
         request: &CreateOperation,
         reach: Option<&WriteReach>,
     ) -> Result<Requirements, Refusal> {
-        self.demand(tenant, &request.into(), reach)
+        self.demand(tenant, request.into(), reach)
     }
 
     fn demand(
         &self,
         tenant: &Tenant,
-        input: &PolicyInput<'_>,
+        input: PolicyInput<'_>,
         reach: Option<&WriteReach>,
     ) -> Result<Requirements, Refusal> {
         demand(
             self.policies(tenant).unwrap_or(&Policies::default()),
-            input,
+            &self.with_found_deletions(input),
             reach.unwrap_or(&WriteReach::default()),
             self.is_strict(),
         )
@@ -318,7 +326,7 @@ impl State {
 
     pub(crate) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
         let call = self.calls.get(operation.id);
-        let requirements = self.demand(&operation.tenant, &operation.into(), call.map(|call| &call.reach))?;
+        let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
         Ok(self.with_gateway_rules((&operation.tenant, operation.run), call, requirements))
     }
 
@@ -329,7 +337,7 @@ impl State {
         run: ringfence_protocol::RunId,
     ) -> Result<Requirements, Refusal> {
         let call = self.calls.get(operation.id);
-        let requirements = self.demand(&operation.tenant, &operation.into(), call.map(|call| &call.reach))?;
+        let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
         let call = call.map(|call| CallRecord { guard: None, ..call.clone() });
         Ok(self.with_gateway_rules(
             (&operation.tenant, operation.run.or(Some(run))),

@@ -288,7 +288,10 @@ impl ProtectLayer {
                 let (guard, path) = (self.connected_guard().await?, head.uri.path().to_owned());
                 let positions =
                     self.uses_positions.then(|| read_positions(&head.headers).unwrap_or_default());
-                Ok(Caller::Agent(Box::new(Agent { guard, route: route.clone(), account, path, positions })))
+                let denied =
+                    head.headers.get("ringfence-denied").and_then(|it| it.to_str().ok()).map(str::to_owned);
+                let route = route.clone();
+                Ok(Caller::Agent(Box::new(Agent { guard, route, account, path, positions, denied })))
             }
             // Two such callers would share their idempotency keys.
             (None, Some(_)) => Err(reject(

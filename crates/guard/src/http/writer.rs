@@ -45,6 +45,8 @@ pub(super) struct Agent {
     pub(super) path: String,
     /// The request's read positions, which may be empty. `None` if the service does not use them.
     pub(super) positions: Option<String>,
+    /// The request's `Ringfence-Denied`.
+    pub(super) denied: Option<String>,
 }
 
 /// Runs a handler's statements in one transaction, which the guard checks if the caller is an agent.
@@ -173,6 +175,7 @@ impl AgentWrite {
         };
         (attempt.account, attempt.positions) = (Some(account.clone()), positions);
         attempt.has_summary = self.agent.route.has_summary;
+        attempt.denied.clone_from(&self.agent.denied);
         Ok(attempt.protected())
     }
 }

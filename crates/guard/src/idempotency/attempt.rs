@@ -31,6 +31,9 @@ pub struct Attempt {
     /// The application's account that sent the request, to which its key then belongs.
     #[cfg(any(feature = "postgres", feature = "sqlx"))]
     pub(crate) account: Option<String>,
+    /// The fingerprint of a command that the caller knows to be denied, and that therefore needs no dry run.
+    #[cfg(any(feature = "postgres", feature = "sqlx"))]
+    pub(crate) denied: Option<String>,
     #[cfg(any(feature = "postgres", feature = "sqlx"))]
     pub(crate) positions: Option<crate::protection::Positions>,
 }
@@ -56,6 +59,8 @@ impl Attempt {
             route: None,
             #[cfg(any(feature = "postgres", feature = "sqlx"))]
             account: None,
+            #[cfg(any(feature = "postgres", feature = "sqlx"))]
+            denied: None,
             #[cfg(any(feature = "postgres", feature = "sqlx"))]
             positions: None,
             is_protected: false,

@@ -43,7 +43,7 @@ impl Extent {
     }
 }
 
-/// Adds what the database has found a write to need: its summary, and the scopes to cover or to lease.
+/// Adds what the database has found a write to need: its summary, its further actions, and the scopes to cover or to lease.
 pub(crate) fn add_members(problem: &Problem, object: &mut Value) {
     if let Some(Value::Object(members)) = problem.members.as_ref().map(Json::value) {
         for (name, value) in members {

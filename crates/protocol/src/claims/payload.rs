@@ -97,6 +97,9 @@ pub struct GrantPayload {
     /// Whether `rules` marks the denials, which `apr` does not tell from approvals. Unset if no entry has `apr`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub denials: bool,
+    /// The policy rules, in order, that decide whether a resource may cease to exist, whatever the action of the write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deletions: Vec<GrantRule>,
     /// Further scopes of a compact grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: Vec<ScopeGroup>,
@@ -198,7 +201,7 @@ impl GrantScope {
 
 impl From<GrantClaims> for GrantPayload {
     fn from(base: GrantClaims) -> Self {
-        Self { base, rules: Vec::new(), denials: false, groups: Vec::new() }
+        Self { base, rules: Vec::new(), denials: false, deletions: Vec::new(), groups: Vec::new() }
     }
 }
 

@@ -63,6 +63,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
     command.extent.add_to(&mut encoded);
     if attempt.has_summary {
         encoded["summary"] = true.into();
+        encoded["denied"] = attempt.denied.as_deref().into();
         encoded["route"] = attempt.route.as_deref().into();
     }
     if let Some(positions) = &attempt.positions {

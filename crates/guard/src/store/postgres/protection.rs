@@ -63,7 +63,7 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
 
     let mut problem = Problem::new(code, text);
     problem.resource = verdict["resource"].as_str().map(str::to_owned);
-    let members = ["summary", "covers", "scopes"]
+    let members = ["summary", "covers", "further_actions", "scopes"]
         .into_iter()
         .filter_map(|name| Some((name, verdict.get(name)?.clone())));
     problem.members =
