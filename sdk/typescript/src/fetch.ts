@@ -4,7 +4,7 @@ import { rejectUnknown } from "./common/options.js";
 import { checkDuration, now, sleep } from "./common/time.js";
 import { observers } from "./job/observer.js";
 import { checkNotRefused } from "./job/refusals.js";
-import { checkStepRun, noteRequest } from "./job/step.js";
+import { checkStepRun, noteRequest, stepCalls } from "./job/step.js";
 import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";
@@ -21,6 +21,7 @@ import {
   READS,
   release,
 } from "./request/prepare.js";
+import { type Caller, readsOf, WriteReads } from "./request/reads.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Run } from "./run.js";
 import { replaceRejected } from "./superseded/rejected-keys.js";
@@ -43,10 +44,15 @@ export interface FetchOptions {
    * grant nor a key, so a guarded write route rejects it. Default: false.
    */
   read?: boolean;
+  /**
+   * To retry after a 412, the IDs from `resourcesToRead`, also those of earlier tries. Once this function has read such a
+   * resource at its own URL, its writes are checked against that read. Do not share it with another task. Default: none.
+   */
+  rereads?: Iterable<string>;
 }
 
 /** The options of `gatewayFetch`. */
-export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "read"> {
+export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "read" | "rereads"> {
   /** The gateway, and the base of relative URLs. Default: `RINGFENCE_GATEWAY_URL`. */
   url?: string;
   /** Time for which to resend a request that awaits approval, another write, a lease or a leader. Default: 0. */
@@ -62,6 +68,10 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
 /**
  * Returns a `fetch` that adds the headers of a lease or attempt to writes, and throws `LeaseLost` after a loss.
  * A read gets only `Ringfence-Read: true`, which asks for a read position.
+ *
+ * The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since the run first
+ * read from that service. To decide again, read and write through a new function with `rereads`. A write with its own
+ * `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
  *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
@@ -86,6 +96,7 @@ export function guardFetch(
     waitMs = 0,
     requestApproval = true,
     read = false,
+    rereads = [],
     ...rest
   }: FetchOptions = {},
 ): Fetch {
@@ -95,7 +106,10 @@ export function guardFetch(
   // A plain object can stand in for a lease or a run.
   const keys = lease.run?.keys ?? new WriteKeys();
   const worker = source instanceof Lease ? source.worker : undefined;
-  const adapter: Adapter = {
+  const reads = readsOf(lease.run ?? lease);
+  const resources = resourceIds(rereads);
+  const rereader = resources.length > 0 ? reads.newReader(resources) : undefined;
+  const adapterOf = (positions?: WriteReads): Adapter => ({
     isGateway: false,
     approvalWaitMs: requestApproval ? waitMs : undefined,
     fetch,
@@ -105,17 +119,20 @@ export function guardFetch(
       // A job records the write first, so the grant may have been renewed meanwhile.
       if (worker) request.init.headers.set("Ringfence-Grant", lease.grant);
       const attempt = source instanceof Attempt ? source : worker?.runOnceAttempt;
-      return send(fetch, request, attempt?.rejections);
+      positions?.prepare(request);
+      return send(fetch, request, attempt?.rejections, positions);
     },
-  };
+  });
 
   return async (input, init) => {
     noteRequest();
-    const method = methodOf(input, init);
+    const [method, caller] = [methodOf(input, init), { rereader, ...stepOf(lease) }];
     if (read || READS.includes(method)) {
       const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);
       const response = await fetch(input, { ...init, headers });
-      observers.getStore()?.onResponse(method, isRequest(input) ? input.url : String(input), response, false);
+      const url = isRequest(input) ? input.url : String(input);
+      observers.getStore()?.onResponse(method, url, response, false);
+      reads.noteRead(url, response, caller);
       return response;
     }
     init = withHeaders(init);
@@ -123,6 +140,8 @@ export function guardFetch(
     if (mayWrite) checkStepRun(lease.run);
     const attempt = worker?.runOnceAttempt;
     const isRecorded = worker && !attempt && mayWrite;
+    // A tool call has the positions of its conversation.
+    const adapter = adapterOf(observers.getStore() ? undefined : new WriteReads(reads, caller));
 
     return releasing(prepare(input, init), async (preparing) => {
       if (isRecorded) return worker.write(adapter, preparing);
@@ -205,6 +224,18 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
       );
     });
   };
+}
+
+function resourceIds(rereads: Iterable<string>): string[] {
+  const ids = typeof rereads === "object" && Symbol.iterator in rereads ? [...rereads] : undefined;
+  if (ids?.every((id) => typeof id === "string")) return ids;
+  throw new TypeError("`rereads` must be a list of resource IDs, as from `await resourcesToRead(response)`");
+}
+
+function stepOf({ run }: Lease): Caller {
+  const call = stepCalls.getStore();
+  if (!call || call.hasEnded || call.recorder.lease.run !== run) return {};
+  return { step: call.reads, hasUnboundApproval: () => call.hasUnboundApproval() };
 }
 
 /** A guard gives a read position to any request with a `Ringfence-` header. */

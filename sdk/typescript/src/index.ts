@@ -42,6 +42,7 @@ export {
   WriteRejected,
 } from "./common/errors.js";
 export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
+export { resourcesToRead } from "./request/evidence.js";
 export { canonicalJson, fingerprint } from "./common/fingerprint.js";
 export type { Job, JobOptions, JobResults, PlannedJob } from "./superseded/run-jobs.js";
 export type { LeaseOptions } from "./lease/holder.js";

@@ -17,4 +17,5 @@ import "./client/redeliveries.js";
 import "./client/revocations.js";
 import "./client/steps.js";
 import "./client/positions.js";
+import "./client/remembered-reads.js";
 import "./client/failover.js";

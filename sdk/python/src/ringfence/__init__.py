@@ -14,6 +14,7 @@ from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLe
 from ._job.history import History, HistoryWrite
 from ._lease.view import LeaseView
 from ._request.attempt import Attempt, current_attempt
+from ._request.responses import resources_to_read
 from ._superseded.planned_jobs import Job, PlannedJob
 from ._superseded.store import IntentStore
 from ._transport.stream import AsyncStream, Batch, Stream
@@ -103,6 +104,7 @@ __all__ = [
     "WriteLost",
     "WriteRejected",
     "current_attempt",
+    "resources_to_read",
 ]
 
 _keep_module("ringfence._attempt", Attempt)

@@ -13,24 +13,25 @@ from ._common.time import Duration, seconds
 from ._handles import AsyncRun, BaseLease, Run
 from ._job.assignment import current_takeover
 from ._job.exchanges import JobExchange, exchange_for
-from ._job.observer import note_read, note_request
+from ._job.observer import OBSERVER, note_read, note_request
 from ._lease.evidence import CURRENT_WRITES
 from ._lease.step_context import RUNNING_STEPS, current_step, refuse_unnamed, step_of, unnamed
 from ._lease.view import LeaseView
 from ._request.attempt import CURRENT, Attempt, current_attempt
 from ._request.bodies import keep_async_body, keep_body
 from ._request.exchange import (
-    CODED,
     KEY,
     READS,
     Exchange,
     exchange_of,
+    is_inspected,
     is_write,
     needs_key,
     resend_prepared,
     settle_prepared,
 )
 from ._request.gateway import Gateway, PreparedProbe
+from ._request.reads import RunReads, WriteReads, reads_of
 from ._request.redirects import RedirectTrace, strip_on_redirect
 from ._request.resends import Resends
 
@@ -64,6 +65,11 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     It adds the latest grant to each write, and an `Idempotency-Key` if the write has none. After a loss, a
     write raises `LeaseLost` and is not sent. GET, HEAD and OPTIONS requests get only `Ringfence-Read: true`,
     which asks for a read position.
+
+    The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since
+    the run first read from that service. In the same thread or task, read each resource from
+    `resources_to_read(response)` at its own URL, and decide again. A write with its own
+    `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
 
     Each write gets a new key. If a write gets no response or a 5xx status, an equal request that follows it
     directly is its retry, and gets its key. After another write or under another lease, an equal request
@@ -127,7 +133,24 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         return source or current_attempt()
 
     def _needs_body(self, request: Any) -> bool:
-        return not self._only_reads and needs_key(request) and not isinstance(self._current_source(), Attempt)
+        if self._is_read(request):
+            return False
+        if needs_key(request) and not isinstance(self._current_source(), Attempt):
+            return True
+        reads = self._run_reads()
+        return bool(reads and reads.may_resend(request))
+
+    def _run_reads(self) -> RunReads | None:
+        """Unlike a write, a read needs no lease, and then belongs to no run."""
+        source, step = self._source or CURRENT.get(None), current_step()
+        view = source.lease if isinstance(source, Attempt) else source
+        lease = view._state if view else step.job.lease if step else current_takeover()
+        return reads_of(lease.run) if lease else None
+
+    def _note_read(self, request: Any, response: Any) -> None:
+        note_read(request, response, is_gateway=False)
+        if reads := self._run_reads():
+            reads.note_read(request, response)
 
     def _is_read(self, request: Any) -> bool:
         return self._only_reads or request.method in READS
@@ -160,6 +183,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         if lease.run.job and is_write(request) and attempt:
             exchange.rejections = attempt._rejections
         exchange.count_in(self._writes, lease.run.writes)
+        # A tool call has the positions of its conversation.
+        if not OBSERVER.get():
+            exchange.reads = WriteReads(reads_of(lease.run), request)
         return exchange
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
@@ -167,7 +193,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         note_request()
         if self._is_read(request):
             self._mark_read(request)
-            note_read(request, (yield request), is_gateway=False)
+            self._note_read(request, (yield request))
             return
         exchange = self._authorize(request)
         if isinstance(exchange, JobExchange) and _DEFERRED in request.extensions:
@@ -191,7 +217,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             pending: httpx.Request | None = next(flow)
             while pending:
                 response = yield pending
-                if self.requires_response_body or response.status_code in CODED:
+                if self.requires_response_body or is_inspected(response):
                     response.read()
                 pending = _advance(flow, response)
 
@@ -216,7 +242,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
                         exchange.settle(response)
                 else:
                     response = yield pending
-                if self.requires_response_body or response.status_code in CODED:
+                if self.requires_response_body or is_inspected(response):
                     await response.aread()
                 pending = _advance(flow, response)
 
@@ -226,13 +252,22 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             self._authorize(request).follow_prepared(request)
         else:
             self._mark_read(request)
-            request.register_hook("response", _note_prepared_read)
+            request.register_hook("response", _ReadHook(self))
         request.register_hook("response", [resend_prepared, strip_on_redirect, settle_prepared])
         return request
 
 
-def _note_prepared_read(response: Any, **_: Any) -> None:
-    note_read(response.request, response, is_gateway=False)
+class _ReadHook:
+    """A response hook of requests. A pickled response includes its hooks, but cannot include a lease."""
+
+    def __init__(self, auth: GuardAuth | None = None) -> None:
+        self._auth = auth
+
+    def __call__(self, response: Any, **_: Any) -> None:
+        (self._auth or GuardAuth())._note_read(response.request, response)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _ReadHook, ()
 
 
 @contextmanager

@@ -8,11 +8,11 @@ import pytest
 from ringfence._job.step import stale_condition
 from ringfence._keys.route import RoutingNames, parts_of
 from ringfence._request.exchange import identity_of
+from ringfence._request.position_header import FOREIGN, PositionHeader
 from ringfence._request.responses import READ_POSITION
 from ringfence.agents._conflicts import Conflicts, PositionConflict, reads_before_asking
 from ringfence.agents._failures import STALE, Failure
 from ringfence.agents._label import Label
-from ringfence.agents._position_header import FOREIGN, PositionHeader
 from ringfence.agents._positions import Positions, read_receipts, service_of, without_writer
 from ringfence.agents._write_positions import WritePositions, relevant_requests
 
@@ -176,3 +176,10 @@ def test_a_position_is_a_stale_condition_but_no_part_of_an_identity_or_a_route()
     names = RoutingNames()
     assert identity_of(old, names) == identity_of(new, names) and not parts_of(old, names)
     assert stale_condition(old, response(412)) != stale_condition(new, response(412))
+
+
+def test_a_full_header_has_the_version_of_the_last_read_if_all_have_one_position():
+    names, position = [f"doc/{row:036}" for row in range(70, 0, -1)], "A1-8-7-6-5-4-3-2-1"
+    reads = header(",".join(f"{name}={position},{name};7={position}" for name in names))
+    sent = header(str(positions(read_receipts("shop", reads)).header("shop")))
+    assert list(sent.versions) == names[-8:]

@@ -1,6 +1,6 @@
 /** Finds out when a model has read the resources of a conflict again. This module does no I/O. */
 import type { CallRecord, Ledger } from "./ledger.js";
-import { epochOf, oldestByEpoch, type PositionHeader } from "./position-header.js";
+import { epochOf, oldestByEpoch, type PositionHeader } from "../request/position-header.js";
 import type { Positions } from "./positions.js";
 import { rereadReceipt } from "./table.js";
 import { tag } from "./versions.js";

@@ -1,5 +1,5 @@
 /** Classifies the failure of a write. */
-import { problemOf } from "../request/evidence.js";
+import { problemOf, resourcesToRead } from "../request/evidence.js";
 
 export const REFUSING_STATUSES = [400, 404, 410, 422];
 const INVALID_COMMANDS = [
@@ -43,13 +43,6 @@ export function isOutage(status: number): boolean {
 
 export function isRejection(status: number): boolean {
   return status >= 400 && !isOutage(status);
-}
-
-/** Returns the resources on which a guard has rejected a write's read positions. */
-export async function resourcesToRead(response: Response): Promise<string[]> {
-  const { error, resources } = (await problemOf(response).catch(() => undefined)) ?? {};
-  const isConflict = error === "stale_version" || error === "precondition_required";
-  return isConflict && Array.isArray(resources) ? resources.map(String) : [];
 }
 
 export async function kindOf(response: Response, isGateway: boolean): Promise<Failure["kind"]> {

@@ -8,7 +8,7 @@ import {
   older,
   oldestByEpoch,
   PositionHeader,
-} from "./position-header.js";
+} from "../request/position-header.js";
 import { DIRECT_VERSION, fieldsOf, OLDEST, POSITION, receiptOf, WRITER } from "./receipts.js";
 import { tag } from "./versions.js";
 
@@ -80,7 +80,7 @@ export class Positions {
   readonly #epochs = new Map<string, Set<string>>();
   readonly #oldest = new Map<string, string>();
   readonly #newest = new Map<string, string>();
-  /** The latest direct reads, by epoch and resource. */
+  /** The latest direct reads, by epoch and resource, in the order of their arrival. */
   readonly #direct = new Map<string, DirectRead>();
   /** The versions of direct reads, by position and resource. */
   readonly #versions = new Map<string, string>();
@@ -116,7 +116,9 @@ export class Positions {
     this.#newest.set(epoch, newer(position, this.#newest.get(epoch)));
 
     const key = epoch + resource;
-    if (resource) this.#direct.set(key, [newer(position, this.#direct.get(key)?.[0]), resource]);
+    if (!resource || position < (this.#direct.get(key)?.[0] ?? "")) return;
+    this.#direct.delete(key);
+    this.#direct.set(key, [position, resource]);
   }
 
   /** Adds the oldest positions of results that may have been trimmed. They permit no further write. */
@@ -133,8 +135,9 @@ export class Positions {
     return pairs.filter(([service, position]) => service !== NO_SERVICE || !named.includes(position)).sort();
   }
 
+  /** Returns the oldest first. Long transactions give many reads one position, so their arrival decides. */
   #directReads(): DirectRead[] {
-    return [...this.#direct.values()].sort();
+    return [...this.#direct.values()].sort(([a], [b]) => Number(a > b) - Number(a < b));
   }
 
   hasReadDirectly(resource: string): boolean {
@@ -205,7 +208,7 @@ export class Positions {
 
   pin(): PositionPin | undefined {
     if (this.#oldest.size === 0) return undefined;
-    const [oldest, reads] = [this.oldest, this.#directReads()];
+    const [oldest, reads] = [this.oldest, this.#directReads().sort()];
     const versions = reads.flatMap((each) => this.#versions.get(each.join()) ?? []);
     return new PositionPin(shortHash(oldest, reads, ...versions).slice(0, 10), oldest);
   }

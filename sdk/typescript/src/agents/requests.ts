@@ -1,12 +1,12 @@
 /** Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that. */
 import { Stale, warnOnce } from "../common/errors.js";
-import { READ_POSITION, targetOf } from "../job/events.js";
+import { targetOf } from "../job/events.js";
 import type { Observer, Resend } from "../job/observer.js";
-import { isSuccess, problemOf } from "../request/evidence.js";
+import { isSuccess, problemOf, resourcesToRead } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import { type PositionConflict, readsBeforeAsking } from "./conflicts.js";
-import { type Failure, isFinal, isOutage, kindOf, resourcesToRead } from "./failures.js";
-import { PositionHeader } from "./position-header.js";
+import { type Failure, isFinal, isOutage, kindOf } from "./failures.js";
+import { PositionHeader, READ_POSITION } from "../request/position-header.js";
 import { generalReceipts, NO_SERVICE, readReceipts, serviceOf } from "./positions.js";
 import { ADVANCE, GONE, READ, receiptOf, TOOL } from "./receipts.js";
 import { routes } from "./routes.js";

@@ -26,7 +26,7 @@ import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
 import { ToolRun } from "./lost-responses.js";
 import { Incomplete, Parts } from "./parts.js";
-import { PositionHeader } from "./position-header.js";
+import { PositionHeader } from "../request/position-header.js";
 import type { Positions } from "./positions.js";
 import { RESOURCE, Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";

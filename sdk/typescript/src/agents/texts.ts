@@ -3,7 +3,7 @@ import { quoted } from "../common/text.js";
 import { MAX_REASON_BYTES, shorten, type ToolCall } from "./calls.js";
 import { isRejection } from "./failures.js";
 import { type CallRecord, hasWritten } from "./ledger.js";
-import { MAX_DIRECT_READS } from "./position-header.js";
+import { MAX_DIRECT_READS } from "../request/position-header.js";
 import type { Row, State } from "./table.js";
 import { tag, type Versions } from "./versions.js";
 

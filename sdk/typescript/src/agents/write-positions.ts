@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import { type Call, shortHash } from "./calls.js";
 import type { CallRecord, Ledger } from "./ledger.js";
-import { epochOf, PositionHeader } from "./position-header.js";
+import { epochOf, PositionHeader } from "../request/position-header.js";
 import { generalReceipts, NO_SERVICE, type PositionPin, type Positions } from "./positions.js";
 import { operationsOf } from "./table.js";
 

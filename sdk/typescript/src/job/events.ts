@@ -3,11 +3,11 @@ import { createHash } from "node:crypto";
 import { warnOnce } from "../common/errors.js";
 import type { HistoryEntry } from "../common/types.js";
 import { type Evidence, isSuccess } from "../request/evidence.js";
+import { READ_POSITION } from "../request/position-header.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Route } from "../request/route.js";
 import { parseUrl } from "../request/url.js";
 
-export const READ_POSITION = "Ringfence-Read-Position";
 const MAX_CONDITION_BYTES = 256;
 
 export interface Begin {
@@ -37,6 +37,7 @@ export interface End {
   /** The version that the last write required, if it was rejected as stale. */
   stale?: string;
   no_effect?: boolean;
+  read_positions?: string;
 }
 
 export type HistoryEvent =
@@ -54,6 +55,7 @@ export interface HistoryUpdate {
   entry: HistoryEntry | null;
   /** After `begin`, the result of a finished step. */
   result: string | null;
+  read_positions?: string;
   mark?: number;
   /** After a stale write, the steps that run again, or else those that are not declared safe to. */
   reset?: string[];

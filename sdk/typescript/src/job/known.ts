@@ -15,9 +15,13 @@ export class KnownEntries {
     return this.#byKey.get(key);
   }
 
+  all(): HistoryEntry[] {
+    return [...this.#byKey.values()].sort((a, b) => a.number - b.number);
+  }
+
   /** Returns the whole history, unless the cluster may know more. An unfinished step can change without an event. */
   history(): HistoryEntry[] | undefined {
-    const entries = [...this.#byKey.values()].sort((a, b) => a.number - b.number);
+    const entries = this.all();
     const isFinal = entries.every(
       (entry, index) => entry.is_finished && !entry.undoes && entry.number === index + 1,
     );

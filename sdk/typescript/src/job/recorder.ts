@@ -37,6 +37,7 @@ export class Recorder {
   readonly hasReadiness: boolean;
   /** Whether the cluster accepts the summary of a request, and stores a job's unapplied calls. */
   readonly hasSummaries: boolean;
+  readonly hasStepPositions: boolean;
   readonly known: KnownEntries;
   readonly routing: Routing;
   #sequence = 0;
@@ -52,6 +53,7 @@ export class Recorder {
     this.hasGuardApprovals = "guard_approvals" in labels;
     this.hasReadiness = "job_readiness" in labels;
     this.hasSummaries = "summaries" in labels;
+    this.hasStepPositions = "step_positions" in labels;
     this.known = new KnownEntries(this.attempt === 1 && this.hasLevel12 && !labels.history_incomplete);
     this.routing = new Routing(lease, this.hasLevel12, declared, fetch);
   }

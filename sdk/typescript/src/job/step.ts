@@ -13,8 +13,10 @@ import { debugJob } from "../common/log.js";
 import type { HistoryEntry } from "../common/types.js";
 import { type Evidence, evidenceOf, evidenceOfError, isSuccess } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
+import type { StepReads } from "../request/reads.js";
 import type { Adapter } from "../request/send.js";
 import type { Run } from "../run.js";
+import { findByKey } from "../transport/operations.js";
 import { addAdvice, staleAdvice } from "./advice.js";
 import { type Begin, type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
 import { observers } from "./observer.js";
@@ -65,6 +67,7 @@ export interface StepResult {
   text: string;
   entry: HistoryEntry;
   isReplay: boolean;
+  readPositions?: string;
 }
 
 /** A request or run-once call that did not succeed. */
@@ -99,6 +102,8 @@ export class StepCall {
     readonly recorder: Recorder,
     readonly name: string,
     entry?: HistoryEntry,
+    /** Missing in a tool call, whose conversation has its own positions. */
+    readonly reads?: StepReads,
   ) {
     this.#write = new StepWrite(recorder, name, entry);
   }
@@ -118,7 +123,11 @@ export class StepCall {
   }
 
   /** Runs the function, and returns its result as the cluster has stored it. */
-  async run(work: () => unknown, { encode, noEffect }: StepRules): Promise<StepResult> {
+  async run(
+    work: () => unknown,
+    { encode, noEffect }: StepRules,
+    positionsOf: (result: string) => string | undefined,
+  ): Promise<StepResult> {
     let hasReturned = false;
     try {
       const value = await stepCalls.run(this, work);
@@ -130,13 +139,21 @@ export class StepCall {
       await this.#write.noteFailure();
       await this.#checkConfirmed();
       const text = encode(value, this.#isUnconfirmed);
-      const entry = await this.#end({ result: text });
+      const readPositions = positionsOf(text);
+      const entry = await this.#end({ result: text, read_positions: readPositions });
       if (!entry.is_finished) throw this.#unfinished(entry);
-      return { text, entry, isReplay: false };
+      return { text, entry, isReplay: false, readPositions };
     } catch (error) {
       await this.#fail(error, !hasReturned && noEffect?.(error));
       throw error;
     }
+  }
+
+  /** Returns whether the write has asked without positions before. With them, it would ask again. */
+  async hasUnboundApproval(): Promise<boolean> {
+    const { entry } = this.#write;
+    const request = entry && entry.sends > 1 && (await findByKey(this.recorder.lease.run, entry.key));
+    return Boolean(request && !request.read_positions);
   }
 
   /** Returns whether a lookup finds a write whose response was lost. From then on, only a copy of it is sent. */

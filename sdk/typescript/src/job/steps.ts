@@ -2,7 +2,9 @@ import { hasCode, RingfenceError, StepError, warn } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import type { HistoryEntry } from "../common/types.js";
 import type { Begin, HistoryUpdate } from "./events.js";
+import { observers } from "./observer.js";
 import type { Recorder } from "./recorder.js";
+import { JobReads } from "./step-reads.js";
 import { StepCall, type StepResult, type StepRules } from "./step.js";
 import { parseResult } from "./values.js";
 
@@ -13,9 +15,12 @@ export class Steps {
   readonly #returned = new Set<string>();
   /** A framework can run a finished tool call again, which the cluster would take for a repeated name. */
   readonly #toolResults = new Map<string, StepResult>();
+  readonly #reads: JobReads;
   #hasEmptyStep = false;
 
-  constructor(private readonly recorder: Recorder) {}
+  constructor(private readonly recorder: Recorder) {
+    this.#reads = new JobReads(recorder);
+  }
 
   /** Returns `undefined` if there is nothing to undo. */
   async call(begin: Begin, work: () => unknown, rules: StepRules): Promise<StepResult | undefined> {
@@ -24,16 +29,18 @@ export class Steps {
     lease.check();
     if (tool && this.#toolResults.has(toolCall)) return this.#toolResults.get(toolCall);
 
+    this.#reads.loadStaleSteps();
     this.#calling.add(begin);
     try {
-      const { entry, result: text } = (await this.#begin(begin)) ?? {};
+      const { entry, result: text, read_positions: readPositions } = (await this.#begin(begin)) ?? {};
       if (entry === null) return void debugJob(lease, "the step %j has nothing to undo", step);
 
       const result = text
-        ? { text, entry: entry!, isReplay: true }
+        ? { text, entry: entry!, isReplay: true, readPositions }
         : await this.#run(begin, entry, work, rules);
       debugJob(lease, "the step %j is %s", step, result.isReplay ? "replayed" : "finished");
       this.#returned.add(step);
+      this.#reads.noteResult(begin, result);
       if (tool) this.#toolResults.set(toolCall, { ...result, isReplay: true });
       return result;
     } finally {
@@ -66,21 +73,25 @@ export class Steps {
   }
 
   async #run(
-    { step, tool }: Begin,
+    begin: Begin,
     entry: HistoryEntry | undefined,
     work: () => unknown,
     rules: StepRules,
   ): Promise<StepResult> {
+    const { step, tool } = begin;
     debugJob(this.recorder.lease, "the step %j runs", step);
-    const call = new StepCall(this.recorder, step, entry);
+    const reads = tool || observers.getStore() ? undefined : this.#reads.start(begin, entry);
+    const call = new StepCall(this.recorder, step, entry, reads);
+    const positionsOf = (result: string) => this.#reads.stored(result, reads);
     this.#returned.delete(step);
     this.running.add(call);
     try {
-      const result = await call.run(work, rules);
+      const result = await call.run(work, rules, positionsOf);
       if (!tool && !call.hasMadeRequest) this.#warnIfEmpty(step, result);
       return result;
     } finally {
       this.running.delete(call);
+      if (call.ending?.entry) this.#reads.noteEnd(call.ending.entry);
       for (const name of call.ending?.reset ?? []) this.#returned.delete(name);
     }
   }

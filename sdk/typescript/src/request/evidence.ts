@@ -60,3 +60,15 @@ export async function problemOf(response: Response): Promise<Partial<Problem>> {
   const body = isProblem ? parseJson(await response.clone().text()) : {};
   return { error: headers.get("Ringfence-Error") ?? undefined, ...(body as object) };
 }
+
+/**
+ * Returns the IDs of the resources that a guard's 412 or 428 names, such as `["product/7"]`. The list is empty for any
+ * other response. Call it before you read the response's body, and pass the IDs to `guardFetch` as `rereads`.
+ */
+export async function resourcesToRead(response: Response): Promise<string[]> {
+  if (response.bodyUsed && [412, 428].includes(response.status))
+    throw new TypeError("the body of the response has been read; call `resourcesToRead` before that");
+  const { error, resources } = (await problemOf(response).catch(() => undefined)) ?? {};
+  const isConflict = error === "stale_version" || error === "precondition_required";
+  return isConflict && Array.isArray(resources) ? resources.map(String) : [];
+}

@@ -3,6 +3,7 @@ import type { Lease } from "../lease.js";
 import { evidenceOf, markUnsent } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
+import type { WriteReads } from "./reads.js";
 
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
@@ -26,15 +27,27 @@ export interface Rejection {
   isKeySpent: boolean;
 }
 
-/** Sends a request once, and adds it to `rejections` if it is one. Throws `OutcomeUnknown` if a write gets no response. */
-export async function send(fetch: Fetch, request: Prepared, rejections?: Rejection[]): Promise<Response> {
+/**
+ * Sends a request, and adds it to `rejections` if it is one. Throws `OutcomeUnknown` if a write gets no response.
+ * It is resent only if a guard has rejected it for lack of the positions in `reads`.
+ */
+export async function send(
+  fetch: Fetch,
+  request: Prepared,
+  rejections?: Rejection[],
+  reads?: WriteReads,
+): Promise<Response> {
   const { url, init } = request;
   init.signal?.throwIfAborted();
   if (READS.includes(init.method)) return fetch(url, init);
 
   const retract = isWrite(url, init) ? noteWrite() : undefined;
   try {
-    const response = await fetch(url, init);
+    let response = await fetch(url, init);
+    while (await reads?.receive(request, response)) {
+      await response.arrayBuffer();
+      response = await fetch(url, init);
+    }
     const evidence = retract && (await evidenceOf(response));
     if (evidence === "rejected" || (evidence === "spent" && rejections)) {
       retract!();

@@ -48,7 +48,7 @@ async function perform(lease, op) {
     return text;
   }
   if (op.step) {
-    const step = lease.step(op.step, null, () => perform(lease, op.effect));
+    const step = lease.step(op.step, null, () => perform(lease, op.effect), op.options);
     return op.caught ? step.catch(() => "ignored") : step;
   }
   if (op.once) {

@@ -4,7 +4,7 @@ import { describe, it } from "node:test";
 import { Conflicts, readsBeforeAsking } from "../../dist/agents/conflicts.js";
 import { formatLabel, parseLabel } from "../../dist/agents/label.js";
 import { Ledger } from "../../dist/agents/ledger.js";
-import { FOREIGN, PositionHeader } from "../../dist/agents/position-header.js";
+import { FOREIGN, PositionHeader } from "../../dist/request/position-header.js";
 import { Positions, readReceipts } from "../../dist/agents/positions.js";
 import { Writing } from "../../dist/agents/requests.js";
 import { routes } from "../../dist/agents/routes.js";

@@ -114,7 +114,7 @@ class Python:
             return [self._do(lease, each) for each in op["runs"].pop(0)][-1]
         if "step" in op:
             with suppress(*[httpx.HTTPError] if op.get("caught") else []):
-                return lease.step(op["step"], lambda: self._do(lease, op["effect"]))
+                return lease.step(op["step"], lambda: self._do(lease, op["effect"]), **op.get("options", {}))
             return "ignored"
         if "once" in op:
             resource, action = op.get("resource", f"order/{lease.job}/card"), op.get("action", "pay")

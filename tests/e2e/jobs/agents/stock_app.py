@@ -86,3 +86,10 @@ def save_whole_row(id: str, change: Change, db: Db) -> int:
     db.execute("UPDATE products SET price = %s, stock = %s WHERE id = %s", [change.value, stock, id])
     db.execute("DELETE FROM offers WHERE id = ANY (%s)", [[id, *change.others]])
     return change.value
+
+
+@app.post("/products/{id}/launch")
+@guarded(guard, PRODUCT, "discount", protected=True, positions=True)
+def create_at_a_discount(id: str, change: Change, db: Db) -> int:
+    db.execute("INSERT INTO products VALUES (%s, %s, 5)", [id, change.value])
+    return change.value

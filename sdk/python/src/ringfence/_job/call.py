@@ -13,6 +13,7 @@ from .._transport.uninterrupted import uninterrupted
 from ..errors import Error, InvalidRequest, OutcomeUnknown, StepError
 from .advice import add_advice, stale_advice
 from .job import StrictJob, needs_settling
+from .observer import OBSERVER
 from .records import Begin, End, Entry
 from .step import UNRECORDED, Step
 from .values import StepValues, takes_keyword
@@ -24,6 +25,7 @@ class StepResult:
     """The result as JSON text."""
     entry: Entry
     is_replay: bool
+    read_positions: str | None = None
 
 
 async def run_step(
@@ -115,6 +117,7 @@ class _StepCall:
 
         job.debug("the step %r is %s", name, "replayed" if result.is_replay else "finished")
         job.returned.add(name)
+        job.reads.note_result(self._call, result)
         if self._call.tool:
             job.replayable[name] = self._call, result
 
@@ -132,6 +135,7 @@ class _StepCall:
     async def _open(self) -> None:
         job = self._job
         job.lease.grant()
+        job.reads.load_stale_steps()
         was_called = self._has_other_call()
         try:
             if job.begins.defer(self._call):
@@ -177,7 +181,9 @@ class _StepCall:
             raise
 
         if update.entry and update.result is not None:
-            self._result = StepResult(update.result, update.entry, is_replay=True)
+            self._result = StepResult(
+                update.result, update.entry, is_replay=True, read_positions=update.read_positions
+            )
         elif update.entry:
             self._step = Step(self._job, self._name, update.entry)
             self._job.returned.discard(self._name)
@@ -185,6 +191,8 @@ class _StepCall:
 
     async def _execute(self, step: Step, function: Callable[[], Any]) -> None:
         session = self._session
+        if not (self._call.tool or OBSERVER.get()):
+            step.reads = self._job.reads.start(self._call, step.entry)
         try:
             value = await self._call_function(step, function)
         except Exception:
@@ -221,15 +229,17 @@ class _StepCall:
         step = self._step
         no_effect = self._call.unguarded and (self._had_no_effect or not self._has_started)
         stale = step.latest.stale_condition if step and step.latest and result is None else None
-        end = End(self._name, result, step.finding if step else None, stale, no_effect)
+        positions = self._job.reads.stored(result, step.reads if step else None)
+        end = End(self._name, result, step.finding if step else None, stale, no_effect, positions)
         update = await self._job.end(session, end)
         assert update.entry
 
         self._may_be_open = False
+        self._job.reads.note_end(update.entry)
         self._advice = stale_advice(self._job.lease.job, update)
         self._job.returned.difference_update(update.reset or ())
         if result is not None and update.entry.is_finished:
-            self._result = StepResult(result, update.entry, is_replay=False)
+            self._result = StepResult(result, update.entry, is_replay=False, read_positions=positions)
         if step:
             step.entry = update.entry
 

@@ -251,6 +251,9 @@ class ResumedExchange(_RecordedExchange):
         response = deciding_response(request, response)
         if not is_success(response):
             await self._read(response)
+        if self._add_positions(request, response):
+            self._is_announced = True
+            return True
         if kind := evidence_in(response):
             finding = self._finding_in(response, kind)
             await self._correct_route(finding)
@@ -406,7 +409,9 @@ class StepExchange(_RecordedExchange):
         if self._has_earlier_statement and kind == "rejected" and response.status_code in (409, 412):
             await self._drop_earlier_statement(request, send)
             return True
-        if self._resend and self._resend(request, response):
+        if (self._resend and self._resend(request, response)) or (
+            not await self._has_unbound_approval(response) and self._add_positions(request, response)
+        ):
             await self._prepare_resend(request, response, send)
             return True
 
@@ -439,8 +444,16 @@ class StepExchange(_RecordedExchange):
         self._authorize(request)
         return True
 
+    async def _has_unbound_approval(self, response: Any) -> bool:
+        """Return whether the write has asked without positions before. With them, it would ask again."""
+        may_have_asked = self._entry.sends > 1 and self.reads and self.reads.withholds_positions
+        if not (may_have_asked and field_of(response, "error") == "approval_required"):
+            return False
+        request = await find(self._session, self._entry.key)
+        return bool(request and not request.get("read_positions"))
+
     async def _prepare_resend(self, request: Any, response: Any, send: Send) -> None:
-        """Continue a write to which a tool call has added its version."""
+        """Continue a write that has got its version or its positions."""
         self._is_announced = True
         # A rejection by the upstream, unlike one by a guard or the gateway itself, has spent the key.
         if "Ringfence-Operation" in response.headers:

@@ -19,6 +19,7 @@ from .lookup import Lookups
 from .records import Begin, End, Entry, Finding, FindingKind, JobRecord, Update, Write, to_json
 from .responses import stored_responses
 from .routing import Found, Routing
+from .step_reads import JobReads
 
 if TYPE_CHECKING:
     from .assignment import Takeover
@@ -40,6 +41,7 @@ class StrictJob:
         self.has_level_12 = int(labels.get("history_version", 1)) >= 2
         self.has_guard_approvals = "guard_approvals" in labels
         self.has_readiness = "job_readiness" in labels
+        self.has_step_positions = "step_positions" in labels
         self.has_summaries = "summaries" in labels
         """Whether the cluster accepts the summary of a request, and stores a job's unapplied calls."""
         self.undone_work: Json = {}
@@ -55,6 +57,7 @@ class StrictJob:
         """Whether a write outside any step was refused."""
         self.entries: dict[str, Entry] = {}
         """The entries as the cluster last returned them, by key."""
+        self.reads = JobReads(self)
         self.calling: list[str] = []
         self.returned: set[str] = set()
         self.replayable: dict[str, tuple[Begin, StepResult]] = {}

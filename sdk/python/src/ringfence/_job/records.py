@@ -65,6 +65,7 @@ class End:
     finding: Finding | None = None
     stale: str | None = None
     no_effect: bool = False
+    read_positions: str | None = None
 
 
 @dataclass(frozen=True)
@@ -157,6 +158,7 @@ class Update:
     mark: int = 0
     reset: list[str] | None = None
     blocked_by: list[str] | None = None
+    read_positions: str | None = None
 
     @classmethod
     def parse(cls, body: Json) -> "Update":

@@ -9,6 +9,7 @@ from typing import Any
 
 from .._keys.route import Route
 from .._lease.step_context import unnamed
+from .._request.reads import StepReads
 from .._request.responses import READ_POSITION
 from .._transport.session import Session
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
@@ -65,6 +66,8 @@ class Step:
         """An outcome that the cluster does not have yet. The end of the step reports it."""
         self.run_inner: StepRunner | None = None
         """Set by a tool call, whose function can have steps of its own."""
+        self.reads: StepReads | None = None
+        """Missing in a tool call, whose conversation has its own positions."""
         self._lock = threading.Lock()
 
     @property

@@ -17,6 +17,7 @@ from .._lease.evidence import Writes, count_write
 from .._transport.session import key_header, new_key
 from .attempt import CURRENT
 from .bodies import body_digest
+from .reads import WriteReads
 from .responses import evidence_in, field_of, is_gateway_read
 
 KEY = "Idempotency-Key"
@@ -36,6 +37,12 @@ def is_write(request: Any) -> bool:
 
 def needs_key(request: Any) -> bool:
     return is_write(request) and KEY not in request.headers
+
+
+def is_inspected(response: Any) -> bool:
+    """Return whether an exchange needs the body of a guard's response."""
+    is_problem = "problem+json" in response.headers.get("Content-Type", "")
+    return response.status_code in CODED or (is_problem and response.status_code in (412, 428))
 
 
 def key_of(request: Any) -> str:
@@ -66,6 +73,7 @@ class Exchange:
         self._counters: tuple[Writes | None, ...] | None = None
         self._discount: Callable[[], None] = lambda: None
         self._was_sent = False
+        self.reads: WriteReads | None = None
         self.rejections: list[Any] | None = None
         """For a run-once function in a job, collects the response if the write had no effect."""
 
@@ -82,7 +90,15 @@ class Exchange:
 
     async def receive(self, request: Any, response: Any) -> bool:
         """Record a response for a job. Return whether the request must be resent."""
-        return False
+        return self._add_positions(request, response)
+
+    def _add_positions(self, request: Any, response: Any) -> bool:
+        """Return whether the guard has asked for the run's read positions, which the request now has."""
+        if not (self.reads and request.method == self._method and self.reads.receive(request, response)):
+            return False
+        # The rejected copy has had no effect, so the next one takes its place.
+        self._was_sent = False
+        return True
 
     def add_key(self, request: Any) -> None:
         is_immediate_retry = False

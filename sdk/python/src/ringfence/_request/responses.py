@@ -17,6 +17,19 @@ def field_of(response: Any, name: str) -> object:
         return None
 
 
+def resources_to_read(response: Any) -> list[str]:
+    """Return the IDs of the resources that a guard's 412 or 428 names, such as `["product/7"]`.
+
+    Read each at its own URL, and then decide again. The list is empty for any other response.
+
+    Args:
+        response: The response of httpx, httpx2 or requests to a write.
+    """
+    is_conflict = field_of(response, "error") in ("stale_version", "precondition_required")
+    resources = field_of(response, "resources") if is_conflict else None
+    return list(map(str, resources)) if isinstance(resources, list) else []
+
+
 def guard_of(response: Any) -> str | None:
     guard: str = response.headers.get("Ringfence-Guard", "")
     return guard if re.fullmatch(r"[\w.-]{1,64}", guard, re.ASCII) else None

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from .._request.position_header import PositionHeader, epoch_of, oldest_by_epoch
 from ._ledger import Ledger, Record
-from ._position_header import PositionHeader, epoch_of, oldest_by_epoch
 from ._positions import Positions
 from ._table import reread_receipt
 from ._versions import tag

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from .._request.responses import field_of
+from .._request.responses import field_of, resources_to_read
 
 REFUSED, DENIED, PENDING, STALE, OTHER = "refused", "denied", "pending", "stale", "other"
 # Without `allow_unapplied`, these two count as `OTHER`, so that no program finishes a job that it left open.
@@ -51,13 +51,6 @@ def is_outage(status: int) -> bool:
 
 def is_rejection(status: int) -> bool:
     return status >= 400 and not is_outage(status)
-
-
-def resources_to_read(response: Any) -> list[str]:
-    """Return the resources on which a guard has rejected a write's read positions."""
-    is_conflict = field_of(response, "error") in ("stale_version", "precondition_required")
-    resources = field_of(response, "resources") if is_conflict else None
-    return list(map(str, resources)) if isinstance(resources, list) else []
 
 
 def kind_of(response: Any, is_gateway: bool) -> str:

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from .._request.position_header import FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, oldest_by_epoch
 from ._calls import short_hash
-from ._position_header import FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, oldest_by_epoch
 from ._receipts import DIRECT_VERSION, OLDEST, POSITION, WRITER, fields_of, receipt_of
 from ._versions import tag
 
@@ -74,7 +74,7 @@ class Positions:
         self._oldest: dict[str, str] = {}
         self._newest: dict[str, str] = {}
         self._direct: dict[tuple[str, str], str] = {}
-        """The latest direct reads, by epoch and resource."""
+        """The latest direct reads, by epoch and resource, in the order of their arrival."""
         self._versions: dict[tuple[str, str], str] = {}
         """The versions of direct reads, by position and resource."""
         self._writers: dict[str, str] = {}
@@ -103,8 +103,9 @@ class Positions:
         self._epochs.setdefault(service, set()).add(epoch)
         self._oldest[epoch] = min(position, self._oldest.get(epoch, position))
         self._newest[epoch] = max(position, self._newest.get(epoch, position))
-        if resource:
-            self._direct[epoch, resource] = max(position, self._direct.get((epoch, resource), position))
+        if resource and position >= self._direct.get((epoch, resource), position):
+            self._direct.pop((epoch, resource), None)
+            self._direct[epoch, resource] = position
 
     def recall(self, earlier: "Positions") -> None:
         """Add the oldest positions of results that may have been trimmed. They permit no further write."""
@@ -117,7 +118,9 @@ class Positions:
         return sorted(each for each in pairs if each[0] != NO_SERVICE or each[1] not in named)
 
     def _direct_reads(self) -> list[tuple[str, str]]:
-        return sorted((position, resource) for (_, resource), position in self._direct.items())
+        """Return the oldest first. Long transactions give many reads one position, so arrival decides."""
+        reads = [(position, resource) for (_, resource), position in self._direct.items()]
+        return sorted(reads, key=lambda read: read[0])
 
     def has_read_directly(self, resource: str) -> bool:
         return any((epoch, resource) in self._direct for epoch in self._oldest)
@@ -168,6 +171,6 @@ class Positions:
         return sorted(self._oldest.values(), reverse=True)
 
     def pin(self) -> PositionPin | None:
-        oldest, reads = self.oldest, self._direct_reads()
+        oldest, reads = self.oldest, sorted(self._direct_reads())
         versions = [self._versions[each] for each in reads if each in self._versions]
         return PositionPin(short_hash(oldest, reads, *versions)[:10], oldest) if oldest else None

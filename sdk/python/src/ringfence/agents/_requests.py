@@ -8,12 +8,12 @@ from .._common.log import log, warn_once
 from .._job.lookup import origin_of
 from .._job.observer import Observer, Resend
 from .._lease.step_context import current_step
-from .._request.responses import READ_POSITION, field_of, is_success
+from .._request.position_header import PositionHeader
+from .._request.responses import READ_POSITION, field_of, is_success, resources_to_read
 from ..errors import Stale
 from . import _receipts, _texts
 from ._conflicts import PositionConflict, reads_before_asking
-from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of, resources_to_read
-from ._position_header import PositionHeader
+from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of
 from ._positions import NO_SERVICE, general_receipts, read_receipts, service_of
 from ._receipts import receipt_of
 from ._routes import ROUTES

@@ -14,6 +14,7 @@ from .._job.call import call_step
 from .._job.job import StrictJob
 from .._job.observer import OBSERVER, setting
 from .._lease.step_context import current_step
+from .._request.position_header import PositionHeader
 from .._transport.session import Session
 from ..errors import (
     AlreadyWritten,
@@ -45,7 +46,6 @@ from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
 from ._lost_responses import ToolRun
 from ._parts import Incomplete, Parts
-from ._position_header import PositionHeader
 from ._positions import Positions
 from ._requests import RESOURCE, Writing
 from ._stored import MAX_EXCERPT_BYTES, MISSING, Stored

@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from urllib.parse import urlsplit
 
 from .._common.text import quoted
+from .._request.position_header import MAX_DIRECT_READS
 from . import _failures
 from ._calls import MAX_REASON_BYTES, State, ToolCall, shorten
 from ._ledger import Record, has_written
-from ._position_header import MAX_DIRECT_READS
 from ._table import Row
 from ._versions import Versions, tag
 

@@ -4,9 +4,9 @@ import secrets
 from collections.abc import Mapping
 from dataclasses import replace
 
+from .._request.position_header import PositionHeader, epoch_of
 from ._calls import Call, short_hash
 from ._ledger import Ledger, Record
-from ._position_header import PositionHeader, epoch_of
 from ._positions import NO_SERVICE, PositionPin, Positions, general_receipts
 from ._table import operations_of
 

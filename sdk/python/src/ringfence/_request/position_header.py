@@ -9,6 +9,11 @@ from dataclasses import dataclass, field
 
 MAX_DIRECT_READS = 64
 MAX_BYTES = 6000
+# Beside many open transactions, only a version resolves a conflict, so the latest get extra room.
+KEPT_VERSIONS = 8
+MAX_BYTES_WITH_KEPT_VERSIONS = 8000
+# A guard accepts 8,192 bytes, but the same limit of common servers includes the header's name.
+MAX_JOINED_BYTES = 8160
 # Of two epochs, one is foreign to the database, so a third would change nothing.
 MAX_EPOCHS = 2
 FOREIGN = f"{'0' * 20}.{'0' * 13}"
@@ -84,11 +89,32 @@ class PositionHeader:
     def __str__(self) -> str:
         general = list(oldest_by_epoch(self.general).values())[:MAX_EPOCHS]
         direct = list(self.direct.items())[-MAX_DIRECT_READS:]
-        reads = [f"{name};{self.versions[name]}={each}" for name, each in direct if name in self.versions]
-        reads += [f"{name}={each}" for name, each in direct]
+        reads = [f"{name}={each}" for name, each in direct]
         writer = [f"writer={self.writer}"] if self.writer else []
 
-        # The versions go first. A resource whose read is dropped gets the general positions, which are older.
-        while len(text := ",".join([*general, *reads, *writer])) > MAX_BYTES:
-            del reads[0]
+        # A resource whose read is dropped gets the general positions, which are older.
+        while (size := len(",".join([*general, *reads, *writer]))) > MAX_BYTES:
+            del reads[0], direct[0]
+
+        versions: list[str] = []
+        for name, position in reversed(direct):
+            if name in self.versions:
+                item = f"{name};{self.versions[name]}={position}"
+                size += len(item) + 1
+                if size > (MAX_BYTES_WITH_KEPT_VERSIONS if len(versions) < KEPT_VERSIONS else MAX_BYTES):
+                    break
+                versions.insert(0, item)
+        return ",".join([*general, *versions, *reads, *writer])
+
+
+def shorten_joined(text: str) -> str:
+    """Drop the first versions of a program's own header until it fits. A version only excuses a conflict."""
+    if len(text) <= MAX_JOINED_BYTES:
         return text
+
+    items = list(dict.fromkeys(map(str.strip, text.split(","))))
+    # Two versions of a resource void each other, so they go together.
+    for prefix in [item.partition(";")[0] + ";" for item in items if ";" in item]:
+        if len(",".join(items)) > MAX_JOINED_BYTES:
+            items = [item for item in items if not item.startswith(prefix)]
+    return ",".join(items)

@@ -3,8 +3,14 @@
  *
  * A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
  */
+export const READ_POSITION = "Ringfence-Read-Position";
 export const MAX_DIRECT_READS = 64;
 const MAX_BYTES = 6000;
+/** Beside many open transactions, only a version resolves a conflict. So the latest ones have room of their own. */
+const KEPT_VERSIONS = 8;
+const MAX_BYTES_WITH_KEPT_VERSIONS = 8000;
+/** A guard accepts 8,192 bytes, but the same limit of common servers includes the header's name. */
+const MAX_JOINED_BYTES = 8160;
 /** Of two epochs, one is foreign to the database, so a third would change nothing. */
 const MAX_EPOCHS = 2;
 /** A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write. */
@@ -93,14 +99,32 @@ export class PositionHeader {
   toString(): string {
     const general = [...oldestByEpoch(this.general).values()].slice(0, MAX_EPOCHS);
     const direct = [...this.direct].slice(-MAX_DIRECT_READS);
-    const versioned = direct.filter(([name]) => this.versions.has(name));
-    const reads = versioned.map(([name, each]) => `${name};${this.versions.get(name)!}=${each}`);
-    reads.push(...direct.map((pair) => pair.join("=")));
     const writer = this.writer ? [`writer=${this.writer}`] : [];
-    const text = () => [...general, ...reads, ...writer].join(",");
+    const text = (versions: string[]) =>
+      [...general, ...versions, ...direct.map((pair) => pair.join("=")), ...writer].join(",");
 
-    // The versions go first. A resource whose read is dropped gets the general positions, which are older.
-    while (text().length > MAX_BYTES) reads.shift();
-    return text();
+    // A resource whose read is dropped gets the general positions, which are older.
+    while (text([]).length > MAX_BYTES) direct.shift();
+
+    const versions: string[] = [];
+    let size = text([]).length;
+    for (const [name, position] of direct.filter(([name]) => this.versions.has(name)).reverse()) {
+      const item = `${name};${this.versions.get(name)!}=${position}`;
+      size += item.length + 1;
+      if (size > (versions.length < KEPT_VERSIONS ? MAX_BYTES_WITH_KEPT_VERSIONS : MAX_BYTES)) break;
+      versions.unshift(item);
+    }
+    return text(versions);
   }
+}
+
+/** Drops the first versions of a program's own header until it fits. A version only excuses a conflict. */
+export function shortenJoined(text: string): string {
+  if (text.length <= MAX_JOINED_BYTES) return text;
+
+  let items = [...new Set(text.split(",").map((each) => each.trim()))];
+  // Two versions of a resource void each other, so they go together.
+  for (const prefix of items.filter((item) => item.includes(";")).map((item) => `${item.split(";")[0]!};`))
+    if (items.join(",").length > MAX_JOINED_BYTES) items = items.filter((item) => !item.startsWith(prefix));
+  return items.join(",");
 }

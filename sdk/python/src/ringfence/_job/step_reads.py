@@ -1,0 +1,76 @@
+"""Stores read positions with a step's result, so that its replay does not pass for a fresh read."""
+
+import json
+from typing import TYPE_CHECKING
+
+from .._request.reads import RunReads, StepReads, reads_of
+from .records import Begin, Entry
+
+if TYPE_CHECKING:
+    from .call import StepResult
+    from .job import StrictJob
+
+_MAX_BYTES = 16 << 10
+# No write can be built on the result of a function that returns nothing. The second is TypeScript's.
+_EMPTY_RESULTS = ("null", '{"$ringfence":"undefined","value":null}')
+
+
+def saved_in(stored: str | None) -> dict[str, str] | None:
+    """Return a result's headers by origin, or `None` if its worker has stored none that this one knows."""
+    try:
+        return {origin: str(each) for origin, each in json.loads(stored or "")["reads"].items()}
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return None
+
+
+class JobReads:
+    """The reads of one attempt's steps."""
+
+    def __init__(self, job: "StrictJob") -> None:
+        self._job = job
+        self._stale: dict[str | None, int] = {}
+        """The numbers of the steps that have ended with a 412."""
+        self._is_loaded = self._has_fixed_draft = False
+
+    @property
+    def _run(self) -> RunReads:
+        return reads_of(self._job.lease.run)
+
+    def load_stale_steps(self) -> None:
+        """Take them from the history of earlier attempts, before a `begin` clears the mark."""
+        with self._run.lock:
+            if not self._is_loaded:
+                self._is_loaded = True
+                for entry in sorted(self._job.entries.copy().values(), key=lambda each: each.number):
+                    self.note_end(entry)
+
+    def start(self, begin: Begin, entry: Entry) -> StepReads:
+        # A retry of the job has not seen the 412. Without this, an earlier step's replay would make it recur.
+        stale = self._stale.copy()
+        was_reset = begin.rerunnable and 0 < entry.number < max(stale.values(), default=0)
+        # A draft that cannot run again may still be the basis of the write.
+        is_redone = (was_reset or begin.step in stale) and not self._has_fixed_draft
+        return StepReads(self._run.reader(), is_redone)
+
+    def note_end(self, entry: Entry) -> None:
+        self._stale.pop(entry.name, None)
+        if entry.is_stale:
+            self._stale[entry.name] = entry.number
+
+    def stored(self, result: str | None, reads: StepReads | None) -> str | None:
+        """Return as many of a result's positions as fit. A result without any counts as stale."""
+        if not (result and reads and self._job.has_step_positions) or result in _EMPTY_RESULTS:
+            return None
+        with self._run.lock:
+            choices = [self._run.remembered.save(reads.reader, each) for each in (reads.renewed, {})]
+        texts = (json.dumps({"reads": saved}, separators=(",", ":")) for saved in choices)
+        return next((text for text in texts if len(text) <= _MAX_BYTES), None)
+
+    def note_result(self, begin: Begin, result: "StepResult") -> None:
+        if result.text in _EMPTY_RESULTS:
+            return
+        saved = saved_in(result.read_positions)
+        self._has_fixed_draft |= saved != {} and result.entry.is_unwritten and not begin.rerunnable
+        if result.is_replay:
+            with self._run.lock:
+                self._run.remembered.restore(self._run.reader(), saved)

@@ -1,0 +1,147 @@
+"""Connects the requests of httpx and requests to the remembered reads of their run."""
+
+import asyncio
+import sys
+import threading
+from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import urlsplit
+from weakref import WeakKeyDictionary
+
+from .._lease.run import RunState
+from .._lease.step_context import current_step
+from .position_header import PositionHeader, shorten_joined
+from .remembered import DirectRead, PendingWrite, Reader, RememberedReads, direct_reads
+from .responses import READ_POSITION, field_of, is_success, resources_to_read
+
+_CONDITIONS = ("If-Match", "If-None-Match", "Ringfence-If-Version")
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+_RUNS: WeakKeyDictionary[RunState, "RunReads"] = WeakKeyDictionary()
+# A task can leave the reads after its 412 to child tasks, which inherit this.
+_REJECTED: ContextVar[tuple["RunReads", Reader] | None] = ContextVar("ringfence_rejected", default=None)
+
+
+@dataclass
+class StepReads:
+    """The reads of a running step, which count for the thread or task that has called it."""
+
+    reader: Reader
+    is_redone: bool = False
+    """Whether the step runs again because of a 412, so that all of its direct reads are renewals."""
+    renewed: dict[str, DirectRead] = field(default_factory=dict)
+
+
+def _task_or_thread() -> object:
+    with suppress(RuntimeError):
+        return asyncio.current_task() or threading.current_thread()
+    if trio := sys.modules.get("trio"):
+        with suppress(RuntimeError):
+            return trio.lowlevel.current_task()
+    return threading.current_thread()
+
+
+def _location_of(request: Any) -> tuple[str, str]:
+    """Return the origin, without a user or password, and the path."""
+    url = urlsplit(str(request.url))
+    host = url.netloc.rpartition("@")[2].lower().removesuffix(_DEFAULT_PORTS.get(url.scheme, ""))
+    return f"{url.scheme}://{host}", url.path
+
+
+def _positions_in(message: Any) -> PositionHeader:
+    return PositionHeader.parse(str(message.headers.get(READ_POSITION, "")))
+
+
+def reads_of(run: RunState) -> "RunReads":
+    return _RUNS.get(run) or _RUNS.setdefault(run, RunReads())
+
+
+class RunReads:
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.remembered = RememberedReads()
+        self._readers: WeakKeyDictionary[object, Reader] = WeakKeyDictionary()
+
+    def _step(self) -> StepReads | None:
+        step = current_step()
+        return step.reads if step and reads_of(step.job.lease.run) is self else None
+
+    def reader(self) -> Reader:
+        step = self._step()
+        return step.reader if step else self._readers.setdefault(_task_or_thread(), Reader())
+
+    def note_read(self, request: Any, response: Any) -> None:
+        read = _positions_in(response)
+        if not read.positions:
+            return
+        direct, step, rejected = direct_reads(read), self._step(), _REJECTED.get()
+        with self.lock:
+            self.remembered.note_read(*_location_of(request), response.status_code, read)
+            if step and step.is_redone:
+                step.reader.expect(direct.keys() - step.renewed.keys())
+
+            renewed = self.reader().renew(direct)
+            if step:
+                step.renewed |= renewed
+            if rejected and rejected[0] is self:
+                rejected[1].renew(direct)
+
+    def has_own_condition(self, request: Any) -> bool:
+        # A request object that is sent again still has the writer that it got here.
+        own = request.headers.get(READ_POSITION)
+        has_position = own is not None and own != f"writer={self.reader().writer}"
+        return has_position or any(name in request.headers for name in _CONDITIONS)
+
+    def may_resend(self, request: Any) -> bool:
+        return self.remembered.knows(_location_of(request)[0]) and not self.has_own_condition(request)
+
+
+class WriteReads:
+    """Gives one write its positions, and takes note of its responses."""
+
+    def __init__(self, reads: RunReads, request: Any) -> None:
+        self._reads, self._reader = reads, reads.reader()
+        self._origin, path = _location_of(request)
+        self._write: PendingWrite | None = None
+        with reads.lock:
+            if reads.has_own_condition(request):
+                reads.remembered.note_own_condition(self._origin)
+            else:
+                self._write = reads.remembered.begin(self._origin, path, self._reader)
+        self._set_header(request)
+
+    @property
+    def withholds_positions(self) -> bool:
+        return bool(self._write and self._write.basis.general and not self._write.sent.general)
+
+    def _set_header(self, request: Any) -> None:
+        own = request.headers.get(READ_POSITION)
+        if self._write and (text := str(self._write.sent)):
+            request.headers[READ_POSITION] = text
+        elif isinstance(own, str):
+            request.headers[READ_POSITION] = shorten_joined(own)
+
+    def receive(self, request: Any, response: Any) -> bool:
+        """Return whether the request has got further positions, and must be resent."""
+        reads, received = self._reads, _positions_in(response)
+        # Only a guarded write has a writer, so this was a read by POST.
+        if received.positions and not received.writer:
+            reads.note_read(request, response)
+        elif is_success(response):
+            is_replay = response.headers.get("Idempotency-Replayed") == "true"
+            with reads.lock:
+                sent = _positions_in(request)
+                reads.remembered.note_written(self._origin, self._reader, sent, received, is_replay)
+        elif self._write and response.status_code in (409, 412, 428):
+            return self._note_rejection(self._write, request, response)
+        return False
+
+    def _note_rejection(self, write: PendingWrite, request: Any, response: Any) -> bool:
+        error, resources = field_of(response, "error"), resources_to_read(response)
+        if error == "stale_version":
+            _REJECTED.set((self._reads, self._reader))
+        with self._reads.lock:
+            must_resend = self._reads.remembered.note_rejection(write, error, resources)
+        self._set_header(request)
+        return must_resend

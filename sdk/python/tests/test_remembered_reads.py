@@ -1,0 +1,82 @@
+"""The positions that a run adds to its writes, and the header in which they travel."""
+
+import re
+
+import pytest
+
+from ringfence._job.step_reads import saved_in
+from ringfence._request.position_header import FOREIGN, PositionHeader, shorten_joined
+from ringfence._request.remembered import Reader, RememberedReads, direct_reads
+
+from .support import vectors
+
+
+def cases_with(field):
+    cases = [case for case in vectors("remembered-reads") if field in case]
+    return pytest.mark.parametrize("case", cases, ids=lambda case: case["name"])
+
+
+def expand(text):
+    text = re.sub(r"([A-D])(\d)", lambda match: f"{match[1].lower() * 20}.{match[2]:0>13}", text)
+    return re.sub(r"W(\d)", lambda match: match[1] * 32, text).replace("FOREIGN", FOREIGN)
+
+
+def header(text):
+    return PositionHeader.parse(expand(text))
+
+
+@cases_with("parse")
+def test_a_header_is_formatted(case):
+    assert str(header(case["parse"])) == expand(case["header"])
+
+
+@cases_with("rows")
+def test_a_long_header_keeps_its_latest_reads(case):
+    names, position = [f"doc/{row:0{case['key_chars']}}" for row in range(case["rows"])], case["position"]
+    joined = expand(",".join(f"{name}={position},{name};7={position}" for name in names))
+    text = shorten_joined(joined) if "is_joined" in case else str(header(joined))
+
+    sent = header(text)
+    assert len(text) <= 8160
+    assert (list(sent.direct), list(sent.versions)) == (names[-case["direct"] :], names[-case["versions"] :])
+
+
+def test_two_versions_of_a_resource_are_dropped_together():
+    others = [f"doc/{row:036};7=A1" for row in range(104)]
+    assert "doc/1;" not in shorten_joined(expand(",".join(["doc/1;3=A1", *others, "doc/1=A1,doc/1;4=A1"])))
+
+
+@cases_with("stored")
+def test_the_stored_positions_of_a_step_are_parsed(case):
+    assert saved_in(case["stored"]) == case["saved"]
+
+
+@cases_with("events")
+def test_a_write_has_the_positions_of_its_run(case):
+    reads, readers, renewed, writers = RememberedReads(), {"main": Reader(), "other": Reader()}, {}, {}
+
+    def named(text):
+        random = r"(?<=writer=)(?!1{32})\w{32}"
+        return re.sub(random, lambda match: writers.setdefault(match[0], f"N{len(writers) + 1}"), str(text))
+
+    for event in case["events"]:
+        origin, reader = event.get("origin", "shop"), readers[event.get("reader", "main")]
+        if "read" in event:
+            reads.note_read(origin, event["path"], event.get("status", 200), header(event["read"]))
+            renewed |= reader.renew(direct_reads(header(event["read"])))
+        elif "own_condition" in event:
+            reads.note_own_condition(origin)
+        elif "save" in event:
+            saved = {name: named(each) for name, each in reads.save(reader, renewed).items()}
+            assert saved == {name: expand(each) for name, each in event["save"].items()}
+        elif "restore" in event:
+            saved = event["restore"]
+            reads.restore(reader, saved and {name: expand(each) for name, each in saved.items()})
+        else:
+            write = reads.begin(origin, event["write"], reader)
+            for send in event["sends"]:
+                assert named(write.sent) == expand(send["header"])
+                must_resend = reads.note_rejection(write, send.get("error"), send.get("resources", []))
+                assert must_resend == (send is not event["sends"][-1])
+                received = header(send.get("received", ""))
+                reads.note_written(origin, reader, write.sent, received, "is_replay" in send)

@@ -1,0 +1,85 @@
+/** Stores read positions with a step's result, so that its replay does not pass for a fresh read. */
+import type { HistoryEntry } from "../common/types.js";
+import { readsOf, type RunReads, type StepReads } from "../request/reads.js";
+import type { DirectReads, Reader, Saved } from "../request/remembered.js";
+import { parseJson } from "../transport/wire.js";
+import type { Begin } from "./events.js";
+import type { Recorder } from "./recorder.js";
+import type { StepResult } from "./step.js";
+
+const MAX_BYTES = 16 << 10;
+/** No write can be built on the result of a function that returns nothing. */
+const EMPTY_RESULTS = ["null", '{"$ringfence":"undefined","value":null}'];
+
+interface Stored {
+  reads?: Saved;
+  /** The steps for which the direct reads count. */
+  steps?: string[];
+}
+
+/** `reads` is missing if the result's worker has stored no positions that this one knows. */
+export function parseStored(text: string | null | undefined): Stored {
+  return parseJson(text ?? "") ?? {};
+}
+
+/** The reads of one attempt's steps. */
+export class JobReads {
+  readonly #readers = new Map<string, Reader>();
+  /** The numbers of the steps that have ended with a 412. */
+  readonly #stale = new Map<string, number>();
+  #isLoaded = false;
+  #hasFixedDraft = false;
+
+  constructor(private readonly recorder: Recorder) {}
+
+  get #run(): RunReads {
+    return readsOf(this.recorder.lease.run);
+  }
+
+  #readerOf(step: string): Reader {
+    if (!this.#readers.has(step)) this.#readers.set(step, this.#run.newReader());
+    return this.#readers.get(step)!;
+  }
+
+  /** Takes them from the history of earlier attempts, before a `begin` clears the mark. */
+  loadStaleSteps(): void {
+    if (!this.#isLoaded) for (const entry of this.recorder.known.all()) this.noteEnd(entry);
+    this.#isLoaded = true;
+  }
+
+  start({ step, rerunnable }: Begin, entry?: HistoryEntry): StepReads {
+    // A retry of the job has not seen the 412. Without this, an earlier step's replay would make it recur.
+    const rejected = [...this.#stale].filter(
+      ([name, number]) => name === step || (rerunnable && entry && entry.number < number),
+    );
+    // A draft that cannot run again may still be the basis of the write.
+    const redoneFor = this.#hasFixedDraft ? [] : rejected.map(([name]) => this.#readerOf(name));
+    return { reader: this.#readerOf(step), redoneFor, renewed: new Map() };
+  }
+
+  noteEnd({ name, number, is_stale }: HistoryEntry): void {
+    if (name && is_stale) this.#stale.set(name, number);
+    else if (name) this.#stale.delete(name);
+  }
+
+  /** Returns as many of a result's positions as fit. A result without any counts as stale. */
+  stored(result: string, step: StepReads | undefined): string | undefined {
+    if (!step || !this.recorder.hasStepPositions || EMPTY_RESULTS.includes(result)) return undefined;
+    const texts = [step.renewed, new Map() as DirectReads].map((each) => {
+      const steps = each.size > 0 ? [...this.#stale.keys()] : undefined;
+      return JSON.stringify({ reads: this.#run.remembered.save(step.reader, each), steps });
+    });
+    return texts.find((text) => Buffer.byteLength(text) <= MAX_BYTES);
+  }
+
+  noteResult({ rerunnable }: Begin, { text, entry, isReplay, readPositions }: StepResult): void {
+    if (EMPTY_RESULTS.includes(text)) return;
+    const { reads, steps = [] } = parseStored(readPositions);
+    const isDraft = entry.outcome === "not_done" || entry.outcome === "lost";
+    this.#hasFixedDraft ||= isDraft && !rerunnable && (!reads || Object.keys(reads).length > 0);
+
+    if (!isReplay) return;
+    for (const reader of [this.#run.newReader(), ...steps.map((step) => this.#readerOf(step))])
+      this.#run.remembered.restore(reader, reads);
+  }
+}

@@ -1,0 +1,174 @@
+"""Programs without an agent framework, whose writes have no read position of their own."""
+
+import asyncio
+import io
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+
+import httpx
+import psycopg
+import pytest
+import requests
+import ringfence
+
+from harness.api import HTTP
+from harness.selection import first_in_ci
+
+from .catalog import Catalog, Product
+from .drivers import POSITION
+from .shop import Order
+
+
+@pytest.fixture(scope="module")
+def stock(shop, postgres):
+    routes = '{ method = "GET", path = "/products", resource = "products/all" }'
+    with Catalog() as stock:
+        yield stock.start(shop, postgres.create_database(), "stock", routes)
+
+
+@pytest.fixture
+def order(shop):
+    return Order(shop, "product/{}", "offer/{}")
+
+
+@pytest.fixture
+def product(stock, order):
+    return Product(stock, order, "guard")
+
+
+def step(worker, name, *requests, **options):
+    """Call a step that makes these requests. Return its error, if any."""
+    body = {"step": name, "effect": {"runs": [list(requests)]}, "options": options}
+    return worker.send("unwrapped", body=body).text
+
+
+def test_a_replayed_draft_keeps_its_position_until_it_runs_again(take, product):
+    def attempt():
+        worker = take()
+        assert not step(worker, "first", product.get(""), product.post(110))
+        assert not step(worker, "draft", product.get(), rerunnable=True)
+        return worker
+
+    attempt()
+    product.edit()
+    worker = attempt()
+    worker.send("unwrapped", body=product.get())
+    assert "412" in step(worker, "save", product.post(90)) and product.price == 200
+
+    assert not step(attempt(), "save", product.post(180)) and product.price == 180
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("has_draft", [False, True])
+def test_a_retried_step_reads_again_unless_a_draft_cannot(take, product, has_draft):
+    def attempt(meanwhile=lambda: None):
+        worker = take()
+        assert not step(worker, "first", product.get(), *[] if has_draft else [product.post(110)])
+        meanwhile()
+        return step(worker, "save", product.get(), product.post(90))
+
+    assert "412" in attempt(product.edit)
+    assert ("412" in attempt(), product.price) == ((True, 200) if has_draft else (False, 90))
+
+
+@pytest.mark.matrix
+def test_a_request_for_approval_without_positions_is_not_repeated(take, product):
+    product.delete()
+    create = product.post(90, "launch")
+    assert "approval" in step(take(), "create", create)
+    product.decide("approve")
+    assert not step(take(), "create", product.get(""), create) and product.price == 90
+
+
+@pytest.fixture
+def lease(shop, row):
+    with shop.client.run("edit") as run, run.lease(f"product/{row.id}") as lease:
+        yield lease
+
+
+@pytest.fixture
+def row(stock, shop):
+    return Product(stock, Order(shop), "guard")
+
+
+def send(auth, op, **options):
+    return HTTP.request(op["method"], op["url"], json=op.get("json"), auth=auth, **options)
+
+
+@pytest.mark.parametrize("library", first_in_ci("requests", "httpx"))
+def test_a_streamed_body_is_resent_with_the_position_of_a_list(lease, row, library):
+    with requests.Session() if library == "requests" else httpx.Client(trust_env=False, timeout=60) as client:
+        client.auth = ringfence.GuardAuth(lease)
+        if library == "requests":
+            client.trust_env = False
+
+        def save(cents):
+            body = {"data" if library == "requests" else "content": io.BytesIO(b'{"value": %d}' % cents)}
+            headers = {"Idempotency-Key": uuid4().hex, "Content-Type": "application/json"}
+            return client.post(row.post(0)["url"], headers=headers, **body)
+
+        listed = client.get(row.get("")["url"])
+        assert pickle.loads(pickle.dumps(listed)).status_code == 200
+        row.edit()
+        assert ringfence.resources_to_read(save(90)) == [f"product/{row.id}"]
+        client.get(row.get()["url"])
+        assert save(180).status_code == 200 and row.price == 180
+
+
+def test_a_task_renews_through_its_children_but_not_for_them(lease, row):
+    async def edit():
+        async with httpx.AsyncClient(auth=ringfence.GuardAuth(lease), trust_env=False, timeout=60) as client:
+
+            async def save(cents):
+                return (await client.post(row.post(0)["url"], json={"value": cents})).status_code
+
+            await client.get(row.get()["url"])
+            row.edit()
+            statuses = [await save(90)]
+            await asyncio.gather(client.get(row.get()["url"]))
+            return [*statuses, await asyncio.create_task(save(80)), await save(180)]
+
+    assert asyncio.run(edit()) == [412, 412, 200] and row.price == 180
+
+
+@pytest.mark.matrix
+def test_two_threads_do_not_overwrite_each_other(lease, row):
+    auth = ringfence.GuardAuth(lease)
+    send(auth, row.get())
+    with ThreadPoolExecutor(1) as thread:
+        assert thread.submit(send, auth, row.post(90)).result().status_code == 200
+    assert send(auth, row.post(80)).status_code == 412
+
+
+@pytest.mark.matrix
+def test_a_program_that_only_creates_can_reuse_a_deleted_id(lease, row):
+    auth = ringfence.GuardAuth(lease)
+    send(auth, row.get(""))
+    row.delete()
+    assert send(auth, row.post(90)).status_code == 200
+
+
+@pytest.mark.matrix
+def test_a_run_once_function_has_the_reads_of_its_run(shop, row):
+    @shop.client.once(f"product/{row.id}", "edit", slot=row.id)
+    def edit():
+        send(ringfence.GuardAuth(), row.get(""))
+        return send(ringfence.GuardAuth(), row.post(90)).status_code
+
+    assert edit() == 200 and row.price == 90
+
+
+@pytest.mark.matrix
+def test_64_joined_reads_fit_beside_open_transactions(stock, lease, row, cleanup):
+    auth = ringfence.GuardAuth(lease)
+    for _ in range(12):
+        cleanup.enter_context(psycopg.connect(stock.db.info.dsn)).execute("SELECT txid_current()")
+    ids = [str(uuid4()) for _ in range(63)]
+    stock.db.execute("INSERT INTO products SELECT unnest(%s::text[]), 100, 5", [ids])
+    row.edit()
+
+    reads = [HTTP.get(f"{stock.url}/products/{id}/price", auth=auth) for id in [*ids, row.id]]
+    joined = ",".join(read.headers[POSITION] for read in reads)
+    assert len(joined) > 8192
+    assert send(auth, row.post(90), headers={POSITION: joined}).status_code == 200
