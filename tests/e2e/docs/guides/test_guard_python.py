@@ -59,3 +59,11 @@ def test_a_single_route(guide):
     guide.serve("single_app.py", "uvicorn single_app:app --port 8080")
     wait_for_guard(guide, "/products/1")
     guide.run("discount.py")
+
+
+@runs("env.py", "shop.py", "shop_app.py")
+def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
+    guide.replace("target_metadata=", "transaction_per_migration=True, target_metadata=")
+    protect_products(guide)
+    guide.unchecked -= {"shop.py"}
+    assert guide.sql("SELECT template FROM ringfence.protected_tables") == "shop/products/{id}"

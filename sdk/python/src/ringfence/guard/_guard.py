@@ -8,7 +8,7 @@ import secrets
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
 from typing import Any
 
@@ -31,9 +31,11 @@ from ._common.messages import Request, Response, problem_response
 from ._common.overrides import overridden
 from ._common.rejection import Json, Rejection
 from ._database import migrations
+from ._database.caught_errors import is_in_write
 from ._database.connection import Source, require_source, transact
 from ._database.database import Database, run_blocking
 from ._database.drivers import adapt, explain_misuse, transient_rejection
+from ._database.request_state import tracking_request
 from ._database.setup import DatabaseCheck
 from ._protection.positions import READ_POSITION, unavailable
 from ._route.claim import UnknownEffect
@@ -357,7 +359,7 @@ class Guard:
 
         `db` is a psycopg connection, or a SQLAlchemy session or connection. The handler returns a `Response`,
         JSON or `(JSON, status)`. Rejections are returned as responses, and other exceptions propagate after
-        the rollback.
+        the rollback. Uncommitted work on `db` commits with a successful write, and is otherwise rolled back.
 
         With `commit=False`, `db` must be in a transaction, which you commit before sending the response.
         """
@@ -383,8 +385,8 @@ class Guard:
         if commit:
             db.require_commit()
         try:
-            attempt = await self._verify(db, route, request)
-            with db.holding_hooks() if route.protected or route.commits else nullcontext():
+            async with _holding_session(db, commit):
+                attempt = await self._verify(db, route, request)
                 await self._prepare(db, attempt, commit)
                 kind = EffectExecution if route.effect else Execution
                 response = await kind(self._services, db, attempt, handler, commit).run()
@@ -461,7 +463,7 @@ class Guard:
 
     async def _check(self, db: Database) -> None:
         db.require_commit()
-        with db.holding_hooks():
+        with db.holding_hooks(commits=True):
             await self._database_check.run(db)
 
     def _claims(self, grant: str) -> Json:
@@ -489,6 +491,29 @@ class Guard:
         self._readers = LinkPool(self._database)
         self._services.revocations = Revocations()
         self._keys.after_fork()
+
+
+@asynccontextmanager
+async def _holding_session(db: Database, commit: bool) -> AsyncIterator[None]:
+    """Unless the write succeeds, leave nothing on `db` that a dependency or middleware could commit."""
+    # Within another write, the open transaction has the work of that write's handler.
+    db.has_earlier_work = commit and db.in_transaction() and not is_in_write()
+    with tracking_request(has_grant=True), db.holding_hooks(commit):
+        try:
+            yield
+        except Exception:
+            # A cancellation is left out, because the connection may be in the middle of a statement.
+            await _discard_earlier_work(db)
+            raise
+        if not db.has_write:
+            await _discard_earlier_work(db)
+
+
+async def _discard_earlier_work(db: Database) -> None:
+    try:
+        await db.discard_earlier_work()
+    except Exception as error:
+        log.warning("failed to roll back after a write that did not take place: %s", type(error).__name__)
 
 
 def _not_started() -> Rejection:

@@ -18,7 +18,7 @@ from ._common.rejection import Json, Rejection
 from ._fastapi import database as fastapi_database
 from ._fastapi import patches as fastapi_patches
 from ._fastapi.accounts import lookup_account, screen_after_dependencies
-from ._fastapi.operation import Operation
+from ._fastapi.decorator import Decorated
 from ._fastapi.routers import Routers, require_consistent, require_protected
 from ._fastapi.routing import flatten
 from ._guard import Guard
@@ -45,7 +45,7 @@ def guarded(
     needs a parameter of type `Write`, unless it is `protected`. `options` are those of `Route`.
     """
     route = Route(resource, action, **options)
-    return lambda handler: Operation(guard, route, handler, database).as_function()
+    return lambda handler: Decorated(guard, route, handler, database).as_function()
 
 
 def guard_router(
@@ -59,7 +59,7 @@ def guard_router(
     options: Mapping[str, Mapping[str, Any]] | None = None,
     direct: Mapping[str, str | None] | None = None,
 ) -> None:
-    """Guard all writes with `protected` and `positions`, and close every other route to agents.
+    """Guard all writes with `protected` and `positions`, and close every other HTTP route to agents.
 
     A route at or below a path in `direct` has that row's resource. Any other has one of its own, such as
     `shop/@post/products`. The actions are `edit` for PUT and PATCH, `delete` and `post`, or below a row's
@@ -72,7 +72,7 @@ def guard_router(
             starts the guard. Or routers that no application has included yet.
         models: The result of `protect_models`.
         database: The dependency that opens the handlers' session. If they pass `Depends` options such as
-            `scope`, pass the same `Depends(…)`.
+            `scope`, pass the same `Depends(…)`. The guard resolves it only for agents.
         commits: Whether the handlers commit.
         summary: Whether approvers see what each write changes. This promises that a rollback undoes all that
             the handlers do.
@@ -87,8 +87,8 @@ def guard_router(
     if not callable(getattr(database, "dependency", database)):
         raise ConfigurationError(f"invalid database={database!r}; pass the dependency that opens a session")
 
-    own = [each.router if isinstance(each, fastapi.FastAPI) else each for each in routers]
-    Routers(guard, own, models, database, commits, summary, exclude, options or {}, direct or {}).guard()
+    fastapi_patches.wrap_dependencies()
+    Routers(guard, routers, models, database, commits, summary, exclude, options or {}, direct or {}).guard()
     guard._unguarded = guard._unguarded or UnguardedRoutes([])
     guard._services.uses_positions = True
 

@@ -27,6 +27,7 @@ from ._common.messages import (
 )
 from ._common.rejection import Json, Rejection
 from ._database.drivers import is_scoped_session, outage_response
+from ._database.request_state import tracking_request
 from ._flask.restful import represent
 from ._guard import Guard
 from ._protection.etags import etag, read_of
@@ -40,6 +41,7 @@ from ._web.screening import (
     refuser_among,
     require_screened,
     screeners_among,
+    warn_of_websockets,
     warn_unless_listed,
 )
 from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
@@ -122,7 +124,12 @@ def install(app: flask.Flask) -> None:
         )
     endpoints = [endpoint for _, _, endpoint in found]
     for endpoint in _one_per_database(endpoints):
-        with checking(endpoint), app.test_request_context(), _open(endpoint) as db:
+        with (
+            checking(endpoint),
+            tracking_request(has_grant=False),
+            app.test_request_context(),
+            _open(endpoint) as db,
+        ):
             endpoint.guard.check(db)
             if hasattr(db, "invalidate"):
                 # A server may fork next, and its workers must not share a connection from SQLAlchemy's pool.
@@ -136,8 +143,10 @@ def install(app: flask.Flask) -> None:
     app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
     _serve_lookups(app, endpoints)
+    _track_writes(app)
 
     warn_unless_listed(endpoints)
+    warn_of_websockets(_template(rule) for rule in app.url_map.iter_rules() if rule.websocket)
     if screeners := screeners_among(endpoints):
         _screen_writes(app, screeners)
 
@@ -149,6 +158,18 @@ def _one_per_database(endpoints: list[Endpoint]) -> Iterator[Endpoint]:
         if (key := (endpoint.guard, endpoint.database, endpoint.route.protected)) not in seen:
             seen.append(key)
             yield endpoint
+
+
+def _track_writes(app: flask.Flask) -> None:
+    """Wrap the whole request, because a teardown function can commit after all of Flask's request signals."""
+    plain_app = app.wsgi_app
+
+    def wsgi_app(environ: Any, start_response: Any) -> Any:
+        is_read = environ["REQUEST_METHOD"] in READ_METHODS
+        with nullcontext() if is_read else tracking_request("HTTP_RINGFENCE_GRANT" in environ):
+            return plain_app(environ, start_response)
+
+    app.wsgi_app = wsgi_app  # type: ignore[method-assign]
 
 
 def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:

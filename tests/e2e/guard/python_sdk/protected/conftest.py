@@ -16,6 +16,7 @@ from harness import Postgres
 
 from ..library.support import url_of
 from ..support import temporary_database
+from .store import store, store_dsn  # noqa: F401
 from .support import SCHEMA, Row, agent_of
 
 collect_ignore = ["django_project", "django_shop"]

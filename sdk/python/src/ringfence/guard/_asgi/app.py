@@ -5,7 +5,7 @@ import inspect
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any
 
 from starlette import requests, responses
@@ -14,7 +14,8 @@ from starlette.background import BackgroundTasks
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers, UploadFile
 from starlette.middleware import Middleware
-from starlette.routing import Route
+from starlette.middleware.errors import ServerErrorMiddleware
+from starlette.routing import Route, WebSocketRoute
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ...errors import ConfigurationError
@@ -32,12 +33,13 @@ from .._common.messages import (
 from .._common.rejection import Json, Rejection
 from .._database.database import resolved
 from .._database.drivers import outage_response
+from .._database.request_state import tracking_request
 from .._guard import Guard
 from .._protection.etags import read_of
 from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
-from .._route.sharing import account_from, is_read
+from .._route.sharing import READ_METHODS, account_from, is_read
 from .._web.discovery import ReadRoute, discovery_document
-from .._web.screening import warn_unless_listed
+from .._web.screening import SCREENING, warn_of_websockets, warn_unless_listed
 from .._web.startup import Endpoint, checking, endpoint_of
 from .etags import tagging
 from .lookups import AccountOf, Flatten, LookupMiddleware
@@ -87,6 +89,8 @@ def expects_guard_errors(scope: Scope) -> bool:
     """People get the application's own errors. The request may have failed before its authentication."""
     view = scope.get("endpoint")
     endpoint = endpoint_of(getattr(view, scope.get("method", "").lower(), view))
+    if not endpoint and (screening := scope.get(SCREENING)):
+        endpoint = screening.declared  # `guard_router` leaves a route's own function in place.
     return endpoint is not None and not endpoint.is_person(None, Headers(scope=scope))
 
 
@@ -217,20 +221,37 @@ def _report_outages(app: ASGIApp) -> ASGIApp:
     return call
 
 
+class _ArrivalMiddleware:
+    def __init__(self, app: ASGIApp, owner: Starlette, flatten: Flatten) -> None:
+        self.app = app
+        """FastAPI follows this attribute through the stack, to find out whether it is instrumented."""
+        self._owner, self._flatten = owner, flatten
+        self._inner = PositionMiddleware(
+            app, owner, flatten, lambda: _guards_with_positions(owner.routes, flatten)
+        )
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        scope.setdefault(RECEIVED_AT, time.monotonic())
+        send = await tagging(self._owner.routes, self._flatten, scope, send)
+        with tracking(scope) if scope.get("method", "GET") not in READ_METHODS else nullcontext():
+            await self._inner(scope, receive, send)
+
+
+def tracking(scope: Scope) -> AbstractContextManager[None]:
+    return tracking_request(has_grant="ringfence-grant" in Headers(scope=scope))
+
+
 def _note_arrivals(app: Starlette, flatten: Flatten) -> None:
     """Wrap the whole stack, because `add_middleware` would let later middleware run first."""
     plain_build = app.build_middleware_stack
 
     def build() -> ASGIApp:
-        stack = PositionMiddleware(
-            plain_build(), app, flatten, lambda: _guards_with_positions(app.routes, flatten)
-        )
-
-        async def note(scope: Scope, receive: Receive, send: Send) -> None:
-            scope.setdefault(RECEIVED_AT, time.monotonic())
-            await stack(scope, receive, await tagging(app.routes, flatten, scope, send))
-
-        return note
+        stack = plain_build()
+        # OpenTelemetry instruments an application only if its stack starts with this class.
+        if not isinstance(stack, ServerErrorMiddleware):
+            return _ArrivalMiddleware(stack, app, flatten)
+        stack.app = _ArrivalMiddleware(stack.app, app, flatten)
+        return stack
 
     app.build_middleware_stack = build  # type: ignore[method-assign]
 
@@ -251,15 +272,22 @@ def _check_at_startup(app: Starlette, flatten: Flatten, check: Check) -> None:
                 "app": app,
             }
             for _, path, endpoint, route in endpoints(app.routes, flatten):
-                with checking(endpoint):
+                with checking(endpoint), tracking_request(has_grant=False):
                     # A `Host` route can supply further parameters.
                     if not any(hasattr(each, "host") for each in app.routes):
                         require_parameters(endpoint.route, path, re.findall(r"{\*?(\w+)}", path))
                     await check(endpoint, route, scope | {"state": dict(state or {})})
             warn_unless_listed(endpoint for _, _, endpoint, _ in endpoints(app.routes, flatten))
+            warn_of_websockets(_websockets(app.routes, flatten))
             yield state
 
     app.router.lifespan_context = lifespan
+
+
+def _websockets(routes: Any, flatten: Flatten) -> Iterator[str]:
+    for path, route in templates(routes, flatten):
+        if isinstance(getattr(route, "original_route", route), WebSocketRoute):
+            yield path
 
 
 async def check_factory(endpoint: Endpoint, route: object, scope: Scope) -> None:

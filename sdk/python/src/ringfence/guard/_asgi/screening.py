@@ -72,6 +72,7 @@ class ScreeningMiddleware:
 
         method = scope["method"]
         screening = Screening(screeners, target.declared, method, _path_of(scope), Headers(scope=scope))
+        screening.view = target.scope.get("endpoint")
         scope[SCREENING] = screening
         if screening.to_ask and self._defer and getattr(target.route, "dependant", None):
             self._defer(scope, screening)

@@ -25,6 +25,10 @@ _YIELDING_ROUTINES = ("ProcessInterrupts", "exec_stmt_raise")
 _WRITE: ContextVar[object] = ContextVar("ringfence_write")
 
 
+def is_in_write() -> bool:
+    return _WRITE.get(None) is not None
+
+
 @contextmanager
 def owning_rejections(write: object) -> Iterator[None]:
     """Keep a nested write's rejections from the enclosing write, whose handler gets them as a response."""

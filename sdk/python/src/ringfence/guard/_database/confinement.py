@@ -50,6 +50,8 @@ class Confinement:
         """Whether the handler has run `CLOSE ALL`, which also closes the cursor that rejects a commit."""
         self.has_missed_unlock = False
         """Whether the handler's last advisory unlock could not run, so that its session keeps the lock."""
+        self.needs_commit = True
+        """Whether the handler has not committed yet, or has written since. Only SQLAlchemy needs this."""
         self.failure: Exception | None = None
         """The first error with which the guard has stopped the handler. The write fails with it."""
 

@@ -59,6 +59,8 @@ class Database(ABC):
         """Whether a pooler may give each transaction another session, without its prepared statements."""
         self.has_write = False
         """Whether the transaction has a handler's finished write, and not only the guard's own records."""
+        self.has_earlier_work = False
+        """Whether the guard must end a transaction that the application has begun, as in a dependency."""
 
     @abstractmethod
     def in_transaction(self) -> bool: ...
@@ -94,8 +96,11 @@ class Database(ABC):
         """Return a context manager within which a statement fails as it would in a person's request."""
         return nullcontext()
 
-    def holding_hooks(self) -> AbstractContextManager[None]:
-        """Return a context manager within which after-commit hooks run only for the commit of a write."""
+    def holding_hooks(self, commits: bool) -> AbstractContextManager[None]:
+        """Return a context manager within which commit hooks run only for the commit of a write.
+
+        `commits` means that the guard ends the transaction, and not the application.
+        """
         return nullcontext()
 
     def in_test_case(self) -> bool:
@@ -116,6 +121,12 @@ class Database(ABC):
 
     async def rollback(self) -> None:
         await resolved(self.native.rollback())
+
+    async def discard_earlier_work(self) -> None:
+        """Roll back what the application has done before a write that does not take place."""
+        if self.has_earlier_work:
+            self.has_earlier_work = False
+            await self.rollback()
 
     async def blocking(self, call: Callable[[], T]) -> T:
         """Make a blocking call, in a thread if this database is used from an event loop."""

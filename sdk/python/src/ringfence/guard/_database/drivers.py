@@ -3,8 +3,8 @@
 import json
 import sys
 import traceback
-from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Any, cast
 
 import psycopg
@@ -16,6 +16,7 @@ from .._common.rejection import Rejection, from_verdict
 from . import psycopg_patches
 from .database import Database, ErrorListener
 from .psycopg import Psycopg
+from .second_connections import Watch
 
 SUPPORTED = (
     "a psycopg 3 connection, or a SQLAlchemy or SQLModel session or connection on psycopg 3 or asyncpg"
@@ -89,6 +90,18 @@ def watch_connections() -> None:
         from . import sqlalchemy_patches
 
         sqlalchemy_patches.watch_connections()
+
+
+def watching_sessions(
+    watch: Watch, db: Database, on_own_connection: Callable[..., Awaitable[Any]]
+) -> AbstractAsyncContextManager[None]:
+    """Fail a block that leaves changes to protected tables in another session of SQLAlchemy."""
+    if "sqlalchemy.orm" not in sys.modules:
+        return nullcontext()
+
+    from .sqlalchemy_sessions import rejecting_pending_changes
+
+    return rejecting_pending_changes(watch, db, on_own_connection)
 
 
 def observing_errors(connection: object, listener: ErrorListener) -> AbstractContextManager[None]:

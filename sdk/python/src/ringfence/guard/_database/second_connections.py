@@ -3,10 +3,10 @@
 The check precedes the statement, which could otherwise commit at once or wait for the guard's own locks.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
@@ -24,6 +24,15 @@ _FIND_PROTECTED = f"""
 _TABLE = "to_regclass(convert_from(decode('{}', 'hex'), 'UTF8'))"
 
 
+def regclass_of(name: str) -> str:
+    return _TABLE.format(name.encode().hex())
+
+
+def protected_among(names: Iterable[str]) -> str:
+    """Return a query for one of these tables that is protected, and for the identity of its database."""
+    return _FIND_PROTECTED.format(", ".join(map(regclass_of, names)))
+
+
 @dataclass
 class Watch:
     """One run of a protected handler. `connection` is the driver's connection that the guard uses."""
@@ -35,6 +44,7 @@ class Watch:
     has_second_lock: bool = False
     has_ended: bool = False
     error: ConfigurationError | None = None
+    checked_tables: set[str] = field(default_factory=set)
 
     def query_for(self, connection: object, statement: str) -> str | None:
         """Return a query for the protected tables that `statement` writes to, if it needs that check."""
@@ -44,8 +54,7 @@ class Watch:
 
         self.has_second_statement = True
         self.has_second_lock = self.has_second_lock or unlocks(statement)
-        tables = [_TABLE.format(name.encode().hex()) for name in written_tables(statement)]
-        return _FIND_PROTECTED.format(", ".join(tables)) if tables else None
+        return protected_among(tables) if (tables := written_tables(statement)) else None
 
     def reject_if_found(self, row: Sequence[str] | None) -> None:
         """Take the result of that query."""

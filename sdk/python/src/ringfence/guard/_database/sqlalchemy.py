@@ -14,7 +14,8 @@ from .._common.rejection import Rejection
 from . import psycopg_patches
 from .confinement import Confinement
 from .database import Database
-from .sqlalchemy_patches import Savepoints, confined, holding_hooks, require_patchable
+from .sqlalchemy_hooks import holding_hooks, in_phase
+from .sqlalchemy_patches import Savepoints, confined, require_patchable, roll_back
 
 T = TypeVar("T")
 
@@ -22,7 +23,8 @@ T = TypeVar("T")
 class SqlAlchemy(Database):
     def __init__(self, native: Any) -> None:
         super().__init__(native)
-        _require_driver(getattr(native, "sync_session", native))
+        self._session = getattr(native, "sync_session", native)
+        _require_driver(self._session)
         self._handlers_connection: Connection | None = None
 
     def in_transaction(self) -> bool:
@@ -35,7 +37,7 @@ class SqlAlchemy(Database):
     async def confined(self, confinement: Confinement) -> AsyncIterator[None]:
         connection = self._handlers_connection = await self._sync(_connection)
         driver: Any = await self._sync(lambda _: connection.connection.driver_connection)
-        with confined(connection, driver, confinement):
+        with confined(connection, driver, confinement), in_phase(self._session, "handler"):
             yield
 
     async def disconnect(self) -> None:
@@ -54,15 +56,19 @@ class SqlAlchemy(Database):
         try:
             with overridden(db, **savepoints.methods()):
                 yield
-            await self._sync(lambda _: savepoints.end(keep=True))
+            await self._sync(lambda _: savepoints.finish())
         except Exception:
             with suppress(Exception):  # The guard's own rollback follows.
                 await self._sync(lambda _: savepoints.end(keep=False))
             raise
 
-    def holding_hooks(self) -> AbstractContextManager[None]:
-        db = getattr(self.native, "sync_session", self.native)
-        return holding_hooks(db, lambda: self.has_write) if isinstance(db, Session) else nullcontext()
+    def holding_hooks(self, commits: bool) -> AbstractContextManager[None]:
+        if not isinstance(self._session, Session):
+            return nullcontext()
+        return holding_hooks(self._session, lambda: self.has_write, commits)
+
+    async def rollback(self) -> None:
+        await self._sync(roll_back)
 
     async def reload(self) -> None:
         await self._sync(_reload)

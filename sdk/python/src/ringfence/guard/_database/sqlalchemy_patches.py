@@ -1,11 +1,11 @@
-"""Every change that the guard makes to SQLAlchemy, through which it also reaches asyncpg.
+"""The changes that the guard makes to SQLAlchemy's transactions, through which it also reaches asyncpg.
 
 An async session or connection delegates to a synchronous one, so these patches serve both.
 """
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any
 
 from sqlalchemy import Connection, Engine, event
@@ -13,12 +13,14 @@ from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session
 
 from ..._common.log import guard_log as log
-from .._common.overrides import require_names
+from .._common.overrides import overridden, require_names
 from .commit_check import CHECK_COMMIT
-from .confinement import Confinement
+from .confinement import Confinement, written_tables
 from .database import ErrorListener, run_blocking
 from .psycopg_patches import is_idle, text_of
 from .second_connections import current_watch
+from .sqlalchemy_hooks import hooks_of, in_phase, require_patchable_hooks
+from .translated_tables import check_translated
 
 # By asyncpg's connection, which has no `__dict__`.
 _ERROR_LISTENERS: dict[object, ErrorListener] = {}
@@ -27,8 +29,29 @@ _ERROR_LISTENERS: dict[object, ErrorListener] = {}
 def require_patchable(db: Session | Connection) -> None:
     require_names("SQLAlchemy", db, "__dict__", "dispatch", "get_nested_transaction")
     if isinstance(db, Session):
-        require_names("SQLAlchemy", db.dispatch, "after_commit")
-        require_names("SQLAlchemy", db.dispatch.after_commit, "for_modify")
+        require_patchable_hooks(db)
+
+
+def roll_back(db: Session | Connection) -> None:
+    """Roll back, but keep the unchanged objects loaded, as when a person's failed request closes its session.
+
+    Middleware may still read the user's name, and an async session cannot load an expired attribute.
+    """
+    written = getattr(db.get_transaction(), "_dirty", None)
+    if not isinstance(db, Session) or written is None or db.in_nested_transaction():
+        return db.rollback()
+
+    objects: Any = db.identity_map
+    added = getattr(db.get_transaction(), "_new", ())
+    states = (each for each in objects.all_states() if each not in written and each not in added)
+    kept = [(each, each.obj()) for each in states if not each.modified and each.obj() not in db.deleted]
+    for state, _ in kept:
+        objects.safe_discard(state)
+    try:
+        db.rollback()
+    finally:
+        for state, _ in kept:
+            objects.add(state)
 
 
 @contextmanager
@@ -38,6 +61,7 @@ def confined(connection: Connection, driver: Any, confinement: Confinement) -> I
     def check(_connection: object, _cursor: object, query: str, *_: object) -> None:
         idle = is_idle(driver) if hasattr(driver, "pgconn") else not driver.is_in_transaction()
         run_blocking(confinement.prepare(text_of(query, driver), idle, connection.exec_driver_sql))
+        confinement.needs_commit = confinement.needs_commit or bool(written_tables(query))
         if confinement.closed_cursors:
             event.listen(connection, "commit", _reject_commit)
 
@@ -91,9 +115,10 @@ def _listen_to_errors() -> None:
 
 @functools.cache
 def watch_connections() -> None:
-    """Listen to the engines whose cursors are not psycopg's. This affects only an agent's handler."""
+    """Listen to all engines. This affects only an agent's handler."""
 
     def check(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+        # psycopg's cursors have their own check.
         if connection.dialect.name != "postgresql" or connection.dialect.driver == "psycopg":
             return
         watch = current_watch()
@@ -104,6 +129,7 @@ def watch_connections() -> None:
 
     log.debug("listening to SQLAlchemy's engines to find writes through second connections")
     event.listen(Engine, "before_cursor_execute", check)
+    event.listen(Engine, "before_cursor_execute", check_translated)
 
 
 class Savepoints:
@@ -114,6 +140,7 @@ class Savepoints:
         self._confinement = confinement
         self._plain_begin: Callable[..., object] = db.begin
         self._outer = db.get_nested_transaction()
+        self._has_committed = False
         self._set()
 
     def methods(self) -> dict[str, object]:
@@ -125,23 +152,35 @@ class Savepoints:
     def commit(self) -> None:
         log.debug("the handler's commit sets a savepoint")
         self._confinement.raise_failure()
-        self.end(keep=True)
+        self._prepare()
+        with self._outside_blocks():
+            self.end(keep=True)
 
-        # A failed commit leaves the connection usable, so that the handler can release its locks.
-        connection = self._db.connection() if isinstance(self._db, Session) else self._db
-        with connection.begin_nested():
-            connection.exec_driver_sql(CHECK_COMMIT)
+            # A failed commit leaves the connection usable, so that the handler can release its locks.
+            connection = self._db.connection() if isinstance(self._db, Session) else self._db
+            with connection.begin_nested():
+                connection.exec_driver_sql(CHECK_COMMIT)
 
-        if isinstance(self._db, Session) and self._db.expire_on_commit:
-            self._db.expire_all()
-        self._set()
+            if isinstance(self._db, Session) and self._db.expire_on_commit:
+                self._db.expire_all()
+            self._set()
+        self._has_committed, self._confinement.needs_commit = True, False
 
     def rollback(self) -> None:
         log.debug("the handler's rollback returns to its savepoint")
-        self.end(keep=False)
-        if isinstance(self._db, Session):
-            self._db.expire_all()
-        self._set()
+        with self._outside_blocks():
+            self.end(keep=False)
+            if isinstance(self._db, Session):
+                self._db.expire_all()
+            self._set()
+        self._confinement.needs_commit = not self._has_committed
+
+    def finish(self) -> None:
+        """Keep what the handler has left uncommitted, as a dependency's commit would for a person."""
+        db = self._db
+        if isinstance(db, Session) and (self._confinement.needs_commit or db.new or db.dirty or db.deleted):
+            self._prepare()
+        self.end(keep=True)
 
     def close(self) -> None:
         if isinstance(self._db, Session):
@@ -162,46 +201,22 @@ class Savepoints:
 
     def end(self, keep: bool) -> None:
         """End the savepoint, and those that the handler has left open within it."""
-        while (savepoint := self._db.get_nested_transaction()) and savepoint is not self._outer:
-            if keep:
-                savepoint.commit()
-            else:
-                savepoint.rollback()
+        with in_phase(self._db, "guard"):
+            while (savepoint := self._db.get_nested_transaction()) and savepoint is not self._outer:
+                if keep:
+                    savepoint.commit()
+                else:
+                    savepoint.rollback()
+
+    def _prepare(self) -> None:
+        if hooks := hooks_of(self._db):
+            hooks.prepare()
+
+    def _outside_blocks(self) -> AbstractContextManager[None]:
+        """SQLAlchemy allows no statement in a `with begin_nested()` block whose savepoint has ended."""
+        return overridden(self._db, _trans_context_manager=None)
 
     def _set(self) -> None:
         self._db.begin_nested()
         if isinstance(self._db, Session):
             self._db.connection()  # A session sends SAVEPOINT only when it needs the connection.
-
-
-class _HeldListeners:
-    def __init__(self, listeners: Callable[[Session], None], is_due: Callable[[], bool]) -> None:
-        self._listeners = listeners
-        self._is_due = is_due
-
-    def __call__(self, session: Session) -> None:
-        if self._is_due() and not session.in_nested_transaction():
-            self._listeners(session)
-        else:
-            log.debug("skipping the `after_commit` listeners, because no write has become durable")
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._listeners, name)
-
-
-@contextmanager
-def holding_hooks(session: Session, is_due: Callable[[], bool]) -> Iterator[None]:
-    """SQLAlchemy would also call `after_commit` for each savepoint, and for the guard's own records."""
-    dispatch: Any = session.dispatch
-    plain = dispatch.after_commit
-    # The startup check runs within this block, so it would come too late.
-    if not hasattr(plain, "for_modify"):
-        require_patchable(session)
-
-    # The handler may add a listener, which must go into this session's own collection.
-    listeners = plain if isinstance(plain, _HeldListeners) else plain.for_modify(dispatch)
-    dispatch.after_commit = _HeldListeners(listeners, is_due)
-    try:
-        yield
-    finally:
-        dispatch.after_commit = listeners

@@ -7,16 +7,41 @@ from typing import Annotated, Any, get_args, get_origin
 
 import fastapi
 from fastapi.concurrency import contextmanager_in_threadpool, run_in_threadpool
+from fastapi.dependencies.utils import get_dependant
 from starlette.types import Scope
 
 from ...errors import ConfigurationError
 from .._common.rejection import Json
-from .._database.drivers import SUPPORTED, is_supported, is_unsupported, unsupported, wrong_style
+from .._database.drivers import (
+    SUPPORTED,
+    is_scoped_session,
+    is_supported,
+    is_unsupported,
+    unsupported,
+    wrong_style,
+)
 from .._web.startup import Endpoint
-from .inputs import dependants, signature_of
+from .inputs import dependants, is_awaited, signature_of
+from .routing import View
 
 # The parameter that the guard adds for the dependency that the owner has named.
 DATABASE = "ringfence_database"
+
+
+def parameter_for(name: str, dependency: Any) -> inspect.Parameter:
+    # Only with the handler's own options, such as `scope`, does a dependency give the same session.
+    depends = dependency if hasattr(dependency, "use_cache") else fastapi.Depends(dependency)
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, annotation=Annotated[Any, depends])
+
+
+def database_dependant(dependency: Any, path: str) -> Any:
+    """Return what FastAPI would make of a parameter `DATABASE` with this dependency."""
+
+    def take() -> None:
+        pass
+
+    vars(take)["__signature__"] = inspect.Signature([parameter_for(DATABASE, dependency)])
+    return get_dependant(path=path, call=take).dependencies[0]
 
 
 def find_database(arguments: Json) -> Any:
@@ -44,7 +69,9 @@ def is_async_database(kind: type) -> bool:
 async def check(endpoint: Endpoint, route: Any, scope: Scope) -> None:
     """Run the dependency that supplies the database, if it needs no input, and check its value."""
     overrides = getattr(route.dependency_overrides_provider, "dependency_overrides", {})
-    named = next((each for each in route.dependant.dependencies if each.name == DATABASE), None)
+    operations = route.endpoint.operations.values() if isinstance(route.endpoint, View) else ()
+    dependencies = [*route.dependant.dependencies, *(each.database for each in operations)]
+    named = next((each for each in dependencies if each.name == DATABASE), None)
     if named is None:
         return await _check_parameters(endpoint, route, scope, overrides)
 
@@ -67,7 +94,7 @@ async def _check_parameters(endpoint: Endpoint, route: Any, scope: Scope, overri
         _require_one(0, filter(None, kinds.values()))
     if not candidates or not all(_needs_no_input(each, overrides) for each in candidates):
         for kind in filter(None, (kinds[each.name] for each in annotated)):
-            if is_async_database(kind) and not inspect.iscoroutinefunction(endpoint.handler):
+            if is_async_database(kind) and not is_awaited(endpoint.handler):
                 raise wrong_style(kind, is_async=True)
         return
     async with AsyncExitStack() as stack:
@@ -82,10 +109,15 @@ async def _check_parameters(endpoint: Endpoint, route: Any, scope: Scope, overri
 
 
 async def _check_value(endpoint: Endpoint, db: Any) -> None:
-    if inspect.iscoroutinefunction(endpoint.handler) and is_async_database(type(db)):
-        await endpoint.guard.check_async(db)
-    else:
-        await run_in_threadpool(endpoint.guard.check, db)
+    # `guard_router` also guards the handlers that never use the session, and those may be plain functions.
+    if is_async_database(type(db)) and (is_awaited(endpoint.handler) or endpoint.asks_screening):
+        return await endpoint.guard.check_async(db)
+
+    if is_scoped_session(db) and is_awaited(endpoint.handler):
+        from .scoped_sessions import isolate_thread_local
+
+        isolate_thread_local(db)
+    await run_in_threadpool(endpoint.guard.check, db)
 
 
 def _class_of(annotation: Any) -> type | None:

@@ -14,8 +14,9 @@ from fastapi.utils import is_body_allowed_for_status_code
 
 from .._asgi import app as asgi
 from .._common.messages import RECEIVED_AT, Response
-from .._common.rejection import Json
 from .._database.database import run_blocking
+from .._route.sharing import READ_METHODS
+from .routing import route_of
 
 _DUMPS_JSON = "dump_json" in inspect.signature(serialize_response).parameters
 _MODEL_OPTIONS = ("include", "exclude", "by_alias", "exclude_unset", "exclude_defaults", "exclude_none")
@@ -27,21 +28,29 @@ class Exchange:
     def __init__(self, request: fastapi.Request, response: fastapi.Response) -> None:
         self.request = request
         self.injected = response
-        route = request.scope["route"]
-        # This has what `include_router` adds: dependencies, a prefix and the default response class.
-        included = request.scope.get("fastapi", {}).get("effective_route_context")
-        self.route: Any = included if included and included.original_route is route else route
+        self.route = route_of(request.scope)
+        self._earlier_headers: list[tuple[bytes, bytes]] = []
 
-    async def call_unguarded(self, handler: Callable[..., Any], arguments: Json) -> Any:
-        if inspect.iscoroutinefunction(handler):
-            return await handler(**arguments)
-
+    async def call_in_thread(self, handler: Callable[[], Any]) -> Any:
         def call() -> Any:
             # Serializing can load an ORM's attributes, which must not block the event loop.
-            result = handler(**arguments)
+            result = handler()
             return result if isinstance(result, fastapi.Response) else run_blocking(self._render(result))
 
         return await run_in_threadpool(call)
+
+    def begin(self) -> None:
+        """Call this between the dependencies and a guarded write."""
+        self._earlier_headers = list(self.injected.headers.raw)
+
+    def finish(self, response: Response) -> fastapi.Response:
+        native = asgi.to_native(response)
+        if not response.native:
+            # The dependencies have also run for a replay or a rejection.
+            native.headers.raw.extend(
+                each for each in self._earlier_headers if each[0].decode() not in response.headers
+            )
+        return native
 
     async def serialize(self, result: Any) -> Response:
         """Serialize as FastAPI would, but before the commit, to store the response with the write."""
@@ -69,4 +78,7 @@ class Exchange:
 
 async def open_exchange(request: fastapi.Request, response: fastapi.Response) -> Exchange:
     request.scope.setdefault(RECEIVED_AT, time.monotonic())
+    # Without `install`, this is the first chance. That stack ends after all dependencies.
+    if request.method not in READ_METHODS and (stack := request.scope.get("fastapi_middleware_astack")):
+        stack.enter_context(asgi.tracking(request.scope))
     return Exchange(request, response)

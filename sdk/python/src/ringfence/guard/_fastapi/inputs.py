@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 import fastapi
+from fastapi.dependencies import models
 from fastapi.dependencies.utils import (
     get_typed_return_annotation,
     get_typed_signature,
@@ -38,6 +39,18 @@ def signature_of(handler: Callable[..., Any]) -> inspect.Signature:
 
     # FastAPI also accepts a name that only a type checker imports, and a controller's own `__signature__`.
     return get_typed_signature(handler).replace(return_annotation=get_typed_return_annotation(handler))
+
+
+def is_awaited(handler: Callable[..., Any]) -> bool:
+    """Whether FastAPI awaits a function. Its newer versions also look through plain decorators."""
+    if classify := getattr(models, "_is_coroutine_callable", None):
+        return bool(classify(handler))
+    dependant = models.Dependant(call=handler)
+    return bool(getattr(dependant, "is_coroutine_callable", inspect.iscoroutinefunction(handler)))
+
+
+def is_stream(handler: Callable[..., Any]) -> bool:
+    return inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)
 
 
 def dependants(root: Any) -> Iterator[Any]:

@@ -10,13 +10,21 @@ from fastapi.dependencies.models import Dependant
 from starlette.types import Scope
 
 from ..._common.log import guard_log as log
+from ...errors import ConfigurationError
 from .._common.overrides import require_names
+from .._web.screening import SCREENING
+from .database import DATABASE
+from .exchange import Exchange
+from .operation import Call, Operation
+from .routing import View, marker_of, route_of
 
 Solve = Callable[[Callable[..., object]], Awaitable[dict[str, Any] | None]]
 """Returns the arguments for a function, or `None` if the request lacks their inputs."""
 Hook = Callable[[fastapi.Request, Solve], Awaitable[None]]
 
 _HOOK = "ringfence.after_dependencies"
+# The key among a handler's arguments for the function that serves an agent's write in its place.
+_SERVE = "ringfence.serve"
 
 
 def after_dependencies(scope: Scope, hook: Hook) -> None:
@@ -27,27 +35,73 @@ def after_dependencies(scope: Scope, hook: Hook) -> None:
 
 @functools.cache
 def wrap_dependencies() -> None:
-    """The hook shares the request's cache of dependencies, so that the caller is authenticated only once."""
-    require_names("FastAPI", fastapi.routing, "solve_dependencies")
+    """The guard shares the request's cache of dependencies, so that the caller is authenticated only once."""
+    require_names("FastAPI", fastapi.routing, "solve_dependencies", "run_endpoint_function")
     require_names("FastAPI", utils, "SolvedDependency", "get_dependant")
-    plain: Callable[..., Awaitable[utils.SolvedDependency]] = vars(fastapi.routing)["solve_dependencies"]
+    names = vars(fastapi.routing)
+    plain_solve, plain_run = names["solve_dependencies"], names["run_endpoint_function"]
 
-    async def solve_dependencies(*, request: fastapi.Request | None, **options: object) -> object:
-        solved = await plain(request=request, **options)
-        if request is None or solved.errors or not (hook := request.scope.pop(_HOOK, None)):
+    async def solve_dependencies(*, request: Any, **options: object) -> object:
+        solved = await plain_solve(request=request, **options)
+        if request is None or solved.errors:
             return solved
 
+        async def solve_more(dependant: Dependant, **shared: object) -> Any:
+            replaced = {"dependant": dependant, "dependency_cache": solved.dependency_cache, **shared}
+            return await plain_solve(request=request, **(options | replaced))
+
         async def solve(function: Callable[..., object]) -> dict[str, Any] | None:
-            dependant = _dependant_of(function, tuple(request.path_params))
-            replaced = {"dependant": dependant, "dependency_cache": solved.dependency_cache}
-            result = await plain(request=request, **(options | replaced))
+            result = await solve_more(_dependant_of(function, tuple(request.path_params)))
             return None if result.errors else result.values
 
-        await hook(request, solve)
+        if hook := request.scope.pop(_HOOK, None):
+            await hook(request, solve)
+        if operation := _agents_operation(request):
+            await _divert(request, operation, solved, solve_more)
         return solved
 
-    log.debug("wrapping FastAPI's dependencies to check the writes to undeclared routes")
-    vars(fastapi.routing)["solve_dependencies"] = solve_dependencies
+    async def run_endpoint_function(*, dependant: Any, values: dict[str, Any], **options: Any) -> object:
+        if serve := values.pop(_SERVE, None):
+            return await serve(dependant.call, options["is_coroutine"])
+        return await plain_run(dependant=dependant, values=values, **options)
+
+    log.debug("wrapping FastAPI's path operations to check the writes of agents")
+    names.update(solve_dependencies=solve_dependencies, run_endpoint_function=run_endpoint_function)
+
+
+def _agents_operation(request: Any) -> Operation | None:
+    """Return the operation of a route of `guard_router`, unless a person calls it or it is not guarded."""
+    method, marker = request.scope.get("method"), marker_of(route_of(request.scope))
+    if not marker or not any(method in view.operations for view in marker.views.values()):
+        return None
+
+    if not (screening := request.scope.get(SCREENING)):
+        raise ConfigurationError(
+            "the guard does not see the application that includes this router; call `install(app)`"
+        )
+    if not isinstance(screening.view, View) or not (operation := screening.view.operations.get(method)):
+        return None  # The screening has refused agents.
+    return None if operation.declared.is_person(screening.account, request.headers) else operation
+
+
+async def _divert(request: Any, operation: Operation, solved: Any, solve_more: Callable[..., Any]) -> None:
+    """Open the session, which a person's handler may not need, and take the place of the handler."""
+    opened = await solve_more(
+        Dependant(dependencies=[operation.database]),
+        response=solved.response,
+        background_tasks=solved.background_tasks,
+    )
+    solved.errors.extend(opened.errors)
+    solved.background_tasks = opened.background_tasks
+
+    async def serve(handler: Callable[..., Any], is_async: bool) -> object:
+        exchange, account = Exchange(request, solved.response), request.scope[SCREENING].account
+        call = Call(
+            exchange, opened.values[DATABASE], account, solved.values, lambda _: handler(**solved.values)
+        )
+        return await operation.serve(call, is_async)
+
+    solved.values[_SERVE] = serve
 
 
 @functools.lru_cache(1024)

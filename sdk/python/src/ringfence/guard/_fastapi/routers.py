@@ -1,11 +1,9 @@
-"""Guards all routes of FastAPI's routers. Each route gets a wrapper, and its function stays unchanged."""
+"""Declares all routes of FastAPI's routers. `patches` serves the writes of agents to them."""
 
 import functools
-import inspect
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import fastapi
@@ -15,30 +13,20 @@ from ...errors import ConfigurationError
 from .._common.rejection import Json
 from .._guard import Guard
 from .._protection.etags import TaggedRead, read_of
+from .._protection.positions import SLUG_REMEDY
 from .._route.route import WRITE_METHODS, Route, RouteOptions, require_parameters
-from .._web.startup import endpoint_of
-from .database import DATABASE
-from .inputs import signature_of
-from .operation import EXCHANGE, Handler, Operation, is_stream
-from .paths import Paths, parameters_of, rename, shape_of
-from .routing import include_again, operations_of, original_of, replace_endpoint
+from .._web.startup import Endpoint, endpoint_of
+from .database import database_dependant
+from .inputs import is_stream
+from .operation import Handler, Operation
+from .paths import Paths, parameters_of, plain, rename, require_row, select, shape_of, typed_shape_of
+from .routing import Marker, View, mark, operations_of, original_of
 
 if TYPE_CHECKING:
     from .._sqlalchemy.models import ProtectedModels
 
 _OPTIONS = {"resource", "action", *RouteOptions.__annotations__}
-# The attribute of a wrapper with its `_Wrapping`.
-_WRAPPING = "x_ringfence_wrapping"
-_wrappers: "weakref.WeakSet[Handler]" = weakref.WeakSet()
-
-
-@dataclass(frozen=True)
-class _Wrapping:
-    handler: Handler
-    guard: Guard
-    models: "ProtectedModels"
-    from_paths: Collection[str]
-    """The resources that no row has, and that therefore no other route may have."""
+_guarded_views: "weakref.WeakSet[View]" = weakref.WeakSet()
 
 
 class Routers:
@@ -47,7 +35,7 @@ class Routers:
     def __init__(
         self,
         guard: Guard,
-        routers: Sequence[fastapi.APIRouter],
+        routers: Sequence[fastapi.FastAPI | fastapi.APIRouter],
         models: "ProtectedModels",
         database: Any,
         commits: bool,
@@ -56,127 +44,183 @@ class Routers:
         options: Mapping[str, Mapping[str, Any]],
         direct: Mapping[str, str | None],
     ) -> None:
-        self._guard, self._routers, self._models, self._database = guard, routers, models, database
+        self._guard, self._models, self._database = guard, models, database
         self._defaults = {"protected": True, "positions": True, "escape": True, "commits": commits}
         self._defaults["summary"] = summary
 
         # A router can be included twice, and its routes then have two paths.
         self._routes: dict[int, list[Any]] = defaultdict(list)
-        for route in (route for router in routers for route in operations_of(router)):
-            self._routes[id(original_of(route))].append(route)
+        self._lacking_prefixes: set[int] = set()
+        for router in routers:
+            for route in operations_of(router.router if isinstance(router, fastapi.FastAPI) else router):
+                self._routes[id(original_of(route))].append(route)
+                if isinstance(router, fastapi.APIRouter):
+                    self._lacking_prefixes.add(id(original_of(route)))
         if not self._routes:
             raise ConfigurationError("`guard_router` found no route; call it after you have added them")
 
         routes = [route for each in self._routes.values() for route in each]
-        reads = {route.path_format for route in routes if "GET" in route.methods}
-        writes = {f"{method} {route.path_format}" for route in routes for method in _undeclared_writes(route)}
+        reads = {route.path for route in routes if "GET" in route.methods}
+        writes = {f"{method} {route.path}" for route in routes for method in _undeclared_writes(route)}
         if not isinstance(direct, Mapping):
             raise ConfigurationError(
                 f"invalid direct={direct!r}; a path does not say which row it shows, so map each to its "
                 'resource, as in `{"/products/{id}": "shop/products/{id}"}`'
             )
-        _require_known("direct", direct, reads)
-        _require_known("exclude", exclude, writes)
+        self._direct: dict[str, str | None] = {}
+        for path, selector in _selected("direct", direct, reads).items():
+            if (resource := direct[selector]) is not None:
+                _check_row(selector, resource, models)
+            self._direct[path] = resource and rename(resource, selector, path)
 
-        opened = guard._unguarded.entries if guard._unguarded else []
-        self._left_out = {*map(shape_of, [*exclude, *opened])}
-        _require_known("options", options, {each for each in writes if shape_of(each) not in self._left_out})
+        # An entry closes every route of its shape, whatever the convertors are.
+        _selected("exclude", exclude, writes)
+        closed = {*map(shape_of, [*exclude, *(guard._unguarded.entries if guard._unguarded else [])])}
+        self._left_out = {each for each in writes if shape_of(each) in closed}
+        selected = _selected("options", options, writes - self._left_out)
         if unknown := {name for each in options.values() for name in each} - _OPTIONS:
             raise ConfigurationError(f"unknown options {sorted(unknown)}; use some of {sorted(_OPTIONS)}")
 
-        self._options = {shape_of(selector): own for selector, own in options.items()}
-        self._direct = {shape_of(path): (path, resource) for path, resource in direct.items()}
-        self._paths = Paths(models._prefix, [each.naming for each in models._declarations], direct)
+        self._options = {route: options[selector] for route, selector in selected.items()}
+        served = [(method, route.path) for route in routes for method in route.methods]
+        self._paths = Paths(models._prefix, self._direct, served)
 
     def guard(self) -> None:
         # An error must not leave half of the routes guarded.
-        wrappers = [(original_of(routes[0]), self._wrapper(routes)) for routes in self._routes.values()]
-        for route, wrapper in wrappers:
-            if wrapper is not route.endpoint:
-                replace_endpoint(route, wrapper)
-        for router in self._routers:
-            include_again(router)
+        markers = [(routes, self._marker(routes)) for routes in self._routes.values()]
+        for routes, marker in markers:
+            _guarded_views.update(view for view in marker.views.values() if view.operations)
+            mark(routes, marker)
 
-    def _wrapper(self, routes: list[Any]) -> Handler:
-        # An application factory guards the same routers again.
-        handler = _handler_of(original_of(routes[0]))
-        declarations = {
-            method: self._declaration(method, routes)
+    def _marker(self, routes: list[Any]) -> Marker:
+        views = {route.path: self._view(routes, route.path) for route in routes}
+        for path, view in views.items():
+            _warn_of_other_action(routes[0], path, view)
+
+        @functools.cache
+        def repeat(own_path: str, path: str) -> View:
+            log.warning(
+                "%s has resources of its own and no direct read, because its router is included twice; "
+                "pass `guard_router` the application instead of its routers, so that it sees their prefixes",
+                path,
+            )
+            return self._view(routes, own_path, path)
+
+        return Marker(views, repeat if id(original_of(routes[0])) in self._lacking_prefixes else None)
+
+    def _view(self, routes: list[Any], path: str, repeated_at: str | None = None) -> View:
+        """Declare one path of a route. `routes` has all of its inclusions."""
+        view = View(routes[0].endpoint, self._models)
+        # What closes a route is its handler, which is the same at each path.
+        methods = [
+            method
             for method in _undeclared_writes(routes[0])
-            if not any(shape_of(f"{method} {each.path_format}") in self._left_out for each in routes)
-        }
-        if declarations and is_stream(handler):
-            log.info("%s is closed to agents, because its response is a stream", routes[0].path_format)
-            declarations = {}
+            if not any(f"{method} {each.path}" in self._left_out for each in routes)
+        ]
+        if methods and is_stream(view.handler):
+            log.info("%s is closed to agents, because its response is a stream", plain(path))
+            methods = []
 
-        operations = {
-            method: self._operation(method, routes[0].path_format, handler, declaration)
-            for method, declaration in declarations.items()
-        }
-        read = None if read_of(handler) else self._direct_read(routes)
-        if not operations and not read:
-            return handler
+        for method in methods:
+            declaration = self._declaration(method, path, [each.path for each in routes])
+            if repeated_at:
+                declaration["resource"] = self._paths.own_resource(method, repeated_at)
+            view.add(method, self._operation(method, plain(repeated_at or path), view.handler, declaration))
 
-        wrapper = _dispatching(handler, operations) if operations else _copy_of(handler)
-        if read:
-            read.attach(wrapper)
-        resources = (each["resource"] for each in declarations.values())
-        from_paths = [each for each in resources if each.startswith(f"{self._models._prefix}/@")]
-        vars(wrapper)[_WRAPPING] = _Wrapping(handler, self._guard, self._models, from_paths)
-        if operations:
-            _wrappers.add(wrapper)
-        return wrapper
+        is_direct = "GET" in routes[0].methods and path in self._direct and not repeated_at
+        if is_direct and not read_of(view.handler):
+            self._direct_read(view.handler, self._direct[path]).attach(view)
+        return view
 
-    def _declaration(self, method: str, routes: list[Any]) -> Json:
-        declaration: Json = self._defaults | self._paths.declaration(method, routes[0].path_format)
-        for route in routes:
-            declaration |= self._options.get(shape_of(f"{method} {route.path_format}"), {})
-        return declaration
+    def _declaration(self, method: str, path: str, all_paths: list[str]) -> Json:
+        """Another path of the same handler has another resource, but must not escape its rules or options."""
+        declaration: Json = self._defaults | self._paths.declaration(method, path, all_paths)
+        for other in all_paths:
+            options = self._options.get(f"{method} {other}", {})
+            declaration |= {name: value for name, value in options.items() if name != "resource"}
+        return declaration | dict(self._options.get(f"{method} {path}", {}))
 
     def _operation(self, method: str, path: str, handler: Handler, declaration: Json) -> Operation:
         try:
             route = Route(**declaration)
             require_parameters(route, path, parameters_of(path))
-            return Operation(self._guard, route, handler, self._database, asks_screening=True)
+            if not route.protected:
+                raise ConfigurationError("its handler gets no `Write`; remove `protected`")
         except ConfigurationError as error:
             raise ConfigurationError(
                 f'cannot guard "{method} {path}": {error}, in `options`; or list the route in `exclude`'
             ) from error
+        declared = Endpoint(self._guard, route, handler, asks_screening=True)
+        return Operation(declared, database_dependant(self._database, path))
 
-    def _direct_read(self, routes: list[Any]) -> TaggedRead | None:
+    def _direct_read(self, handler: Handler, resource: str | None) -> TaggedRead:
+        if is_stream(handler):
+            raise ConfigurationError(
+                f"{_name_of(handler)} streams its response; remove its path from `direct`"
+            )
         guard = self._guard
-        for route in routes:
-            if "GET" in route.methods and (entry := self._direct.get(shape_of(route.path_format))):
-                path, template = entry
-                return TaggedRead(
-                    template and rename(template, path, route.path_format),
-                    lambda query, name: guard._readers.rows(query, name)[0][0],
-                    guard,
-                    is_direct=True,
-                    is_for_people=False,
-                )
-        return None
+        return TaggedRead(
+            resource,
+            lambda query, name: guard._readers.rows(query, name)[0][0],
+            guard,
+            is_direct=True,
+            is_for_people=False,
+        )
 
 
-def require_consistent(routes: Iterable[Any]) -> None:
+def _check_row(path: str, resource: str, models: "ProtectedModels") -> None:
+    naming = require_row(path, resource, [each.naming for each in models._declarations])
+    if slugs := sorted({*naming.key} & models._other_columns(naming.collection)):
+        log.warning(
+            "`direct` names the rows of %s by `%s`, which is not their key, so its reads resolve "
+            "no conflict; %s",
+            path,
+            slugs[0],
+            SLUG_REMEDY,
+        )
+
+
+def _warn_of_other_action(route: Any, path: str, view: View) -> None:
+    declared = endpoint_of(getattr(view, "delete", view)) if "DELETE" in route.methods else None
+    if declared and declared.route.action != "delete":
+        selector = f"DELETE {plain(path)}"
+        option = f'pass `options={{"{selector}": {{"action": "delete"}}}}`'
+        log.warning(
+            "%s has the action `%s`, so a rule on `delete` can miss it; "
+            "name that action in your rules, or %s",
+            selector,
+            declared.route.action,
+            option if view.operations else "give its decorator the action `delete`",
+        )
+
+
+def require_consistent(routes: Sequence[Any]) -> None:
     """Check what only the whole application shows about the routes of `guard_router`."""
-    endpoints = [each.endpoint for each in routes if getattr(each, "endpoint", None)]
-    wrappings: list[_Wrapping] = [found for each in endpoints if (found := getattr(each, _WRAPPING, None))]
+    endpoints = [getattr(each, "endpoint", None) for each in routes]
+    views = [
+        (route.path, each) for route, each in zip(routes, endpoints, strict=True) if isinstance(each, View)
+    ]
 
     # Without any guarded route, the application would not even close the others.
-    handlers = [vars(each)[_WRAPPING].handler for each in _wrappers]
-    if not wrappings and any(each in handlers for each in endpoints):
+    handlers = [each.handler for each in _guarded_views]
+    if not views and any(each in handlers for each in endpoints):
         raise ConfigurationError(
             "the application has routes from before `guard_router`; pass it the application, "
             "or call it before `include_router`"
         )
 
-    owners: dict[str, Handler] = {}
-    for wrapping in wrappings:
-        for resource in wrapping.from_paths:
-            if (other := owners.setdefault(shape_of(resource), wrapping.handler)) != wrapping.handler:
+    owners: dict[str, tuple[str, Handler]] = {}
+    for path, view in views:
+        resources = (each.declared.route.resource for each in view.operations.values())
+        for resource in (each for each in resources if each.startswith(f"{view.models._prefix}/@")):
+            other_path, other = owners.setdefault(shape_of(resource), (path, view.handler))
+            # `/{id:int}` and `/{slug}` never get the same value.
+            are_apart = shape_of(path) == shape_of(other_path) and typed_shape_of(path) != typed_shape_of(
+                other_path
+            )
+            if other != view.handler and not are_apart:
                 raise ConfigurationError(
-                    f"{_name_of(other)} and {_name_of(wrapping.handler)} would share the resource "
+                    f"{_name_of(other)} and {_name_of(view.handler)} would share the resource "
                     f"{resource}; pass `guard_router` the application instead of its routers, so that it "
                     "sees their prefixes, or give one a `resource` in `options`"
                 )
@@ -184,8 +228,12 @@ def require_consistent(routes: Iterable[Any]) -> None:
 
 def require_protected(routes: Iterable[Any]) -> None:
     """Fail if a table of those routes lacks its triggers. Blocks."""
-    wrappings = (getattr(getattr(each, "endpoint", None), _WRAPPING, None) for each in routes)
-    for guard, models in {(each.guard, each.models) for each in wrappings if each}:
+    views = [view for each in routes if isinstance(view := getattr(each, "endpoint", None), View)]
+    pairs = {(each.declared.guard, view.models) for view in views for each in view.operations.values()}
+    pairs |= {
+        (read.source, view.models) for view in views if (read := read_of(view)) and not read.is_for_people
+    }
+    for guard, models in pairs:
         try:
             models._require_protected(guard._database)
         except ConfigurationError:
@@ -198,58 +246,20 @@ def _name_of(handler: Handler) -> str:
     return f"{handler.__module__}.{getattr(handler, '__qualname__', handler)}"
 
 
-def _handler_of(route: Any) -> Handler:
-    wrapping: _Wrapping | None = getattr(route.endpoint, _WRAPPING, None)
-    return wrapping.handler if wrapping else route.endpoint
-
-
 def _undeclared_writes(route: Any) -> list[str]:
-    is_declared = endpoint_of(_handler_of(original_of(route)))
-    return [] if is_declared else sorted({*route.methods} & {*WRITE_METHODS})
+    return [] if endpoint_of(route.endpoint) else sorted({*route.methods} & {*WRITE_METHODS})
 
 
-def _dispatching(handler: Handler, operations: Mapping[str, Operation]) -> Handler:
-    """Choose the operation by the request's method. The other methods stay undeclared."""
-
-    @functools.wraps(handler)
-    async def dispatch(**arguments: Any) -> Any:
-        if operation := operations.get(arguments[EXCHANGE].request.method):
-            return await operation.serve((), arguments)
-        del arguments[DATABASE]
-        return await arguments.pop(EXCHANGE).call_unguarded(handler, arguments)
-
-    # The guard finds a method's declaration in the attribute with its name, as on Starlette's classes.
-    for method, operation in operations.items():
-        vars(dispatch)[method.lower()] = view = functools.partial(dispatch)
-        operation.declared.attach(view)
-    vars(dispatch)["__signature__"] = next(iter(operations.values())).signature()
-    return dispatch
-
-
-def _copy_of(handler: Handler) -> Handler:
-    """Another route, of another resource, may have the same function."""
-    if is_stream(handler):
-        raise ConfigurationError(f"{_name_of(handler)} streams its response; remove its path from `direct`")
-
-    def view(**arguments: Any) -> Any:
-        return handler(**arguments)
-
-    async def async_view(**arguments: Any) -> Any:
-        return await handler(**arguments)
-
-    copy: Callable[..., Any] = async_view if inspect.iscoroutinefunction(handler) else view
-    functools.update_wrapper(copy, handler)
-    vars(copy)["__signature__"] = signature_of(handler)
-    return copy
-
-
-def _require_known(option: str, selectors: Collection[str], known: set[str]) -> None:
+def _selected(option: str, selectors: Collection[str], known: set[str]) -> dict[str, str]:
+    """Return the selector of each route that an option names."""
     if isinstance(selectors, str):
         raise ConfigurationError(f"`{option}` is a string; pass a list such as [{selectors!r}]")
 
-    shapes = {*map(shape_of, known)}
+    found: dict[str, str] = {}
     for selector in selectors:
-        if not isinstance(selector, str) or shape_of(selector) not in shapes:
+        if not isinstance(selector, str) or not (routes := select(selector, known)):
             raise ConfigurationError(
                 f"`{option}` does not apply to {selector!r}; remove that entry, or use one of {sorted(known)}"
             )
+        found |= dict.fromkeys(routes, selector)
+    return found

@@ -1,19 +1,106 @@
-"""Lists FastAPI's routes, and replaces their endpoints."""
+"""Lists FastAPI's routes, each with the declarations that `guard_router` has made for its path.
 
-import inspect
-from collections.abc import Callable
-from typing import Any
+`guard_router` leaves a route and its function as they are, so that a person's request runs as before. It only
+adds a `Marker`, through which the rest of the guard finds a `View` in place of the function.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
 
 import fastapi
 from fastapi.routing import APIRoute
+from starlette.routing import Match
+from starlette.types import Scope
 
 from .._asgi.lookups import Flatten
 
+if TYPE_CHECKING:
+    from .._sqlalchemy.models import ProtectedModels
+    from .operation import Operation
+
 # Older versions of FastAPI copy the routes of an included router into `app.routes`.
-flatten: Flatten = getattr(fastapi.routing, "iter_route_contexts", list)
-_OPTIONS = [
-    name for name, each in inspect.signature(APIRoute).parameters.items() if each.kind is each.KEYWORD_ONLY
-]
+_contexts: Flatten = getattr(fastapi.routing, "iter_route_contexts", list)
+
+
+class View:
+    """The declarations of one path. Each method has an attribute, as on Starlette's classes."""
+
+    def __init__(self, handler: Callable[..., Any], models: "ProtectedModels") -> None:
+        vars(self).update(getattr(handler, "__dict__", {}))  # The function may have `etag` or `guarded`.
+        self.handler, self.models = handler, models
+        self.operations: dict[str, Operation] = {}
+
+    def add(self, method: str, operation: "Operation") -> None:
+        self.operations[method] = operation
+        vars(self)[method.lower()] = holder = lambda: None
+        operation.declared.attach(holder)
+
+
+class Marker:
+    """A dependency that does nothing. Every version of FastAPI keeps those when it includes a router.
+
+    `views` has the paths that `guard_router` has seen. If it got only routers, they lack the outer prefixes,
+    and `repeat` makes the view of a whole path, given one of those, for a router that is included twice.
+    """
+
+    def __init__(self, views: dict[str, View], repeat: Callable[[str, str], View] | None) -> None:
+        self.views, self.repeat = views, repeat
+
+    async def __call__(self) -> None:
+        pass
+
+    def view(self, path: str, routes: Iterable[Any]) -> View | None:
+        """Return the view of a path among an application's `routes`."""
+        if not self.repeat:
+            return self.views.get(path)
+        if (own := self._own_part(path)) is None:
+            return None
+
+        paths = {each.path for each in _contexts(routes) if marker_of(each) is self}
+        is_repeated = any(self._own_part(other) == own for other in paths - {path})
+        return self.repeat(own, path) if is_repeated else self.views[own]
+
+    def _own_part(self, path: str) -> str | None:
+        return max(filter(path.endswith, self.views), key=len, default=None)
+
+
+def marker_of(route: Any) -> Marker | None:
+    for each in getattr(route, "dependencies", None) or ():
+        if isinstance(marker := getattr(each, "dependency", None), Marker):
+            return marker
+    return None
+
+
+def mark(routes: Sequence[Any], marker: Marker) -> None:
+    """Mark the inclusions of one route, and its original, from which FastAPI may build them again."""
+    original = original_of(routes[0])
+    if (earlier := marker_of(original)) and not earlier.repeat and not marker.repeat:
+        marker.views = earlier.views | marker.views  # Another application may include the same router.
+
+    for route in (original, *routes):
+        others = [it for it in route.dependencies if not isinstance(getattr(it, "dependency", None), Marker)]
+        route.dependencies[:] = [*others, fastapi.Depends(marker)]
+
+
+class _MarkedRoute:
+    def __init__(self, route: Any, marker: Marker, routes: Iterable[Any]) -> None:
+        self._route, self._marker, self._routes = route, marker, routes
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._route, name)
+
+    @property
+    def endpoint(self) -> object:
+        return self._marker.view(self._route.path, self._routes) or self._route.endpoint
+
+    def matches(self, scope: Scope) -> tuple[Match, Scope]:
+        match, child_scope = self._route.matches(scope)
+        return match, {**child_scope, "endpoint": self.endpoint} if match == Match.FULL else child_scope
+
+
+def flatten(routes: Iterable[Any]) -> Iterator[Any]:
+    for route in _contexts(routes):
+        yield _MarkedRoute(route, marker, routes) if (marker := marker_of(route)) else route
 
 
 def original_of(route: Any) -> Any:
@@ -21,27 +108,12 @@ def original_of(route: Any) -> Any:
     return getattr(route, "original_route", route)
 
 
-def replace_endpoint(route: APIRoute, endpoint: Callable[..., Any]) -> None:
-    """Construct a route again in place, because FastAPI does not expose the included router that has it."""
-    values: dict[str, Any] = {name: getattr(route, name, None) for name in _OPTIONS}
-    # A subclass may not know the newer options.
-    options = {name: value for name, value in values.items() if value is not None or name == "response_model"}
-    type(route).__init__(route, route.path, endpoint=endpoint, **options)
-
-
-def include_again(router: fastapi.APIRouter) -> None:
-    """Drop FastAPI's copies of the included routes, which still have the earlier endpoints."""
-    for index, entry in enumerate(router.routes):
-        if any(each.endpoint is not original_of(each).endpoint for each in _operations(entry)):
-            # Neither of these routers adds a prefix or a dependency.
-            holder = fastapi.APIRouter(dependency_overrides_provider=router.dependency_overrides_provider)
-            holder.include_router(fastapi.APIRouter(routes=[entry]))
-            [router.routes[index]] = holder.routes
+def route_of(scope: Scope) -> Any:
+    """Return a request's route with what `include_router` adds, such as dependencies and a prefix."""
+    route = scope.get("route")
+    included = scope.get("fastapi", {}).get("effective_route_context")
+    return included if included and included.original_route is route else route
 
 
 def operations_of(router: fastapi.APIRouter) -> list[Any]:
-    return _operations(*router.routes)
-
-
-def _operations(*routes: Any) -> list[Any]:
-    return [each for each in flatten(routes) if isinstance(original_of(each), APIRoute)]
+    return [each for each in _contexts(router.routes) if isinstance(original_of(each), APIRoute)]

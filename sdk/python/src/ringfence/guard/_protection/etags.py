@@ -5,7 +5,6 @@ loaded an older row, and the caller could then overwrite a change that it has no
 """
 
 import functools
-import types
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from ...names import resource_id
+from .._common.dual_function import copy_of
 from .._common.messages import version_headers
 from .positions import DIRECT_READ, DirectRead
 
@@ -53,7 +53,7 @@ class TaggedRead:
     def read_version(self, resource: str) -> int | None:
         return cast(int | None, self.query(VERSION, resource))
 
-    def attach(self, view: Callable[..., Any]) -> None:
+    def attach(self, view: object) -> None:
         vars(view)[_READ] = self
         TaggedRead.is_used |= self.has_etag
 
@@ -63,7 +63,8 @@ class TaggedRead:
             return None
         try:
             resource = None if self.resource is None else resource_id(self.resource.format_map(params))
-            return DirectRead(resource, self.read_version, functools.partial(self.query, DIRECT_READ))
+            read_header = functools.partial(self.query, DIRECT_READ)
+            return DirectRead(resource, self.read_version, read_header, self.resource)
         except (LookupError, ValueError) as error:
             log.warning("failed to fill in %s, so its read is not direct: %r", self.resource, error)
             return None
@@ -98,10 +99,7 @@ def etag(guard: "Guard", resource: str | None, *, direct: bool = False) -> Calla
 
     def decorate(handler: Handler) -> Handler:
         # Views of other resources may inherit the same method, so only a copy is marked.
-        view = types.FunctionType(
-            handler.__code__, handler.__globals__, None, handler.__defaults__, handler.__closure__
-        )
-        view.__kwdefaults__ = handler.__kwdefaults__
+        view = copy_of(handler)
         read.attach(functools.update_wrapper(view, handler))
         return cast(Handler, view)
 

@@ -4,6 +4,7 @@ A position is taken when the request arrives. A later one would cover changes to
 already loaded, which the response does not show.
 """
 
+import functools
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
@@ -22,6 +23,10 @@ DIRECT_READ = "SELECT ringfence.direct_read(%s)"
 # The key in an ASGI scope or WSGI environment for the request's `Arrival`.
 ARRIVAL = "ringfence.arrival"
 ABSENT = (404, 410)
+SLUG_REMEDY = (
+    "if the URL has a slug instead of the key, declare the read with `None` as its resource, "
+    "and name the resource in the response's `Ringfence-Resource` header"
+)
 
 
 class HeaderNames(Protocol):
@@ -53,6 +58,7 @@ class DirectRead:
     """`None` if the response names it."""
     read_version: Callable[[str], int | None]
     read_header: Callable[[str], str] | None = None
+    template: str | None = None
 
     def begin(self) -> VersionedRead | None:
         """Take the version, before any row is loaded. Without it, the position alone decides. Blocks."""
@@ -82,6 +88,11 @@ class DirectRead:
             return False
 
 
+@functools.cache
+def _warn_of_missing_row(template: str) -> None:
+    log.warning("a direct read of %s succeeded, but no row has that resource; %s", template, SLUG_REMEDY)
+
+
 def _named_by(sent: Headers) -> str | None:
     if RESOURCE_HEADER in sent and is_resource_id(sent[RESOURCE_HEADER]):
         return sent[RESOURCE_HEADER]
@@ -109,6 +120,8 @@ class Arrival:
         if method == "GET" and direct and (shown := direct.shown(status, sent)):
             # Middleware can have routed the request elsewhere.
             if status == 200 and self.versioned and self.versioned.resource == shown:
+                if self.versioned.version is None and direct.template:
+                    _warn_of_missing_row(direct.template)
                 return {POSITION_HEADER: self.versioned.header}
             return {POSITION_HEADER: f"{shown}={self.position}"}
         if status < 400 or (method == "GET" and status in ABSENT):

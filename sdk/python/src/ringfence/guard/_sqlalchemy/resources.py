@@ -1,16 +1,21 @@
 """Derives the resource of each row from SQLAlchemy's tables."""
 
 import json
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sqlalchemy import Column, DateTime, ForeignKeyConstraint, MetaData, Table
+from sqlalchemy import Column, DateTime, ForeignKeyConstraint, MetaData, String, Table
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from ...names import is_resource_id
 from .._protection.naming import Naming, cannot_protect, listed, naming_from
+
+# SQLAlchemy has no standard models for credentials, so only a name or a default can reveal one.
+_SECRET_NAME = re.compile(r"(password|secret|token|(access|api|session)_?key)s?$", re.IGNORECASE)
+_SESSION_TABLE = re.compile(r"((auth|login|user|web)_?)?sessions?", re.IGNORECASE)
 
 
 class Resources:
@@ -47,6 +52,13 @@ class Resources:
 
         self._require_parents()
         self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
+        self._warn_of_secret_keys()
+
+    def owner(self, table: Table) -> Table:
+        """Return the table after whose rows those of `table` are named."""
+        collection = self.namings[table].collection
+        owners = (each for each, it in self.namings.items() if it.collection == collection and not it.is_part)
+        return next(owners) if self.namings[table].is_part else table
 
     def independent_columns(self, table: Table) -> set[str]:
         return {column.name for column in self._independent if column.table is table}
@@ -59,6 +71,21 @@ class Resources:
         stamps = {column.name for column in table.columns if _is_update_time(column)}
         stamps -= {*self.namings[table].key, *self.independent_columns(table)}
         return stamps | {column.name for column in self._ignored if column.table is table}
+
+    def _warn_of_secret_keys(self) -> None:
+        for table, naming in self.namings.items():
+            if (
+                not naming.is_part
+                and table not in self._templates
+                and any(map(_is_secret, table.primary_key))
+            ):
+                log.warning(
+                    "the primary key of %s looks like a secret, which the names of its resources (%s) would "
+                    "reveal in rejections and summaries; list the table in `exclude`, "
+                    "or if its key is public, give it that template in `resources`",
+                    table.fullname,
+                    naming.template,
+                )
 
     def _table(self, option: str, label: str) -> Table:
         if label not in self._tables:
@@ -123,14 +150,19 @@ class Resources:
         return Naming(f"{self.prefix}/{label}", tuple(column.name for column in key))
 
     def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming | None:
-        """Name a row after the one to which its foreign key points, unless it lacks that resource's key."""
+        """Name a row after the one to which its foreign key points, unless it lacks that resource's key.
+
+        While that key is null, the row belongs to no resource, and an agent can only give it a parent.
+        """
         table, links = column.table, self._links(column)
         if len({link.referred_table for link in links}) != 1:
             problem = f"`{column.name}` is not a foreign key to one protected table; correct `parts`"
             raise cannot_protect(table.fullname, problem)
-        # SQLAlchemy's usual join table has neither a primary key nor `NOT NULL`.
-        if column.nullable and table.primary_key:
-            problem = f"`{column.name}` is not a required foreign key; remove it from `parts`"
+        if links[0].referred_table is table:
+            problem = (
+                f"`{column.name}` is not a required foreign key to another table, or an optional one, "
+                "and the rows of a tree cannot be parts of each other; remove it from `parts`"
+            )
             raise cannot_protect(table.fullname, problem)
 
         parent = self._naming(links[0].referred_table, (*children, table))
@@ -139,6 +171,14 @@ class Resources:
             log.info("%s has its own resources, because it lacks the key of %s", table, parent.template)
             return None
         return replace(parent, key=tuple(own[name] for name in parent.key), is_part=True)
+
+
+def _is_secret(key: Column[Any]) -> bool:
+    if key.foreign_keys or not isinstance(getattr(key.type, "impl", key.type), String):
+        return False
+    is_random = getattr(getattr(key.default, "arg", None), "__module__", None) == "secrets"
+    is_named = _SECRET_NAME.search(key.name) or _SECRET_NAME.search(key.table.name)
+    return bool(is_random or is_named or _SESSION_TABLE.fullmatch(key.table.name))
 
 
 def _is_update_time(column: Column[Any]) -> bool:

@@ -52,6 +52,15 @@ def warn_unless_listed(endpoints: Iterable[Endpoint]) -> None:
         )
 
 
+def warn_of_websockets(paths: Iterable[str]) -> None:
+    if found := sorted({*paths}):
+        log.warning(
+            "the guard does not check WebSockets, so agents can write without a grant through %s; "
+            "if a handler there changes rows, refuse the agents' accounts in it",
+            ", ".join(found),
+        )
+
+
 def is_authentication_failure(status: int) -> bool:
     """Whether an error of `agent` that gets this status shows that the caller has no account.
 
@@ -80,7 +89,9 @@ class Screening:
         """The endpoints whose `agent` the adapter must call before the handler, for `note`."""
         self.account: str | None = None
         self.rejection: Rejection | None = None
-        self._is_declared = declared is not None
+        self.declared = declared
+        self.view: object = None
+        """The function or class of the request's route, if the adapter needs it later."""
         self._route = f"{method} {path}"
         self._reason = reason or "the service's owner must guard the route or list it in `unguarded`"
 
@@ -102,7 +113,7 @@ class Screening:
     def note(self, account: str | None) -> None:
         if account is not None:
             self.account = account
-            if not self._is_declared:
+            if not self.declared:
                 self._refuse()
 
     def note_error(self, error: Exception, status: int) -> None:

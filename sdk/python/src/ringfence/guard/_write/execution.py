@@ -22,7 +22,13 @@ from .._database.commit_check import NOTE_ROLE
 from .._database.confinement import transaction_ended
 from .._database.connection import Source, transact
 from .._database.database import Database, entered, resolved, run_blocking
-from .._database.drivers import is_disconnection, raised_rejection, transient_rejection, watch_connections
+from .._database.drivers import (
+    is_disconnection,
+    raised_rejection,
+    transient_rejection,
+    watch_connections,
+    watching_sessions,
+)
 from .._database.second_connections import Watch, watching
 from .._database.setup import DatabaseCheck
 from . import protected_tables as protection
@@ -79,6 +85,13 @@ class _PreviewEnded(Exception):
     """Rolls back a preview."""
 
 
+class _Replayed(Exception):
+    """Keeps a replay from committing what the application has done before it."""
+
+    def __init__(self, response: Response) -> None:
+        self.response = response
+
+
 class ErrorResponse(Exception):
     """Rolls back a handler that returned an error instead of raising one."""
 
@@ -128,6 +141,7 @@ class Execution:
         self._verdict: Json | None = None
         self._finished = False
         self._wrote_nothing = False
+        self._replay_fields: Json = {}
         self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
 
     async def run(self) -> Response:
@@ -150,6 +164,9 @@ class Execution:
                 # An async Django view is canceled in a thread without an event loop.
                 await (asyncio.shield(recording) if self._db.is_async else recording)
             raise
+        except _Replayed as replay:
+            await self._record(self._record_replay)
+            return replay.response
         except Exception as error:
             await self._after_failure(error)
             raise
@@ -160,7 +177,10 @@ class Execution:
 
     async def _execute(self) -> Response:
         async with self._transaction():
-            return await self._admit(self._db) or await self._apply()
+            replay = await self._admit(self._db)
+            if replay and self._db.has_earlier_work:
+                raise _Replayed(replay)
+            return replay or await self._apply()
 
     @asynccontextmanager
     async def _transaction(self) -> AsyncIterator[None]:
@@ -264,8 +284,13 @@ class Execution:
         if response.status < 400 and (route.versioned or not route.protected):
             self._name_resource(response)
         self._omit_collection(response)
-        await self._add_receipt(db, "replayed", **result_fields(response, verdict["state"]))
+        self._replay_fields = result_fields(response, verdict["state"])
+        await self._add_receipt(db, "replayed", **self._replay_fields)
         return with_outcome(response, verdict["outcome"])
+
+    async def _record_replay(self, db: Database) -> None:
+        await db.value(OBSERVE, self._attempt.grant)
+        await self._add_receipt(db, "replayed", **self._replay_fields)
 
     def _rejection_for(self, verdict: Json) -> Rejection:
         rejection = from_verdict(verdict)
@@ -406,8 +431,9 @@ class Execution:
         watch_connections()
         watch = Watch(connection, self._services.database_check.is_own)
         with watching(watch):
-            with caught_errors:
-                yield
+            async with watching_sessions(watch, self._db, self._on_own_connection):
+                with caught_errors:
+                    yield
             if watch.has_second_lock:
                 self._services.warnings.report_second_lock(route)
             # The claim of an effect already keeps a retry from repeating it. Read positions do so only until
@@ -470,6 +496,7 @@ class Execution:
 
     async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
         try:
+            await self._db.discard_earlier_work()
             async with self._transaction():
                 await record(self._db)
         except Exception:

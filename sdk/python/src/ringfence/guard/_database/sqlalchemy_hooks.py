@@ -1,0 +1,124 @@
+"""Calls a session's commit listeners for an agent's write, and not for the guard's savepoints and records."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Any, Literal
+
+from sqlalchemy.orm import Session
+
+from ..._common.log import guard_log as log
+from .._common.overrides import overridden, require_names
+from .request_state import current_request
+
+# The attribute of a session with its `CommitHooks`.
+_HOOKS = "x_ringfence_hooks"
+_HAS_WRITTEN = "SELECT txid_current_if_assigned() IS NOT NULL"
+
+Phase = Literal["guard", "handler", "committed", "rejected"]
+"""Whose statements are running, or how the write has ended. A replay and a preview count as rejected."""
+
+
+def require_patchable_hooks(session: Session) -> None:
+    require_names("SQLAlchemy", session.dispatch, "before_commit", "after_commit")
+    require_names("SQLAlchemy", session.dispatch.after_commit, "for_modify")
+
+
+class _HeldListeners:
+    def __init__(self, listeners: Any, is_due: Callable[[], bool]) -> None:
+        self.listeners = listeners
+        self._is_due = is_due
+
+    def __call__(self, session: Session) -> None:
+        if self._is_due():
+            self.listeners(session)
+        else:
+            log.debug("skipping the `%s` listeners, because no write commits here", self.listeners.name)
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self.listeners, name)
+
+
+class CommitHooks:
+    def __init__(self, session: Session, has_write: Callable[[], bool]) -> None:
+        require_patchable_hooks(session)
+        self.phase: Phase = "guard"
+        self._session, self._has_write = session, has_write
+        self._has_prepared = False
+
+        # The handler may add a listener, which must go into this session's own collection.
+        dispatch: Any = session.dispatch
+        self._before = _HeldListeners(dispatch.before_commit.for_modify(dispatch), self._is_before_due)
+        self._after = _HeldListeners(dispatch.after_commit.for_modify(dispatch), self._is_after_due)
+        dispatch.before_commit, dispatch.after_commit = self._before, self._after
+        vars(session)[_HOOKS] = self
+
+    def release(self) -> None:
+        if hooks_of(self._session) is self:
+            dispatch: Any = self._session.dispatch
+            dispatch.before_commit, dispatch.after_commit = self._before.listeners, self._after.listeners
+            del vars(self._session)[_HOOKS]
+
+    def prepare(self) -> None:
+        """Call `before_commit` for a handler's commit, while the listeners can still see its objects."""
+        self._has_prepared = True
+        # A listener may ignore savepoints, and for a person this would not be one.
+        outermost = {"in_nested_transaction": lambda: False, "get_nested_transaction": lambda: None}
+        with overridden(self._session, **outermost):
+            self._before.listeners(self._session)
+
+    def _is_before_due(self) -> bool:
+        is_savepoint = self._session.in_nested_transaction()
+        if self.phase == "guard":
+            return self._has_write() and not is_savepoint and not self._has_prepared
+        if self.phase == "committed" and not is_savepoint:
+            return self._has_later_work()
+        return self.phase != "rejected"
+
+    def _is_after_due(self) -> bool:
+        is_savepoint = self._session.in_nested_transaction()
+        if self.phase != "committed":
+            return self.phase != "rejected" and self._has_write() and not is_savepoint
+
+        # The guard's commit has taken the place of the application's next one, unless that had more work.
+        if not is_savepoint:
+            self.release()
+        return is_savepoint
+
+    def _has_later_work(self) -> bool:
+        session = self._session
+        has_work = bool(session.new or session.dirty or session.deleted)
+        if not has_work and getattr(session.get_transaction(), "_connections", True):
+            has_work = bool(session.connection().exec_driver_sql(_HAS_WRITTEN).scalar())
+        if has_work:
+            self.release()
+        return has_work
+
+
+def hooks_of(db: object) -> CommitHooks | None:
+    return getattr(db, _HOOKS, None)
+
+
+@contextmanager
+def in_phase(db: object, phase: Phase) -> Iterator[None]:
+    with overridden(hooks, phase=phase) if (hooks := hooks_of(db)) else nullcontext():
+        yield
+
+
+@contextmanager
+def holding_hooks(session: Session, has_write: Callable[[], bool], commits: bool) -> Iterator[None]:
+    """If the guard `commits`, hold them until the request ends, because a dependency may commit as well."""
+    if earlier := hooks_of(session):
+        if earlier.phase == "handler":  # The enclosing write decides.
+            yield
+            return
+        earlier.release()
+
+    hooks = CommitHooks(session, has_write)
+    try:
+        yield
+    finally:
+        hooks.phase = "committed" if has_write() else "rejected"
+        if commits and (request := current_request()):
+            request.cleanup.callback(hooks.release)
+        else:
+            hooks.release()
