@@ -25,6 +25,7 @@ TOKEN = "bot-token"
 POSITION = "Ringfence-Read-Position"
 RULES = [
     {"scope": "shop/payment/*", "actions": ["large_refund"], "approval": "per_operation"},
+    {"scope": "shop/@post/payouts", "approval": "per_operation"},
     *(
         {"scope": f"shop/{table}/*", "approval": "per_operation"}
         for table in ("product", "device", "port", "switch")
@@ -32,6 +33,7 @@ RULES = [
 ]
 ROWS = """
     DELETE FROM product; DELETE FROM device; DELETE FROM switch; DELETE FROM payment;
+    DELETE FROM supplier; DELETE FROM payout; INSERT INTO supplier (id, account) VALUES (1, 'DE11');
     INSERT INTO product (id, name, category, cents, margin) VALUES (1, 'Widget', 'tools', 100, 4711);
     INSERT INTO product (id, name, category, cents, margin)
         SELECT 100 + n, 'Cable ' || n || ' m', 'cables', 500, 0 FROM generate_series(1, 40) n;
@@ -121,17 +123,24 @@ class Inventory(ExitStack):
         yield asked
         assert sorted(self.approvals()) == sorted([*earlier, asked.approval])
 
+    def assign(self, name: str, **options: Any) -> str:
+        scope = ringfence.Scope("shop/**", "optimistic", **options)
+        return self._client.assign_job(name, [scope], wait=TIMEOUT_S)
+
+    def resume(self, job: str) -> str:
+        return self._client.continue_job(job)
+
     def _ask_in_job(self, write: Write) -> Asked:
         name = f"tidy-up-{uuid.uuid4().hex[:4]}"
-        job = self._client.assign_job(name, [ringfence.Scope("shop/**", "optimistic")], wait=TIMEOUT_S)
-        [approval] = self._attempt(job, write)
+        job = self.assign(name)
+        [approval] = self.attempt(job, write)
 
         def finish() -> None:
-            assert self._attempt(self._client.continue_job(job), write) == []
+            assert self.attempt(self.resume(job), write) == []
 
         return Asked(approval, name, finish)
 
-    def _attempt(self, job: str, write: Write) -> list[str]:
+    def attempt(self, job: str, write: Write) -> list[str]:
         """Return the requests for which the attempt has paused."""
         headers = {"Authorization": f"Bearer {TOKEN}"}
         http = httpx.Client(base_url=self.url, headers=headers, auth=ringfence.GuardAuth(), timeout=TIMEOUT_S)

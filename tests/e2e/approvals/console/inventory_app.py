@@ -67,6 +67,19 @@ class Payment(Base):
     refunded: Mapped[int]
 
 
+class Supplier(Base):
+    __tablename__ = "supplier"
+
+    account: Mapped[str]
+
+
+class Payout(Base):
+    __tablename__ = "payout"
+
+    account: Mapped[str]
+    cents: Mapped[int]
+
+
 class Amount(BaseModel):
     cents: int
 
@@ -125,6 +138,23 @@ def delete_device(id: int, db: Db) -> None:
     db.commit()
 
 
+@app.get("/devices")
+def list_devices(db: Db) -> list[int]:
+    return [*db.scalars(select(Device.id))]
+
+
+@app.post("/devices/bulk-delete")
+def delete_devices(ids: list[int], db: Db) -> None:
+    db.execute(delete(Device).where(Device.id.in_(ids)))
+    db.commit()
+
+
+@app.post("/payouts")
+def pay_supplier(amount: Amount, db: Db) -> None:
+    db.add(Payout(account=db.get_one(Supplier, 1).account, cents=amount.cents))
+    db.commit()
+
+
 @app.get("/switches/{id}")
 def read_switch(id: int, db: Db) -> str:
     return db.get_one(Switch, id).name
@@ -157,6 +187,7 @@ SHOWN = {
     "port": ["name", "speed"],
     "switch": ["name"],
     "payment": ["customer", "refunded"],
+    "payout": ["account", "cents", "id"],
 }
 models = protect_models(
     Base,
