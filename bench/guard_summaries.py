@@ -14,7 +14,9 @@ from guard.protected_tables.support import OK, write
 from guard.sql.support import Json, migrations
 from harness import Postgres
 
-PORTS = """DELETE FROM ports; INSERT INTO ports (device, name) SELECT 1, 'eth' || n FROM generate_series(1, {rows}) AS n;
+PORTS = """
+    DELETE FROM ports;
+    INSERT INTO ports (device, name) SELECT 1, 'eth' || n FROM generate_series(1, {rows}) AS n;
     INSERT INTO ports (device) SELECT 2 FROM generate_series(1, {rows})"""
 
 
@@ -67,7 +69,7 @@ def main() -> None:
             ]
             for run in (1, 2):
                 ratios = [costs[run] / costs[0] for costs in rounds]
-                cells.append(f"{statistics.median(ratios):.1f}× ({min(ratios):.1f}–{max(ratios):.1f})")
+                cells.append(f"{statistics.median(ratios):.1f}x ({min(ratios):.1f}-{max(ratios):.1f})")
             print(f"| {' | '.join(cells)} |", flush=True)
 
 

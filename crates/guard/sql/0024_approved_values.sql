@@ -2,6 +2,9 @@
 -- no table, and keeps all versions.
 -- `../schema/` explains the tables and functions.
 
+-- The new checks rely on a setting that the triggers of a write in progress have not made, so this waits for such writes.
+DO $$ BEGIN LOCK TABLE ringfence.unchecked_changes IN SHARE MODE; END $$;
+
 ALTER TABLE ringfence.row_notes ADD row_key bytea;
 ALTER TABLE ringfence.postponed_checks DROP resource, ADD resources text[] COLLATE "C" NOT NULL;
 ALTER TYPE ringfence.row_change ADD ATTRIBUTE row_key bytea, ADD ATTRIBUTE new_place text COLLATE "C", ADD ATTRIBUTE unbound text[];

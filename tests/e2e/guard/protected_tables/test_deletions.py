@@ -14,7 +14,8 @@ def inventory(agent):
     agent.execute("""
         CREATE TABLE labels (device integer, label text); INSERT INTO labels VALUES (2, 'a'), (2, 'b');
         CREATE TABLE offers AS TABLE labels;
-        SELECT ringfence.protect('labels', 'device/{device}'), ringfence.protect('offers', 'port/offer/{device}')""")
+        SELECT ringfence.protect('labels', 'device/{device}');
+        SELECT ringfence.protect('offers', 'port/offer/{device}')""")
     return inventory
 
 

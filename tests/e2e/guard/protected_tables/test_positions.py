@@ -1,8 +1,8 @@
 """Every resource that a write touches is checked against the position from which its caller has read it."""
 
 import pytest
-from psycopg.types.json import Jsonb
 from psycopg import DatabaseError
+from psycopg.types.json import Jsonb
 
 from guard.sql.grants import observe
 from guard.sql.support import migrations, value

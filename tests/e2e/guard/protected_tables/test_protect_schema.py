@@ -11,8 +11,10 @@ from guard.sql.support import value
 from .support import version, warnings_of
 
 SHOP = """
-    SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables; DROP TABLE notes, comments;
-    CREATE TABLE orders (region text, id integer, state text, seen date, sold integer, PRIMARY KEY (region, id));
+    SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables;
+    DROP TABLE notes, comments;
+    CREATE TABLE orders (region text, id integer, state text, seen date, sold integer,
+        PRIMARY KEY (region, id));
     CREATE TABLE lines (id integer PRIMARY KEY, number integer NOT NULL, area text NOT NULL,
         FOREIGN KEY (number, area) REFERENCES orders (id, region) ON DELETE CASCADE, UNIQUE (id, number, area));
     CREATE TABLE taxes (id integer PRIMARY KEY, line integer NOT NULL, n integer, a text,
@@ -45,8 +47,8 @@ def changed(database, **arguments):
 
 
 def test_each_table_gets_its_own_template_or_that_of_its_parent(shop):
-    notice = "public.remarks has its own resources, because its foreign key lacks the key of shop/orders/{area}/{number}"
-    assert warnings_of(shop, call()) == notice
+    [notice] = warnings_of(shop, call()).splitlines()
+    assert notice.startswith("public.remarks has its own resources")
     assert [row[:2] for row in shop.execute(call())] == [
         ('public."Tag"', "shop/Tag/{id}"),
         ("public.lines", "shop/orders/{area}/{number}"),

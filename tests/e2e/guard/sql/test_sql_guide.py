@@ -9,7 +9,7 @@ from guard.protected_tables.support import TABLES
 
 from .support import attempt_for, migrations
 
-_, PROTECT, WATCH_VERSION, _ = blocks("guides/guard-postgres.md", "sql")
+_, PROTECT, WATCH_VERSION, _, PROTECT_ALL = blocks("guides/guard-postgres.md", "sql")
 READ, PROTECTED_WRITE, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT, TRIGGER = blocks(
     "reference/guard-porting.md", "sql"
 )
@@ -50,6 +50,11 @@ def test_a_child_row_advances_the_version_and_an_ignored_column_does_not(psql):
     psql(TABLES + PROTECT)
     [shown] = blocks("guides/guard-postgres.md", "text")
     assert psql(WATCH_VERSION) == shown.splitlines()
+
+
+def test_one_call_protects_all_tables(psql):
+    psql(TABLES.replace("note_id integer", "note_id integer NOT NULL") + "DROP TABLE releases")
+    assert psql(PROTECT_ALL) == ["public.comments|app/notes/{note_id}", "public.notes|app/notes/{id}"]
 
 
 def test_protected_table_is_read_and_written(psql, run):
