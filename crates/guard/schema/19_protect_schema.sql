@@ -106,7 +106,8 @@ CREATE FUNCTION ringfence.link_of_part(relation oid, parts text[], tables oid[],
 DECLARE
     names text[] := ringfence.listed_columns(relation, parts);
     attribute pg_attribute;
-    links pg_constraint[];
+    links oid[];
+    link pg_constraint;
     problem text;
 BEGIN
     IF names = '{}' THEN
@@ -114,20 +115,22 @@ BEGIN
     END IF;
     SELECT * INTO attribute FROM pg_attribute WHERE attrelid = relation AND attname = names[1];
     -- A longer foreign key can include the key of a grandparent.
-    links := ARRAY(SELECT link FROM pg_constraint AS link
+    links := ARRAY(SELECT oid FROM pg_constraint
         WHERE conrelid = relation AND contype = 'f' AND conparentid = 0 AND attribute.attnum = ANY (conkey) AND confrelid = ANY (tables)
         ORDER BY cardinality(conkey) DESC, conname);
 
     problem := CASE
         WHEN cardinality(names) > 1 OR relation = ANY (children) THEN 'a row belongs to exactly one resource'
-        WHEN (SELECT count(DISTINCT confrelid) FROM unnest(links)) <> 1 THEN format('%s is not a foreign key to one protected table', names[1])
+        WHEN (SELECT count(DISTINCT confrelid) FROM pg_constraint WHERE oid = ANY (links)) <> 1
+            THEN format('%s is not a foreign key to one protected table', names[1])
         -- The usual join table has neither a primary key nor NOT NULL.
         WHEN NOT attribute.attnotnull AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'p')
             THEN format('%s can be null, and such a row would belong to no resource', names[1]) END;
     IF problem IS NOT NULL THEN
         RAISE 'cannot protect %: %; correct parts', relation::regclass, problem USING ERRCODE = 'RF400';
     END IF;
-    RETURN links[1];
+    SELECT * INTO link FROM pg_constraint WHERE oid = links[1];
+    RETURN link;
 END $$;
 
 -- Returns the template of a table. A part has that of its parent, unless its foreign key lacks a column of that template.

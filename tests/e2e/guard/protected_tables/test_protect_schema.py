@@ -16,7 +16,8 @@ SHOP = """
     CREATE TABLE orders (region text, id integer, state text, seen date, sold integer,
         PRIMARY KEY (region, id));
     CREATE TABLE lines (id integer PRIMARY KEY, number integer NOT NULL, area text NOT NULL,
-        FOREIGN KEY (number, area) REFERENCES orders (id, region) ON DELETE CASCADE, UNIQUE (id, number, area));
+        FOREIGN KEY (number, area) REFERENCES orders (id, region) ON DELETE CASCADE,
+        UNIQUE (id, number, area));
     CREATE TABLE taxes (id integer PRIMARY KEY, line integer NOT NULL, n integer, a text,
         FOREIGN KEY (line, n, a) REFERENCES lines (id, number, area) ON DELETE CASCADE);
     CREATE TABLE remarks (id integer PRIMARY KEY, line integer NOT NULL REFERENCES lines ON DELETE CASCADE);
