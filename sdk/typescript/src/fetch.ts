@@ -22,6 +22,7 @@ import {
   release,
 } from "./request/prepare.js";
 import { type Caller, readsOf, WriteReads } from "./request/reads.js";
+import { Reader } from "./request/remembered.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Run } from "./run.js";
 import { replaceRejected } from "./superseded/rejected-keys.js";
@@ -45,8 +46,9 @@ export interface FetchOptions {
    */
   read?: boolean;
   /**
-   * To retry after a 412, the IDs from `resourcesToRead`, also those of earlier tries. Once this function has read such a
-   * resource at its own URL, its writes are checked against that read. Do not share it with another task. Default: none.
+   * Makes the function one try of one task. Pass the IDs from `resourcesToRead` for all earlier tries, at first none.
+   * Once the function has read such a resource at its own URL, its writes are checked against that read. They also
+   * conflict with the run's other writes. Default: the function can be shared, and no read resolves its conflicts.
    */
   rereads?: Iterable<string>;
 }
@@ -96,7 +98,7 @@ export function guardFetch(
     waitMs = 0,
     requestApproval = true,
     read = false,
-    rereads = [],
+    rereads,
     ...rest
   }: FetchOptions = {},
 ): Fetch {
@@ -107,8 +109,7 @@ export function guardFetch(
   const keys = lease.run?.keys ?? new WriteKeys();
   const worker = source instanceof Lease ? source.worker : undefined;
   const reads = readsOf(lease.run ?? lease);
-  const resources = resourceIds(rereads);
-  const rereader = resources.length > 0 ? reads.newReader(resources) : undefined;
+  const rereader = rereads === undefined ? undefined : rereaderOf(rereads);
   const adapterOf = (positions?: WriteReads): Adapter => ({
     isGateway: false,
     approvalWaitMs: requestApproval ? waitMs : undefined,
@@ -226,10 +227,16 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
   };
 }
 
-function resourceIds(rereads: Iterable<string>): string[] {
+function rereaderOf(rereads: Iterable<string>): Reader {
   const ids = typeof rereads === "object" && Symbol.iterator in rereads ? [...rereads] : undefined;
-  if (ids?.every((id) => typeof id === "string")) return ids;
-  throw new TypeError("`rereads` must be a list of resource IDs, as from `await resourcesToRead(response)`");
+  if (!ids?.every((id) => typeof id === "string"))
+    throw new TypeError(
+      "`rereads` must be a list of resource IDs, as from `await resourcesToRead(response)`",
+    );
+
+  const reader = new Reader();
+  reader.expect(ids);
+  return reader;
 }
 
 function stepOf({ run }: Lease): Caller {

@@ -53,10 +53,8 @@ export class RunReads {
   /** The resources on which an unmarked caller has had a conflict. */
   readonly #conflicts = new Map<string, true>();
 
-  newReader(resources: Iterable<string> = []): Reader {
-    const reader = new Reader(this.#writer);
-    reader.expect(resources);
-    return reader;
+  newReader(): Reader {
+    return new Reader(this.#writer);
   }
 
   noteRead(url: string, response: Response, { rereader, step }: Caller): void {

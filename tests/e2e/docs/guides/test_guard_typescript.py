@@ -1,5 +1,8 @@
 """The programs in docs/guides/guard-typescript.md."""
 
+import shutil
+from pathlib import Path
+
 from harness import wait_until
 from harness.api import HTTP
 
@@ -50,3 +53,24 @@ def test_local_grants_need_no_cluster(guide):
     guide.env["RINGFENCE_URL"] = guide.url(8081)
     guide.run("migration.ts", output="")
     guide.run("app-test.ts", command="node --test --test-reporter=dot app-test.js", output=".\n")
+
+
+@runs("migration.ts", "setup.ts", "handlers.ts", "app.ts", "add-tea.ts")
+def test_the_retry_loop_loses_no_edit(guide):
+    guide.run("migration.ts", output="")
+    guide.serve("app.ts")
+    probe = {"Authorization": "Bearer bot-token", "Ringfence-Grant": "invalid"}
+    wait_until(
+        "the guard is ready", lambda: HTTP.post(f"{guide.url()}/notes", headers=probe).status_code == 401
+    )
+
+    shutil.copy(Path(__file__).with_name("collisions.mjs"), guide.directory)
+    guide.run("add-tea.ts", command=f"node collisions.mjs {guide.url()} >&2", output="")
+    assert guide.sql("SELECT text FROM notes WHERE id > 1 ORDER BY id").splitlines() == [
+        "list ann bot",
+        "other ann bot",
+        "same ann bot",
+        "create ann bot",
+        "tasks ann second first",
+        "tasks second first",
+    ]
