@@ -150,6 +150,18 @@ def test_a_program_that_only_creates_can_reuse_a_deleted_id(lease, row):
 
 
 @pytest.mark.matrix
+def test_an_upsert_undoes_no_unseen_deletion_unless_it_says_that_it_creates(lease, row):
+    auth, create = ringfence.GuardAuth(lease), {"If-None-Match": "*"}
+    send(auth, row.get(""))
+    assert send(auth, row.post(90), headers=create).status_code == 412
+    assert send(auth, row.post(90)).status_code == 200
+
+    row.delete()
+    assert send(auth, row.post(80)).status_code == 412
+    assert send(auth, row.post(80), headers=create).status_code == 200
+
+
+@pytest.mark.matrix
 def test_a_run_once_function_has_the_reads_of_its_run(shop, row):
     @shop.client.once(f"product/{row.id}", "edit", slot=row.id)
     def edit():
