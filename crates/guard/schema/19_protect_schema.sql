@@ -122,10 +122,7 @@ BEGIN
     problem := CASE
         WHEN cardinality(names) > 1 OR relation = ANY (children) THEN 'a row belongs to exactly one resource'
         WHEN (SELECT count(DISTINCT confrelid) FROM pg_constraint WHERE oid = ANY (links)) <> 1
-            THEN format('%s is not a foreign key to one protected table', names[1])
-        -- The usual join table has neither a primary key nor NOT NULL.
-        WHEN NOT attribute.attnotnull AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'p')
-            THEN format('%s can be null, and such a row would belong to no resource', names[1]) END;
+            THEN format('%s is not a foreign key to one protected table', names[1]) END;
     IF problem IS NOT NULL THEN
         RAISE 'cannot protect %: %; correct parts', relation::regclass, problem USING ERRCODE = 'RF400';
     END IF;

@@ -105,7 +105,7 @@ def test_only_the_named_schema_is_protected(shop):
         ({"show": ["orders.name", "log.line"]}, "no column log.line or orders.name"),
         ({"parts": [*PARTS, "related.other"]}, "exactly one resource"),
         ({"parts": [*PARTS, "orders.state"]}, "state is not a foreign key"),
-        ({"parts": [*PARTS, "Tag.parent"]}, "parent can be null"),
+        ({"parts": [*PARTS, "Tag.parent"]}, "exactly one resource"),
         ({"ignore": ["taxes.n"]}, "a column of the template cannot be ignored"),
         ({"schema": "none"}, "no schema none"),
         ({"ignore": None}, "an argument is null"),

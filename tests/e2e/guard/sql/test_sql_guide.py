@@ -53,7 +53,7 @@ def test_a_child_row_advances_the_version_and_an_ignored_column_does_not(psql):
 
 
 def test_one_call_protects_all_tables(psql):
-    psql(TABLES.replace("note_id integer", "note_id integer NOT NULL") + "DROP TABLE releases")
+    psql(TABLES + "DROP TABLE releases")
     assert psql(PROTECT_ALL) == ["public.comments|app/notes/{note_id}", "public.notes|app/notes/{id}"]
 
 
