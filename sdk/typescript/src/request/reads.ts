@@ -38,8 +38,9 @@ export interface Caller {
   hasUnboundApproval?(): Promise<boolean>;
 }
 
-function positionsIn({ headers }: { headers: Headers }): PositionHeader {
-  return PositionHeader.parse(headers.get(READ_POSITION) ?? "");
+/** A program's stub for `fetch` can return a read without headers. */
+function positionsIn({ headers }: { headers?: Headers }): PositionHeader {
+  return PositionHeader.parse(headers?.get(READ_POSITION) ?? "");
 }
 
 export function readsOf(run: object): RunReads {

@@ -121,6 +121,11 @@ describe("the remembered reads of a run", () => {
     assert.ok(long.length > 8192);
   });
 
+  it("passes on the response of a stub without headers", async () => {
+    const { lease, fetch } = service({ ok: true });
+    assert.deepEqual(await guardFetch(lease, { fetch })(DOC), { ok: true });
+  });
+
   it("rejects what would leave `rereads` empty by mistake", async () => {
     const { lease } = service();
     for (const rereads of ["doc/1", resourcesToRead(conflict()), [7]])
