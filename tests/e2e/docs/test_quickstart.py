@@ -10,6 +10,7 @@ import pytest
 
 from gateway.collisions.runner import finish
 from gateway.first_use.project import Project
+from gateway.real.support import wait_ready
 from harness import REPOSITORY, reserve_port
 
 from .guides.programs import shows
@@ -17,6 +18,7 @@ from .pages import blocks, read
 
 README, QUICKSTART = "../README.md", "quickstart.md"
 INSTALL = "python3 -m venv target/venv && . target/venv/bin/activate\npip install -q ./sdk/python\n"
+UP = "scripts/run up"
 TUTORIAL = "examples/guides/tutorial"
 TAKEOVER = """\
 A takes the job with fencing token 3
@@ -41,12 +43,11 @@ def clone(tmp_path, binaries, cleanup):
     return project
 
 
-def start(clone, page, options=""):
-    """Start the page's cluster, and return the commands that the page runs on it."""
-    up, *commands = blocks(page, "sh")
-    clone.up(f"{options} {up.splitlines()[0].removeprefix('scripts/run up')}")
+def commands(page):
+    """Return the page's commands. Of a block that starts a cluster, only that line counts."""
+    found = [f"{block.splitlines()[0]}\n" if block.startswith(UP) else block for block in blocks(page, "sh")]
     # gateway/first_use/test_repository.py runs the commands for the reader's own repositories.
-    return "".join(block for block in commands if "--global" not in block)
+    return "".join(block for block in found if "--global" not in block)
 
 
 def run(clone, script):
@@ -60,15 +61,32 @@ def run(clone, script):
     return finished.returncode, finished.stdout
 
 
-def assert_output(clone, page, script):
-    code, output = run(clone, script)
+def follow(clone, script, options):
+    """Run a script as a reader would, who restarts the cluster and keeps the second terminal's variables."""
+    cluster, variables, code, output = None, "", None, ""
+    for part in script.split(UP)[1:]:
+        arguments, rest = part.split("\n", 1)
+        if cluster:
+            cluster.stop()
+        cluster = clone.up(f"{options} {arguments}")
+        if "--sample" in arguments:
+            wait_ready(cluster, lambda started=cluster: "listening" in started.stdout)
+
+        code, printed = run(clone, variables + rest)
+        output += printed
+        variables += "".join(re.findall(r"(?m)^export .*\n", rest))
+    return code, output
+
+
+def assert_output(clone, page, script, options="--nodes 1"):
+    code, output = follow(clone, script, options)
     assert shows("".join(blocks(page, "text")), output), output
     # The README ends with a rejected write, for which `curl -f` exits with 22.
     assert code == (22 if page == README else 0), output
 
 
 def test_the_readme_prints_what_it_shows(clone):
-    script = start(clone, README, "--nodes 1")
+    script = commands(README)
     assert INSTALL in script
     assert_output(clone, README, script.replace(INSTALL, "").replace("python ", f"{sys.executable} "))
 
@@ -77,7 +95,7 @@ def test_the_readme_prints_what_it_shows(clone):
 
 
 def test_the_quickstart_prints_what_it_shows(clone):
-    assert_output(clone, QUICKSTART, start(clone, QUICKSTART, "--nodes 1"))
+    assert_output(clone, QUICKSTART, commands(QUICKSTART))
 
 
 @pytest.mark.matrix
@@ -93,7 +111,13 @@ def test_the_readme_works_with_three_nodes_and_a_new_virtual_environment(clone):
         shutil.copytree(REPOSITORY / directory, clone.directory / directory)
     settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("PIP_")]
     export = shlex.join(["export", "PIP_DISABLE_PIP_VERSION_CHECK=1", *settings])
-    assert_output(clone, README, f"{export}\n{start(clone, README).replace('python3', sys.executable)}")
+    script = commands(README).replace(INSTALL, f"{export}\n{INSTALL.replace('python3', sys.executable)}")
+    assert_output(clone, README, script, options="")
+
+
+def test_the_readme_needs_the_sample_store_only_for_the_gateway():
+    before, gateway = read(README).split("### The gateway")
+    assert "--sample" not in before and f"{UP} --sample" in gateway
 
 
 def test_the_tutorial_starts_as_the_readme_does():
