@@ -197,6 +197,8 @@ pub const MAX_LISTED_ATTEMPTS: usize = 20;
 pub const MAX_HISTORY_KEYS: usize = 20_000;
 /// Maximum size of a step's result as JSON, in bytes.
 pub const MAX_STEP_RESULT_BYTES: usize = 32 << 10;
+/// Maximum size of the read positions that are stored with a step's result, in bytes.
+pub const MAX_STEP_POSITIONS_BYTES: usize = 16 << 10;
 /// Maximum length of the method and URL of a write in a history, without the query, in bytes.
 pub const MAX_HISTORY_TARGET_BYTES: usize = 2048;
 /// Maximum number of outcomes in one report to a history.

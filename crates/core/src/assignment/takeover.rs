@@ -145,6 +145,7 @@ impl State {
                             (self.level >= crate::level::CONTINUATION).then_some(text::JOB_READINESS_LABEL),
                         )
                         .chain((self.level >= crate::level::POSITIONS).then_some(text::SUMMARIES_LABEL))
+                        .chain((self.level >= crate::level::QUEUE).then_some(text::STEP_POSITIONS_LABEL))
                         .map(|(key, value)| (key, value.into())),
                 );
             }

@@ -252,7 +252,11 @@ impl AssignmentRequest {
 fn check_event(event: &HistoryEvent) -> Result<(), Refusal> {
     match event {
         HistoryEvent::Begin(begin) => check_begin(begin),
-        HistoryEvent::End(end) => check_result(end.result.as_deref()),
+        HistoryEvent::End(end) => {
+            let positions_bytes = end.read_positions.as_ref().map_or(0, String::len);
+            check_count("read_positions", positions_bytes, 0..=limits::MAX_STEP_POSITIONS_BYTES)?;
+            check_result(end.result.as_deref())
+        }
         HistoryEvent::Send(send) => check_send(send),
         HistoryEvent::Report(findings) => check_count("report", findings.len(), 0..=limits::MAX_FINDINGS),
         HistoryEvent::Resume(_)

@@ -65,6 +65,7 @@ record_layout!(binary Entry {
         7 => client_key since 12,
         8 => windows since 12,
         9 => approval_operation since 13,
+        10 => read_positions since 16,
     }
 });
 

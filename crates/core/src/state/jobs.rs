@@ -48,6 +48,8 @@ pub(crate) struct Entry {
     pub(crate) windows: Vec<(u64, u64)>,
     /// The operation that carries the approval of a write to a guard. It takes its outcome from this entry.
     pub(crate) approval_operation: Option<OperationId>,
+    /// The positions of the worker's reads from guarded services, on which `result` can be based. Only workers parse them.
+    pub(crate) read_positions: Option<String>,
 }
 
 /// A gateway write whose client knows nothing of steps.
@@ -75,6 +77,10 @@ impl Entry {
         let tool = self.view.tool.as_ref().map_or(0, |tool| tool.arguments.len());
         (tool + self.view.route.as_ref().map_or(0, |route| route.bytes())) as u64
     }
+}
+
+fn text_bytes(text: Option<&str>) -> u64 {
+    text.map_or(0, |text| text.len() as u64)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,11 +217,21 @@ impl History {
     }
 
     pub(crate) fn set_result(&mut self, number: u64, result: Option<String>) {
-        let size = |result: &Option<String>| result.as_ref().map_or(0, |text| text.len() as u64);
-        self.result_bytes = self.result_bytes + size(&result) - size(&self.entry(number).result);
+        // The positions belong to the result with which they were stored.
+        if self.entry(number).result != result {
+            self.set_read_positions(number, None);
+        }
+        self.result_bytes = self.result_bytes + text_bytes(result.as_deref())
+            - text_bytes(self.entry(number).result.as_deref());
 
         let entry = self.entry_mut(number);
         (entry.view.is_finished, entry.result) = (result.is_some(), result);
+    }
+
+    pub(crate) fn set_read_positions(&mut self, number: u64, positions: Option<String>) {
+        let before = text_bytes(self.entry(number).read_positions.as_deref());
+        self.result_bytes = self.result_bytes + text_bytes(positions.as_deref()) - before;
+        self.entry_mut(number).read_positions = positions;
     }
 
     pub(crate) fn set_details(&mut self, number: u64, change: impl FnOnce(&mut HistoryEntry)) {

@@ -20,6 +20,7 @@ pub(crate) const HISTORY_VERSION_LABEL: (&str, &str) = ("history_version", "2");
 pub(crate) const GUARD_APPROVALS_LABEL: (&str, &str) = ("guard_approvals", "true");
 pub(crate) const JOB_READINESS_LABEL: (&str, &str) = ("job_readiness", "true");
 pub(crate) const SUMMARIES_LABEL: (&str, &str) = ("summaries", "true");
+pub(crate) const STEP_POSITIONS_LABEL: (&str, &str) = ("step_positions", "true");
 pub(crate) const PRIVATE_SCOPE_PREFIX: &str = "ringfence-job/";
 pub(crate) const HISTORY_INCOMPLETE_LABEL: (&str, &str) = ("history_incomplete", "true");
 

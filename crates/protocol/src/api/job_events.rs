@@ -159,13 +159,16 @@ pub struct EndStep {
     /// Whether the program declares that an unguarded function has failed without an effect.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub no_effect: bool,
+    /// The read positions on which `result` can be based, as JSON text. A replay returns them. Needs feature level 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<String>,
 }
 
 impl EndStep {
     /// Creates the end of a plain step.
     #[must_use]
     pub const fn new(step: Reason, result: Option<String>, finding: Option<WriteFinding>) -> Self {
-        Self { step, result, finding, stale: None, no_effect: false }
+        Self { step, result, finding, stale: None, no_effect: false, read_positions: None }
     }
 }
 
@@ -237,4 +240,7 @@ pub struct HistoryUpdate {
     /// After `mark`, the position in the job's reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<u64>,
+    /// With `result`, the read positions that its worker has stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<String>,
 }

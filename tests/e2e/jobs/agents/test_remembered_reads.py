@@ -59,6 +59,33 @@ def test_a_replayed_draft_keeps_its_position_until_it_runs_again(take, product):
     assert not step(attempt(), "save", product.post(180)) and product.price == 180
 
 
+def test_a_job_drafts_pauses_for_approval_and_then_writes(take, product):
+    def attempt():
+        worker = take()
+        assert not step(worker, "draft", product.get(""))
+        assert not step(worker, "edit", product.post(110))
+        return step(worker, "discount", product.post(90, "discount"))
+
+    assert "approval" in attempt()
+    product.decide("approve")
+    assert not attempt() and product.price == 90
+
+
+@pytest.mark.matrix
+def test_a_draft_that_ran_again_is_approved_once(take, product):
+    def attempt(meanwhile=lambda: None):
+        worker = take()
+        assert not step(worker, "first", product.get(""), product.post(110))
+        assert not step(worker, "draft", product.get(), rerunnable=True)
+        meanwhile()
+        return step(worker, "discount", product.post(90, "discount"))
+
+    assert "412" in attempt(product.edit)
+    assert "approval" in attempt()
+    product.decide("approve")
+    assert not attempt() and product.price == 90
+
+
 @pytest.mark.matrix
 @pytest.mark.parametrize("has_draft", [False, True])
 def test_a_retried_step_reads_again_unless_a_draft_cannot(take, product, has_draft):

@@ -159,6 +159,7 @@ impl State {
             update.entry = Some(history.view(entry, self.log_ms));
             if matches!(event, HistoryEvent::Begin(_)) {
                 update.result.clone_from(&entry.result);
+                update.read_positions.clone_from(&entry.read_positions);
             }
         }
         Ok(done(Reply::History(Box::new(update))))

@@ -290,7 +290,9 @@ impl History {
             self.unfinished.remove(&end.step);
         }
         let state = if result.is_some() { CallState::Returned } else { CallState::Interrupted };
+        let positions = end.read_positions.clone().filter(|_| result.is_some());
         self.set_result(number, result);
+        self.set_read_positions(number, positions);
         self.set_call(end.step.as_str(), sequence, Some(number), state);
         Ok(Some(number))
     }

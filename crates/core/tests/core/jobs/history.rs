@@ -16,6 +16,22 @@ fn a_finished_step_replays_once_per_attempt_and_only_for_its_arguments() {
 }
 
 #[test]
+fn read_positions_are_replayed_with_their_result_until_the_step_runs_again() {
+    let mut job = Job::at_level(level::QUEUE);
+    job.event(&begin("draft", 0, None)).unwrap();
+    job.event(&json!({"end": {"step": "draft", "result": "1", "read_positions": "{}"}})).unwrap();
+
+    job.retry();
+    assert_eq!(job.event(&begin("draft", 0, None)).unwrap().read_positions.as_deref(), Some("{}"));
+
+    job.tick(1000);
+    job.resolve("draft", "again").unwrap();
+    job.retry();
+    let update = job.event(&begin("draft", 0, None)).unwrap();
+    assert_eq!((update.result, update.read_positions), (None, None));
+}
+
+#[test]
 fn an_unknown_write_keeps_its_key_and_its_target() {
     let mut job = Job::taken();
     let first = job.step("pay", None, None);

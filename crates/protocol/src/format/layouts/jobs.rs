@@ -52,10 +52,10 @@ record_layout!(with_json SendWrite {
 
 record_layout!(with_json EndStep {
     released { step, result, [finding] }
-    tagged { 1 => stale since 12, 2 => no_effect since 12 }
+    tagged { 1 => stale since 12, 2 => no_effect since 12, 3 => read_positions since 16 }
 });
 
 record_layout!(with_json HistoryUpdate {
     released { entry, [result] }
-    tagged { 1 => reset since 12, 2 => blocked_by since 12, 3 => mark since 12 }
+    tagged { 1 => reset since 12, 2 => blocked_by since 12, 3 => mark since 12, 4 => read_positions since 16 }
 });
