@@ -14,7 +14,7 @@ Start from what you have:
 
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Protect writes", &["exec", "job", "gateway"]),
-    ("Run locally", &["demo", "up", "down", "ui"]),
+    ("Run locally", &["demo", "demo-target", "up", "down", "ui"]),
     ("Inspect and coordinate", &["run", "lease", "op", "plan", "resource", "watch", "mcp"]),
     ("Check a service", &["collide", "adoption"]),
     ("Control access and audit", &["approval", "policy", "token", "tenant", "audit"]),
@@ -47,9 +47,10 @@ const WITHOUT_CONNECTION: [&str; 20] = [
 ];
 
 /// Commands that ignore `--output`.
-const WITHOUT_OUTPUT: [&str; 12] = [
+const WITHOUT_OUTPUT: [&str; 13] = [
     "completions",
     "demo",
+    "demo-target",
     "down",
     "exec",
     "gateway add",
@@ -134,6 +135,11 @@ mod tests {
                 .count();
             assert_eq!(count, usize::from(!command.is_hide_set()), "{}", command.get_name());
         }
+    }
+
+    #[test]
+    fn the_overview_lists_the_service_of_the_tutorial() {
+        assert!(help("").contains("\n  demo-target "));
     }
 
     #[test]

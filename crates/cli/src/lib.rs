@@ -30,13 +30,12 @@ use std::{
 #[expect(private_interfaces, reason = "only this crate reads the arguments")]
 pub enum Command {
     Demo(demo::DemoArgs),
+    DemoTarget(demo::target::TargetArgs),
     Ui(ui::UiArgs),
     #[command(hide = true)]
     DemoAgent(demo::AgentArgs),
     #[command(hide = true)]
     DemoFleet(demo::fleet::FleetArgs),
-    #[command(hide = true)]
-    DemoTarget(demo::target::TargetArgs),
     #[command(hide = true)]
     Supervise(ringfence_exec::process::supervisor::SuperviseArgs),
     Exec(exec::args::ExecArgs),

@@ -30,16 +30,22 @@ use std::{
 const PATH: &str = "/v1/notification-policies/{id}";
 const RETRY_WINDOW_MS: u64 = 24 * 3_600_000;
 
-/// Serve the demo's target.
+/// Run a small guarded service to try leases on.
+///
+/// The service stores alerts at /v1/notification-policies/ID, and accepts GET, PUT and PATCH. An alert has
+/// `destinations` and a `severity`. A write needs a lease on notification-policy/ID. Prints `listening` and the URL
+/// once it is ready, and runs until interrupted.
 #[derive(Debug, Args)]
+#[command(after_help = "Example:
+  ringfence demo-target --listen 127.0.0.1:8088 --db alerts")]
 pub(crate) struct TargetArgs {
-    /// Address to listen on.
+    /// Address to listen on. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Directory of the sled database.
+    /// Directory for the data, which is created if it is missing.
     #[arg(long)]
     db: PathBuf,
-    /// Tenant of the token.
+    /// Tenant whose grants the service accepts.
     #[arg(long, default_value = "default")]
     tenant: Tenant,
 }
