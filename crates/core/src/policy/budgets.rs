@@ -86,7 +86,7 @@ impl State {
             .filter(|it| it.rules.iter().any(|rule| rule.approval_after.is_some()))?
             .rules;
         let holds = self
-            .demand(&operation.tenant, &operation.into(), Some(&self.calls.get(operation.id)?.reach))
+            .demand(&operation.tenant, operation.into(), Some(&self.calls.get(operation.id)?.reach))
             .ok()?
             .holds;
         let cost =
