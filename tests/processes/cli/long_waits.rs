@@ -31,8 +31,8 @@ fn hold(local: &Local, name: &str, scope: &str) -> Value {
 
 /// Starts a command, and returns once it has printed that it waits for `holder`.
 fn start_waiting(local: &Local, arguments: &[&str], holder: &str) -> Child {
-    let notes = fs::File::create(local.dir().join("notes")).unwrap();
-    let child = local.command(arguments).stdout(Stdio::piped()).stderr(notes).spawn().unwrap();
+    let file = fs::File::create(local.dir().join("notes")).unwrap();
+    let child = local.command(arguments).stdout(Stdio::piped()).stderr(file).spawn().unwrap();
     let note = format!("is held by `{holder}`");
     wait_for("the command reports its blocker", || notes(local).contains(&note));
     child
