@@ -1,5 +1,8 @@
 """The programs in docs/guides/guard-python.md."""
 
+import shutil
+from pathlib import Path
+
 import pytest
 
 from docs.pages import blocks
@@ -67,3 +70,15 @@ def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
     protect_products(guide)
     guide.unchecked -= {"shop.py"}
     assert guide.sql("SELECT template FROM ringfence.protected_tables") == "shop/products/{id}"
+
+
+@runs("create_tables.py", "shop.py", "shop_app.py", "discount.py")
+def test_the_retry_loop_loses_no_edit(guide):
+    guide.run("create_tables.py", output="")
+    guide.serve("shop_app.py", "uvicorn shop_app:app --port 8080")
+    wait_for_guard(guide, "/products/1")
+
+    shutil.copy(Path(__file__).with_name("collisions.py"), guide.directory)
+    guide.run("discount.py", command="python collisions.py >&2", output="")
+    prices = guide.sql("SELECT cents FROM products WHERE id > 1 ORDER BY id")
+    assert prices.splitlines() == ["11", "11", "11", "11", "111", "110"]
