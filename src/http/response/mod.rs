@@ -135,8 +135,10 @@ pub(crate) fn encode_json(body: &impl Serialize) -> serde_json::Result<Vec<u8>> 
 /// Returns the problem for a rejection, with what the local state adds to its sentence. A rejection cannot carry that
 /// itself, because older nodes must decode it.
 pub(crate) fn explained(state: &ringfence_core::State, refusal: Refusal) -> Problem {
+    // The conflict of a gateway write has the same code, and already names the run.
+    let is_lease_conflict = matches!(refusal, Refusal::Conflict { .. });
     let mut problem = ringfence_messages::problem(refusal);
-    if problem.error == ErrorCode::WriteSetConflict
+    if is_lease_conflict
         && let Some(conflict) = problem.conflicts.iter().flatten().next()
         && let Some(name) = state.run_name(conflict.run)
     {

@@ -94,6 +94,9 @@ impl Clients {
         is_absent: bool,
     ) -> OpenWait {
         let mut by_lease = self.lock();
+        // Until its first report, a waiter would not outlast a failure of this node.
+        let is_new_batch =
+            polling == Polling::Batched && leases.iter().any(|lease| !by_lease.contains_key(lease));
         for lease in &leases {
             let client = by_lease.entry(*lease).or_insert(Client {
                 open_requests: 0,
@@ -107,7 +110,7 @@ impl Clients {
             }
         }
         drop(by_lease);
-        if is_absent {
+        if is_absent || is_new_batch {
             self.urgent.notify_one();
         }
         OpenWait { clients: Arc::clone(self), leases, has_responded: false }

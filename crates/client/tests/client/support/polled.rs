@@ -168,10 +168,13 @@ impl PolledCluster {
             assignment.reservation = Some(lease_id(number));
             return Ok((202, json(&assignment)));
         }
-        self.wait_for_any(&[number], Instant::now() + Duration::from_millis(max_wait_ms)).await;
+        let arrived = Instant::now();
+        self.wait_for_any(&[number], arrived + Duration::from_millis(max_wait_ms)).await;
         self.outcome(number).unwrap().map_err(problem)?;
         Ok(if is_lease {
-            (201, json(&self.lease(number, LeaseState::Held)))
+            let mut lease = self.lease(number, LeaseState::Held);
+            lease.waited_ms = arrived.elapsed().as_millis().try_into().unwrap();
+            (201, json(&lease))
         } else {
             (200, json(&assignment))
         })
