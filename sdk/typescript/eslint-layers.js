@@ -23,6 +23,12 @@ const LAYERS = [
   ["guard/route"],
   ["guard/protection"],
   ["guard/express", "guard/fastify", "guard/hono"],
+  ["agents/common"],
+  ["agents/conversation"],
+  ["agents/history"],
+  ["agents/checks"],
+  ["agents/execution"],
+  ["agents/frameworks"],
   ["guard", "agents"],
 ];
 

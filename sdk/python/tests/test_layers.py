@@ -31,6 +31,12 @@ LAYERS = [
     "guard._web",
     "guard._asgi guard._django guard._flask guard._sqlalchemy",
     "guard._fastapi",
+    "agents._common",
+    "agents._conversation",
+    "agents._history",
+    "agents._checks",
+    "agents._execution",
+    "agents._frameworks",
     "guard agents celery temporal",
 ]
 RANKS = {part: rank for rank, layer in enumerate(LAYERS) for part in layer.split()}

@@ -14,6 +14,7 @@ RELEASED = {
     "_stream": "Batch",
     "_strict.history": "History HistoryWrite",
     "_types": "Approval Operation Plan Scope",
+    "agents._calls": "FailedCall Refused ToolCall UnappliedCall Unfinished",
     "guard._claim": "Claim ExternalEffect UnknownEffect",
     "guard._messages": "Request Response",
     "guard._recovery": "Reseeded",

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 from ringfence._common.types import Json
 from ringfence._job.records import Entry
-from ringfence.agents._calls import Call, digest_of
-from ringfence.agents._ledger import Ledger
-from ringfence.agents._superseded import SupersededLedger
+from ringfence.agents._common.calls import Call, digest_of
+from ringfence.agents._execution.superseded import SupersededLedger
+from ringfence.agents._history.ledger import Ledger
 
 
 def ledger_of(case: Json, job: str = "job") -> Ledger:

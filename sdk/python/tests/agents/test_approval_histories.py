@@ -11,11 +11,11 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from ringfence._request.position_header import PositionHeader
-from ringfence.agents._conflicts import Conflicts, PositionConflict, reads_before_asking
-from ringfence.agents._failures import PENDING, STALE, Failure
-from ringfence.agents._label import Label
-from ringfence.agents._positions import Positions, read_receipts
-from ringfence.agents._write_positions import WritePositions, relevant_requests
+from ringfence.agents._checks.conflicts import Conflicts, PositionConflict, reads_before_asking
+from ringfence.agents._checks.write_positions import WritePositions, relevant_requests
+from ringfence.agents._common.failures import PENDING, STALE, Failure
+from ringfence.agents._conversation.positions import Positions, read_receipts
+from ringfence.agents._history.label import Label
 
 from .histories import call_of, ledger_of
 

@@ -3,11 +3,11 @@
 import httpx
 import pytest
 
-from ringfence.agents import _texts
-from ringfence.agents._decisions import AttemptState, Decision, Roles, decide_write, unknown_write
-from ringfence.agents._failures import kind_of
-from ringfence.agents._ledger import read_receipt, read_windows
-from ringfence.agents._versions import Versions
+from ringfence.agents._checks.decisions import AttemptState, Decision, Roles, decide_write, unknown_write
+from ringfence.agents._common.failures import kind_of
+from ringfence.agents._conversation.versions import Versions
+from ringfence.agents._execution import texts as _texts
+from ringfence.agents._history.ledger import read_receipt, read_windows
 
 from ..support import vectors
 from .histories import call_of, ledger_of

@@ -3,15 +3,23 @@
 import pytest
 
 from ringfence._common.dual import block
-from ringfence.agents import UnappliedCall, Unfinished, _texts, is_refusal
-from ringfence.agents._calls import Ending
-from ringfence.agents._conflicts import Conflicts, PositionConflict
-from ringfence.agents._decisions import AttemptState
-from ringfence.agents._finishing import Finishing
-from ringfence.agents._positions import Positions
-from ringfence.agents._superseded import SupersededFinishing
-from ringfence.agents._table import Request, Row, awaited_approvals, request_of, reread_receipt, row_of
-from ringfence.agents._versions import Versions, tag
+from ringfence.agents import UnappliedCall, Unfinished, is_refusal
+from ringfence.agents._checks.conflicts import Conflicts, PositionConflict
+from ringfence.agents._checks.decisions import AttemptState
+from ringfence.agents._checks.finishing import Finishing
+from ringfence.agents._common.calls import Ending
+from ringfence.agents._conversation.positions import Positions
+from ringfence.agents._conversation.versions import Versions, tag
+from ringfence.agents._execution import texts as _texts
+from ringfence.agents._execution.superseded import SupersededFinishing
+from ringfence.agents._history.table import (
+    Request,
+    Row,
+    awaited_approvals,
+    request_of,
+    reread_receipt,
+    row_of,
+)
 
 from ..support import vectors
 from .histories import call_of, ledger_of

@@ -10,11 +10,11 @@ from ringfence._keys.route import RoutingNames, parts_of
 from ringfence._request.exchange import identity_of
 from ringfence._request.position_header import FOREIGN, PositionHeader
 from ringfence._request.responses import READ_POSITION
-from ringfence.agents._conflicts import Conflicts, PositionConflict, reads_before_asking
-from ringfence.agents._failures import STALE, Failure
-from ringfence.agents._label import Label
-from ringfence.agents._positions import Positions, read_receipts, service_of, without_writer
-from ringfence.agents._write_positions import WritePositions, relevant_requests
+from ringfence.agents._checks.conflicts import Conflicts, PositionConflict, reads_before_asking
+from ringfence.agents._checks.write_positions import WritePositions, relevant_requests
+from ringfence.agents._common.failures import STALE, Failure
+from ringfence.agents._conversation.positions import Positions, read_receipts, service_of, without_writer
+from ringfence.agents._history.label import Label
 
 from ..support import URL, response, vectors
 from .histories import call_of, ledger_of

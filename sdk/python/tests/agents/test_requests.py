@@ -5,12 +5,12 @@ import pytest
 
 from ringfence._keys.route import RoutingNames, parts_of
 from ringfence._request.responses import READ_POSITION
-from ringfence.agents import _requests
-from ringfence.agents._positions import Positions
-from ringfence.agents._requests import RESOURCE, WANT_RESOURCE, Reading, Writing
-from ringfence.agents._routes import MAX_ROUTES, VersionedRoutes
-from ringfence.agents._versions import Versions
-from ringfence.agents._write_positions import WritePositions
+from ringfence.agents._checks.write_positions import WritePositions
+from ringfence.agents._conversation.positions import Positions
+from ringfence.agents._conversation.versions import Versions
+from ringfence.agents._execution import requests as _requests
+from ringfence.agents._execution.requests import RESOURCE, WANT_RESOURCE, Reading, Writing
+from ringfence.agents._execution.routes import MAX_ROUTES, VersionedRoutes
 
 from ..support import URL, response
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ringfence.agents import ToolCall, UnappliedCall
-from ringfence.agents._undone import undone_work
+from ringfence.agents._history.undone import undone_work
 
 from ..support import vectors
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ringfence.agents._receipts import ADVANCE, GONE, READ, REPORTED, receipt_of
-from ringfence.agents._versions import MAX_PINNED_RESOURCES, Versions
+from ringfence.agents._common.receipts import ADVANCE, GONE, READ, REPORTED, receipt_of
+from ringfence.agents._conversation.versions import MAX_PINNED_RESOURCES, Versions
 
 
 def read(version, path="/a", resource="doc", kind=READ):

@@ -1,14 +1,14 @@
 /** Runs an agent of the Vercel AI SDK as a job. */
 import { InvalidRequest, messageOf } from "../common/errors.js";
 import type { TakenLease } from "../lease.js";
-import { type Message, type ModelOutput, Replies, withReceipt } from "./ai-messages.js";
-import type { FailedCall, UnappliedCall } from "./calls.js";
-import { asUnapplied } from "./finishing.js";
-import { type AgentJobOptions, Rule } from "./rule.js";
+import { type Message, type ModelOutput, Replies, withReceipt } from "./frameworks/ai-messages.js";
+import type { FailedCall, UnappliedCall } from "./common/calls.js";
+import { asUnapplied } from "./checks/finishing.js";
+import { type AgentJobOptions, Rule } from "./execution/rule.js";
 
-export { type FailedCall, Refused, type ToolCall, type UnappliedCall, Unfinished } from "./calls.js";
-export type { AgentJobOptions } from "./rule.js";
-export { isRefusal } from "./superseded.js";
+export { type FailedCall, Refused, type ToolCall, type UnappliedCall, Unfinished } from "./common/calls.js";
+export type { AgentJobOptions } from "./execution/rule.js";
+export { isRefusal } from "./execution/superseded.js";
 
 /** The result of a wrapped tool. It keeps its receipt in stored model messages and UI messages. */
 export interface ToolResult {

@@ -4,7 +4,7 @@ import { json } from "node:stream/consumers";
 import { setTimeout } from "node:timers/promises";
 import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";
 import { isRefusal, Refused } from "ringfence/ai";
-import { Rule } from "../../dist/agents/rule.js";
+import { Rule } from "../../dist/agents/execution/rule.js";
 
 const POSITION = "Ringfence-Read-Position";
 const client = new Client();

@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
-import { Conflicts, readsBeforeAsking } from "../../dist/agents/conflicts.js";
-import { formatLabel, parseLabel } from "../../dist/agents/label.js";
-import { Ledger } from "../../dist/agents/ledger.js";
+import { Conflicts, readsBeforeAsking } from "../../dist/agents/checks/conflicts.js";
+import { formatLabel, parseLabel } from "../../dist/agents/history/label.js";
+import { Ledger } from "../../dist/agents/history/ledger.js";
 import { FOREIGN, PositionHeader } from "../../dist/request/position-header.js";
-import { Positions, readReceipts } from "../../dist/agents/positions.js";
-import { Writing } from "../../dist/agents/requests.js";
-import { routes } from "../../dist/agents/routes.js";
-import { Versions } from "../../dist/agents/versions.js";
-import { relevantRequests, WritePositions } from "../../dist/agents/write-positions.js";
+import { Positions, readReceipts } from "../../dist/agents/conversation/positions.js";
+import { Writing } from "../../dist/agents/execution/requests.js";
+import { routes } from "../../dist/agents/execution/routes.js";
+import { Versions } from "../../dist/agents/conversation/versions.js";
+import { relevantRequests, WritePositions } from "../../dist/agents/checks/write-positions.js";
 
 const vectors = (file) =>
   JSON.parse(readFileSync(new URL(`../../../vectors/${file}.json`, import.meta.url))).cases;

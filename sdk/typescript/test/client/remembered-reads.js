@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
 import { guardFetch, resourcesToRead } from "ringfence";
-import { Positions, readReceipts } from "../../dist/agents/positions.js";
+import { Positions, readReceipts } from "../../dist/agents/conversation/positions.js";
 import { parseStored } from "../../dist/job/step-reads.js";
 import { FOREIGN, PositionHeader, shortenJoined } from "../../dist/request/position-header.js";
 import { directReads, Reader, RememberedReads } from "../../dist/request/remembered.js";

@@ -18,9 +18,9 @@ import requests
 import ringfence
 from ringfence._common.dual import block
 from ringfence.agents import Refused, is_refusal
-from ringfence.agents._calls import Call, Framework
-from ringfence.agents._decisions import Roles
-from ringfence.agents._rule import Rule
+from ringfence.agents._checks.decisions import Roles
+from ringfence.agents._common.calls import Call, Framework
+from ringfence.agents._execution.rule import Rule
 
 from harness.api import HTTP
 

@@ -6,10 +6,10 @@ from typing import Any, ClassVar, Generic, TypeVar, overload
 from .._common.dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from ..errors import InvalidRequest
-from ._calls import Dismiss, Ending, FailedCall, Framework, UnappliedCall
-from ._decisions import Roles
-from ._finishing import as_unapplied
-from ._rule import Rule
+from ._checks.decisions import Roles
+from ._checks.finishing import as_unapplied
+from ._common.calls import Dismiss, Ending, FailedCall, Framework, UnappliedCall
+from ._execution.rule import Rule
 
 L = TypeVar("L", TakenLease, AsyncTakenLease)
 

@@ -17,11 +17,11 @@ from pydantic import ValidationError
 from .._common.dual import block
 from .._common.log import warn_once
 from ..errors import InvalidRequest
-from ._calls import Call, Ending, ErrorResult, Framework, Outcome, position_of, short_hash
+from ._common.calls import Call, Ending, ErrorResult, Framework, Outcome, position_of, short_hash
+from ._common.turns import to_completion
+from ._execution.rule import Rule
+from ._frameworks.tool_runs import ToolRuns
 from ._job import BaseAgentJob, L
-from ._rule import Rule
-from ._tool_runs import ToolRuns
-from ._turns import to_completion
 
 __all__ = ["AgentJob"]
 
@@ -71,7 +71,7 @@ class AgentJob(BaseAgentJob[L]):
     def middleware(self) -> Any:
         """The middleware for LangChain's `create_agent`. List it last, as others may edit or retry a call."""
         # LangGraph does not depend on the `langchain` package.
-        from ._langchain import JobMiddleware
+        from ._frameworks.langchain import JobMiddleware
 
         return JobMiddleware(self._rule, self._wrapper.request)
 

@@ -26,13 +26,13 @@ from openai.types.responses import ResponseFunctionToolCall
 from pydantic_core import to_jsonable_python
 
 from ..errors import InvalidRequest, StepError
-from . import _openai_internals as internals
-from ._calls import Ending, ErrorResult, Framework
+from ._common.calls import Ending, ErrorResult, Framework
+from ._common.turns import to_completion
+from ._execution.rule import Rule
+from ._frameworks import openai_internals as internals
+from ._frameworks.openai_mcp import successful
+from ._frameworks.openai_replies import Hooks, Replies, without_receipt
 from ._job import BaseAgentJob, L
-from ._openai_mcp import successful
-from ._openai_replies import Hooks, Replies, without_receipt
-from ._rule import Rule
-from ._turns import to_completion
 
 __all__ = ["AgentJob"]
 

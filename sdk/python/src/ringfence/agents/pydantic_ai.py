@@ -15,10 +15,10 @@ from pydantic_ai.messages import ModelMessage, ModelResponse, ToolCallPart, Tool
 from pydantic_ai.result import StreamedRunResult, StreamedRunResultSync
 
 from ..errors import InvalidRequest
-from ._calls import Call, Ending, Framework, position_of, short_hash
+from ._common.calls import Call, Ending, Framework, position_of, short_hash
+from ._common.turns import to_completion
+from ._execution.rule import Rule
 from ._job import BaseAgentJob, L
-from ._rule import Rule
-from ._turns import to_completion
 
 __all__ = ["AgentJob"]
 

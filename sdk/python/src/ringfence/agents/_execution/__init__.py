@@ -1,0 +1,1 @@
+"""Runs, holds and replays tool calls. Start at `rule`."""

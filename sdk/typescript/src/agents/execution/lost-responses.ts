@@ -1,0 +1,53 @@
+/** Gets a tool its own result although the response to its write was lost. */
+import { StepError } from "../../common/errors.js";
+import type { StepCall } from "../../job/step.js";
+import { causes } from "../common/calls.js";
+import type { Writing } from "./requests.js";
+
+/** Runs the function of a tool, or of a step that it has named. */
+export class ToolRun<T> {
+  value?: T;
+  /** Whether the function has not seen its write succeed, so that `value` may report a failure. */
+  isLost = false;
+
+  constructor(
+    private readonly writing: Writing,
+    private readonly work: () => T | Promise<T>,
+  ) {}
+
+  async run(step: StepCall, { needsValue = false } = {}): Promise<void> {
+    try {
+      this.value = await this.work();
+    } catch (error) {
+      if (isMistake(error) || !(await this.#confirm(step))) throw error;
+      await this.#rerun(step);
+      if (this.isLost && needsValue) throw error;
+      return;
+    }
+    if (await this.#confirm(step)) await this.#rerun(step);
+  }
+
+  async #confirm(step: StepCall): Promise<boolean> {
+    const { isGuarded, isSuperseded, latest } = this.writing;
+    // The superseded rule gives the model the gateway's stored response instead.
+    if (!isGuarded || (isSuperseded && latest?.isGateway)) return false;
+    // A failed lookup must not replace the tool's own error.
+    return step.confirmLostWrite().catch(() => false);
+  }
+
+  /** Runs the function again, and takes its result if the target has replayed the write. */
+  async #rerun(step: StepCall): Promise<void> {
+    this.isLost = true;
+    try {
+      const value = await this.work();
+      if (step.isReplayed) [this.value, this.isLost] = [value, false];
+    } catch (error) {
+      // A second write is a mistake in the tool, which the lost response must not hide.
+      if (step.isReplayed && isMistake(error)) throw error;
+    }
+  }
+}
+
+function isMistake(error: unknown): boolean {
+  return causes(error).some((each) => each instanceof StepError);
+}
