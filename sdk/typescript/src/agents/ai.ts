@@ -10,13 +10,13 @@ export { type FailedCall, Refused, type ToolCall, type UnappliedCall, Unfinished
 export type { AgentJobOptions } from "./execution/rule.js";
 export { isRefusal } from "./execution/superseded.js";
 
-/** The result of a wrapped tool. It keeps its receipt in stored model messages and UI messages. */
+/** The result of a wrapped tool. It keeps its marker in stored model messages and UI messages. */
 export interface ToolResult {
   /** The tool's own output, unless there is a `notice`. */
   output?: unknown;
   /** A text for the model in place of the output, such as the history for a call that was not sent. */
   notice?: string;
-  /** The receipt. */
+  /** The marker, which shows that the conversation has seen this call. */
   ringfenceReceipt?: string;
 }
 
