@@ -132,7 +132,7 @@ impl Client {
         self.take_strict(id, terms, wait, None, http).await
     }
 
-    /// Like [`Client::take_job`], but sends no probes to find out what selects a service's database.
+    /// Like [`Client::take_job`], but makes no routing checks to find out what selects a service's database.
     ///
     /// `routing` lists the credentials and the unusual names of headers or query parameters that do, and can be empty.
     /// Set their values on each write's request, where the job sees them.
