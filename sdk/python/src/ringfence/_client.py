@@ -261,7 +261,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 headers of this attempt's last write to that origin.
             routing: The names of the headers and query parameters that select a service's database, besides
                 the usual ones such as `X-Tenant` and `region`. List a credential too if it selects one. With
-                any list, even an empty one, the worker makes no routing checks. Default: they find such names.
+                any list, even an empty one, the worker makes no routing checks. Default: checks find them.
 
         Raises:
             AssignmentError: On entry, if the job is finished, expired, canceled or foreign.

@@ -65,7 +65,7 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
   /**
    * The names of the headers and query parameters that select a service's database, besides the usual ones such as
    * `X-Tenant` and `region`. List a credential too if it selects one. With any list, even an empty one, the worker
-   * makes no routing checks. Default: they find such names.
+   * makes no routing checks. Default: checks find them.
    */
   routing?: readonly string[];
 }
