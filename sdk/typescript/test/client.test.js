@@ -3,6 +3,7 @@ import "./client/api.js";
 import "./client/transport.js";
 import "./client/replays.js";
 import "./client/leases.js";
+import "./client/waiting.js";
 import "./client/once.js";
 import "./client/once-values.js";
 import "./client/once-store.js";

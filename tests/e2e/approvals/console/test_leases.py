@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from approvals.rules.tenant import Run, Tenant
 
 from .browser import check_appearance
-from .history import audited, enqueue, holder, read_lease
+from .history import audited, enqueue, holder, read_lease, release
 from .scenarios import RULE, approval_page
 from .tab import navigate
 
@@ -179,3 +179,24 @@ def test_unavailable_lease_points_to_the_journal(cluster, open_console):
     expect(page.get_by_text("This lease is not available")).to_be_visible()
     page.locator("#content").get_by_role("link", name="Activity").click()
     expect(page.get_by_role("heading", name="Activity")).to_be_visible()
+
+
+def test_waiter_with_only_a_pool_is_shown_on_every_page(tenant, open_console, cleanup):
+    members = ["staging/a", "staging/b"]
+    holders = [holder(tenant, f"agent-{number}", scope) for number, scope in enumerate(members)]
+    run = Run(tenant, name="tester")
+    lease = enqueue(tenant, run, None, cleanup, pool=members)
+
+    page = open_console("/ui/leases", "approver")
+    expect(page.locator(".blocked").first).to_contain_text("wants staging/a or staging/b")
+    navigate(page, f"/ui/runs/{run.id}")
+    expect(page.get_by_role("table", name="Leases")).to_contain_text("One of staging/a and 1 more")
+    navigate(page, f"/ui/search?q={lease['id']}")
+    expect(page.locator("#content")).to_contain_text("staging/b")
+    navigate(page, f"/ui/leases/{lease['id']}")
+    expect(page.get_by_role("table", name="Pool: any one of these")).to_contain_text("staging/b")
+    expect(page.get_by_role("table", name="Write set")).to_have_count(0)
+
+    release(holders[1])
+    expect(page.get_by_role("table", name="Write set")).to_contain_text("staging/b")
+    expect(page.locator("#content")).to_contain_text("Chosen from the pool")

@@ -4,7 +4,7 @@ import pytest
 
 from . import runs
 
-SCRIPTS = ["quickstart.py", "with_asyncio.py", "migrate.py"]
+SCRIPTS = ["quickstart.py", "with_asyncio.py", "migrate.py", "staging.py"]
 GATEWAY = """
 [upstreams.billing]
 url = "http://127.0.0.1:3000"

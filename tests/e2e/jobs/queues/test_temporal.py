@@ -345,6 +345,39 @@ async def test_waiting_jobs_do_not_hold_up_an_independent_one(serve, orchestrato
     assert all([await handle.result() for handle in waiting])
 
 
+async def test_activity_gets_its_member_of_a_pool(serve, orchestrator, name):
+    async def chosen(lease, _):
+        return lease.chosen
+
+    orchestrator.assign_job(f"{name}-blocker", f"{name}-a")
+    handle = await (await serve(chosen))(strict=True, pool=[f"{name}-a", f"{name}-b"])
+    assert await handle.result() == f"{name}-b"
+
+
+async def test_job_keeps_its_position_through_the_attempts_of_the_assigner(temporal_address, client, name):
+    environment, queued = ActivityEnvironment(), []
+    environment.info = replace(environment.info, start_to_close_timeout=timedelta(seconds=3))
+    await client.assign_job(f"{name}-blocker", name)
+
+    async with assigner(await Client.connect(temporal_address), client, task_queue=name) as worker:
+        for _ in range(2):
+            with pytest.raises(ApplicationError, match="still waits") as raised:
+                await environment.run(worker.config()["activities"][0], name, [{"scope": name}], True, False)
+            assert not raised.value.non_retryable and raised.value.next_retry_delay < timedelta(seconds=1)
+            queued += [each async for each in client.leases(scope=name, state="waiting")]
+    first, second = queued
+    assert first["id"] == second["id"] and second["expires_in_ms"] > 29 * 86_400_000
+
+
+@pytest.mark.matrix
+async def test_history_with_the_earlier_timeout_of_the_assigner_replays(serve, monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr("ringfence.temporal._workflow.ATTEMPT_TIMEOUT", timedelta(hours=2))
+        handle = await (await serve(succeed))(strict=True)
+        await handle.result()
+    await Replayer(workflows=[RunJob]).replay_workflow(await handle.fetch_history())
+
+
 async def test_cancellation_fences_out_the_worker(serve, orchestrator, name):
     started = asyncio.Event()
 

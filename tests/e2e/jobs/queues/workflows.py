@@ -8,6 +8,7 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 
 with workflow.unsafe.imports_passed_through():
+    from ringfence import OneOf
     from ringfence.temporal import execute_assigned, execute_job
 
 
@@ -22,6 +23,7 @@ class Request:
     strict: bool = False
     redo: bool = False
     waits: bool = False
+    pool: list[str] | None = None
 
 
 @workflow.defn
@@ -33,7 +35,7 @@ class RunJob:
         return await execute(
             "work",
             request.argument,
-            write_set=request.write_set,
+            write_set=[*request.write_set, OneOf(request.pool)] if request.pool else request.write_set,
             redo=request.redo,
             start_to_close_timeout=timedelta(seconds=request.timeout_s),
             retry_policy=RetryPolicy(timedelta(seconds=0.1), maximum_attempts=request.max_attempts),

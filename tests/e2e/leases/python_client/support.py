@@ -43,6 +43,10 @@ class Relay(MockUpstream):
         return self.after(request) or Reply(response.status_code, response.content)
 
 
+def rejection(status: int, code: str, category: str, field: str | None = None) -> Reply:
+    return Reply(status, {"status": status, "error": code, "category": category, "field": field})
+
+
 def printed(process: Process, text: str) -> None:
     wait_until(f"the process prints {text!r}", lambda: text in process.stdout or not process.running)
     assert text in process.stdout, process.stderr

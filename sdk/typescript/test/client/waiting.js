@@ -1,0 +1,188 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { oneOf } from "ringfence";
+import { forward, serve } from "../support/servers.js";
+import { until } from "../support/wait.js";
+import { client, cluster, collect, keep, newRun, newScope, queued, throughProxy, token } from "./fixture.js";
+
+const POLL = "/v1/leases/poll";
+const MONTH_MS = 30 * 86_400_000;
+
+const holdLease = (own, scope, options) =>
+  own.run("test", (run) => run.lease(scope, { waitMs: Infinity, ...options }, (lease) => lease.fence));
+const holdJob = async (own, scope, { name = randomUUID(), ...options } = {}) =>
+  own.take(await own.assignJob(name, scope, { waitMs: Infinity, ...options }), (job) => job.fence);
+const waiters = async (scope) => (await client.getResource(scope)).waiting.map(({ lease }) => lease);
+
+/** Returns a client for which `respond` can answer in place of the node, by returning a problem or a proxy's status. */
+async function answering(respond) {
+  const { url, requests } = await keep(
+    serve((request, response) => {
+      const answer = respond(request.path, request.body ? JSON.parse(request.body) : {});
+      if (!answer) forward(cluster.urls[0], request, response);
+      else if (typeof answer === "number") response.writeHead(answer).end();
+      else response.writeHead(answer.status).end(JSON.stringify({ category: "invalid", ...answer }));
+    }),
+  );
+  return { own: cluster.connect({ url, token }), polls: () => requests.filter(({ path }) => path === POLL) };
+}
+
+describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
+  it("shares its poll with the client's other leases and jobs, which are served in order", async (t) => {
+    const [scope, { client: own, sent }, held] = [newScope(), await throughProxy(), []];
+    const first = await (await newRun(t)).lease(scope);
+    while (held.length < 12)
+      await queued(scope, held.push((held.length % 2 ? holdJob : holdLease)(own, scope)));
+    const leases = (await waiters(scope)).join();
+    await until("the polls merge", () => JSON.parse(sent(POLL).at(-1).body).leases.join() === leases);
+    await first.release();
+
+    const fences = await Promise.all(held);
+    assert.deepEqual(
+      fences,
+      fences.toSorted((a, b) => a - b),
+    );
+    const asked = [...sent("/v1/leases"), ...sent("/v1/assignments")].map(
+      ({ body }) => JSON.parse(body).wait_ms,
+    );
+    assert.deepEqual(asked, Array(12).fill(MONTH_MS));
+  });
+
+  for (const status of [504, 524, 404]) {
+    it(`keeps its position if a proxy fails a poll with ${status}`, async (t) => {
+      const [scope, statuses] = [newScope(), [status]];
+      const { own } = await answering((path) => path === POLL && statuses.pop());
+      const first = await (await newRun(t)).lease(scope);
+      const held = holdLease(own, scope);
+      await until("a poll has failed", () => statuses.length === 0);
+      const [lease] = await waiters(scope);
+      await first.release();
+      assert.equal(await held, (await client.getLease(lease)).fence);
+    });
+  }
+
+  for (const hold of [holdLease, holdJob]) {
+    it(`of ${hold.name} falls back to five minutes and single requests on an older cluster`, async (t) => {
+      const scope = newScope();
+      const { own, polls } = await answering((path, body) => {
+        if (path === POLL) return { status: 405, error: "method_not_allowed" };
+        return body.wait_ms > 300_000 && { status: 400, error: "invalid_field", field: "wait_ms" };
+      });
+      const first = await (await newRun(t)).lease(scope);
+      const held = hold(own, scope);
+      await until("it has tried the route", () => polls().length > 0);
+      assert.ok((await client.getLease((await waiters(scope))[0])).expires_in_ms <= 300_000);
+      await first.release();
+      assert.ok((await held) > first.fence);
+      assert.equal(polls().length, 1);
+    });
+  }
+
+  it("of a repeated assignment ends at its own deadline", async (t) => {
+    const [scope, name] = [newScope(), randomUUID()];
+    const first = await (await newRun(t)).lease(scope);
+    const held = holdJob(cluster.connect({ token }), scope, { name });
+    await queued(scope, 1);
+    await assert.rejects(client.assignJob(name, scope, { waitMs: 100 }), {
+      code: "write_set_conflict",
+      message: /position 1 of the queue, behind the run "test"/,
+    });
+    await first.release();
+    await held;
+  });
+
+  it("is credited to a run with the default lifetime, before the lease is renewed", async (t) => {
+    const [scope, { client: own, sent }] = [newScope(), await throughProxy()];
+    const first = await (await newRun(t)).lease(scope);
+    const runs = [await own.run("default"), await own.run("explicit", { lifetimeMs: 3_600_000 })];
+    const held = runs.map((run) => run.lease({ scope, mode: "shared" }, { waitMs: 60_000 }));
+    await queued(scope, 2);
+    await sleep(2000);
+    await first.release();
+    const [lease] = await Promise.all(held);
+
+    const [[credit], none] = runs.map(({ id }) => sent(`/v1/runs/${id}/extend`));
+    assert.ok(JSON.parse(credit.body).by_ms >= 1000);
+    assert.deepEqual(none, []);
+    assert.equal(sent(`/v1/leases/${lease.id}/renew`).length, 1);
+  });
+});
+
+describe("a pool", { concurrency: 4, timeout: 120_000 }, () => {
+  it("gives a waiter the member that becomes free", async (t) => {
+    const [members, run] = [[newScope(), newScope()], await newRun(t)];
+    const held = [await run.lease(oneOf(members)), await run.lease(oneOf(...members))];
+    assert.deepEqual([held[0].chosen, held[1].chosen], members);
+
+    const other = await newRun(t);
+    const waiting = other.lease([newScope(), oneOf(members)], { waitMs: 60_000 });
+    await until("it waits", async () => (await collect(client.leases({ run: other.id }))).length > 0);
+    await held[1].release();
+    assert.equal((await waiting).chosen, members[1]);
+    assert.equal((await other.lease(newScope())).chosen, undefined);
+  });
+
+  it("gives a job's worker its member, under which a run-once function writes", async (t) => {
+    const members = [newScope(), newScope()];
+    await (await newRun(t)).lease(members[0]);
+    const deploy = client.once(
+      { resource: members[1], action: "deploy", slot: members[1] },
+      (_, { lease }) => lease.id,
+    );
+    await client.take(await client.assignJob(randomUUID(), oneOf(members)), async (job) => {
+      assert.equal(job.chosen, members[1]);
+      assert.equal(await job.step("deploy", undefined, () => deploy()), job.id);
+    });
+  });
+
+  it("is rejected if it is misused, or the node is too old", async (t) => {
+    const [pool, run] = [oneOf("staging/a"), await newRun(t)];
+    await assert.rejects(run.lease(oneOf()), /at least one scope/);
+    await assert.rejects(run.lease([pool, pool]), /2 pools/);
+    await assert.rejects(run.lease(oneOf(pool)), /name one member/);
+    await assert.rejects(async () => client.plan([{ name: "deploy", scopes: pool }]), /name one member/);
+    const { own } = await answering(() => ({ status: 400, error: "unknown_field", field: "pool" }));
+    await assert.rejects(own.assignJob("deploy", pool), { name: "Conflict", message: /feature level 16/ });
+  });
+});
+
+describe("a lifetime", { concurrency: 4, timeout: 120_000 }, () => {
+  it("is extended only by the run's creator", async (t) => {
+    const run = await newRun(t);
+    await run.extend(3_600_000);
+    assert.ok((await client.getRun(run.id)).expires_in_ms > 3_600_000);
+    await assert.rejects(run.extend(MONTH_MS), { name: "InvalidRequest" });
+    const joined = await cluster.connect({ token: run.token }).run("child");
+    await assert.rejects(joined.extend(1000), { name: "Forbidden" });
+
+    const { own } = await answering(
+      (path) => path.endsWith("/extend") && { status: 404, error: "not_found", category: "not_found" },
+    );
+    await assert.rejects(own.extendRun(run.id, 1000), { name: "Conflict", message: /feature level 16/ });
+  });
+
+  it("is named as the cause only if it ends the lease", async (t) => {
+    const run = await client.run("test", { lifetimeMs: 5000 });
+    const leases = [
+      await run.lease(newScope()),
+      await (await newRun(t)).lease(newScope(), { maxHoldMs: 4000 }),
+    ];
+    await Promise.all(leases.map(({ signal }) => once(signal, "abort")));
+    assert.throws(() => leases[0].check(), {
+      reason: "deadline_passed",
+      message: /lifetime has ended.*extend/,
+    });
+    assert.throws(() => leases[1].check(), { message: /acquire a new lease/ });
+  });
+
+  it("can be extended when the margin of a long TTL has used up most of it", async () => {
+    const run = await client.run("test", { lifetimeMs: 160_000 });
+    const lease = await run.lease(newScope(), { ttlMs: 3_000_000 });
+    await cluster.connect({ token }).extendRun(run.id, 3_600_000);
+    await until("the lease is renewed", () => (lease.check(), lease.remainingMs > 60_000));
+    await run.end();
+  });
+});

@@ -1,0 +1,59 @@
+"""Leases and jobs that need any one of several scopes."""
+
+import pytest
+import ringfence
+
+from harness import wait_until
+
+from .support import rejection
+
+STAGING = ringfence.OneOf("staging/a", "staging/b")
+
+
+def test_waiter_gets_the_member_that_becomes_free(client, connect, run, pool):
+    first, second = (run.lease(STAGING).acquire() for _ in range(2))
+    assert (first.chosen, second.chosen) == ("staging/a", "staging/b")
+    with client.run() as other:
+        acquired = pool.submit(other.lease("repo/api", STAGING, wait=60).acquire)
+        wait_until("it waits", lambda: list(client.leases(state="waiting")))
+        second.release()
+        lease = acquired.result()
+        assert lease.chosen == "staging/b"
+        for resource in ("repo/api", "staging/b"):
+            connect("target").verify(lease.grant, resource, "deploy")
+        assert other.lease("item/1").acquire().chosen is None
+
+
+def test_worker_gets_the_same_member_again_and_writes_under_it(client, run):
+    with run.lease("staging/a"):
+        job_id = client.assign_job("deploy", STAGING)
+    with client.take(job_id) as job:
+        assert job.chosen == "staging/b"
+        deploy = client.once("staging/b", "deploy", slot="1")(lambda: ringfence.current_attempt().lease.id)
+        assert job.step("deploy", deploy) == job.id
+        job.pause()
+
+    with pytest.raises(ringfence.InvalidRequest, match="pool"):
+        client.assign_job("deploy", ringfence.OneOf("staging/a", "staging/c"))
+    with client.take(client.continue_job(job_id)) as job:
+        assert job.chosen == "staging/b"
+
+
+def test_misused_pool_is_rejected(client, run):
+    for misuse, advice in [
+        (ringfence.OneOf, "at least one scope"),
+        (lambda: ringfence.OneOf("a/1", STAGING), "name one member"),
+        (lambda: run.lease(STAGING, ringfence.OneOf("a/1")), "2 pools"),
+        (lambda: client.plan({"deploy": ["repo/api", STAGING]}), "name one member"),
+    ]:
+        with pytest.raises(ringfence.InvalidRequest, match=advice):
+            misuse()
+
+
+def test_older_node_is_reported(connect, relay):
+    own = connect(url=relay.url)
+    with own.run() as run:
+        relay.before = lambda request: rejection(400, "unknown_field", "invalid", "pool")
+        for use in (run.lease(STAGING).acquire, lambda: own.assign_job("deploy", STAGING)):
+            with pytest.raises(ringfence.Conflict, match="feature level 16"):
+                use()

@@ -1,0 +1,226 @@
+"""Long waits, which share their polls and keep their positions."""
+
+import asyncio
+import json
+import math
+import os
+import signal
+import threading
+import time
+
+import pytest
+import ringfence
+
+from harness import holds_for, wait_until
+from harness.gateway import DROP, Reply
+
+from .support import SCOPE, rejection, three_nodes, waiter
+
+POLL = "/v1/leases/poll"
+MONTH_MS = 30 * 86_400_000
+
+
+def queue(client, count):
+    """Wait until this many requests are queued, and return their leases."""
+
+    def leases():
+        found = [each["lease"] for each in client.get_resource(SCOPE)["waiting"]]
+        return found if len(found) == count else None
+
+    return wait_until(f"{count} requests wait", leases)
+
+
+def hold_lease(client, **options):
+    with client.run() as run, run.lease(SCOPE, **{"wait": math.inf} | options) as lease:
+        return lease.fence
+
+
+def hold_job(client, name="job", **options):
+    with client.take(client.assign_job(name, SCOPE, **{"wait": math.inf} | options)) as job:
+        return job.fence
+
+
+both_kinds = pytest.mark.parametrize("hold", [hold_lease, hold_job])
+
+
+@pytest.mark.anyio
+async def test_leases_and_jobs_share_a_poll_and_are_served_in_order(client, tenant, run, relay):
+    async def lease(own, _):
+        async with own.run() as other, other.lease(SCOPE, wait=math.inf) as held:
+            return held.fence
+
+    async def job(own, name):
+        async with own.take(await own.assign_job(name, SCOPE, wait=10**9)) as taken:
+            return taken.fence
+
+    async with ringfence.AsyncClient(relay.url, tenant.orchestrator.token) as own:
+        with run.lease(SCOPE):
+            tasks = []
+            for number, hold in enumerate([lease, job] * 6):
+                tasks.append(asyncio.create_task(hold(own, f"job-{number}")))
+                queued = await asyncio.to_thread(queue, client, number + 1)
+            # This blocks the event loop.
+            wait_until("the polls merge", lambda: relay.to(POLL)[-1].json()["leases"] == queued)
+        fences = await asyncio.gather(*tasks)
+
+    assert fences == sorted(fences)
+    asked = relay.to("/v1/leases") + relay.to("/v1/assignments")
+    assert [request.json()["wait_ms"] for request in asked] == [MONTH_MS] * 12
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        lambda _: DROP,
+        pytest.param(lambda _: Reply(504), marks=pytest.mark.matrix),
+        pytest.param(lambda _: time.sleep(10), marks=pytest.mark.matrix),
+    ],
+    ids=["cut", "timeout", "swallowed"],
+)
+def test_proxy_that_fails_a_poll_costs_no_position(client, connect, run, relay, pool, fault):
+    relay.before = lambda request: (
+        fault(request) if request.path == POLL and len(relay.to(POLL)) == 1 else None
+    )
+    with run.lease(SCOPE):
+        held = pool.submit(hold_lease, connect(url=relay.url))
+        queued = waiter(client)
+        wait_until("it polls again", lambda: len(relay.to(POLL)) > 1)
+    assert held.result() == client.get_lease(queued)["fence"]
+
+
+@pytest.mark.matrix
+@three_nodes
+@pytest.mark.parametrize("fault", ["kill", "hang", "restart"])
+def test_order_survives_the_failure_of_a_node(cluster, client, connect, pool, cleanup, fault):
+    with client.run() as run, run.lease(SCOPE, ttl=300):
+        own, held = connect(), []
+        for number, hold in enumerate([hold_lease, hold_job, hold_lease]):
+            held.append(pool.submit(hold, own))
+            queued = queue(client, number + 1)
+
+        # A node reports its new waiters twice a second.
+        holds_for("all wait", lambda: not any(each.done() for each in held), 2)
+        leader = cluster.leader()
+        if fault == "kill":
+            leader.kill()
+        elif fault == "hang":
+            cleanup.callback(os.kill, leader.process.pid, signal.SIGCONT)
+            os.kill(leader.process.pid, signal.SIGSTOP)
+        else:
+            for node in cluster.nodes:
+                node.stop()
+                node.start().wait_ready()
+        holds_for("all still wait", lambda: not any(each.done() for each in held), 20)
+        assert queue(client, 3) == queued
+    fences = [each.result() for each in held]
+    assert fences == sorted(fences)
+
+
+@both_kinds
+def test_wait_that_ends_reports_the_conflict(client, run, hold):
+    with run.lease(SCOPE) as lease, pytest.raises(ringfence.Conflict) as raised:
+        hold(client, wait=0.3)
+    assert raised.value.problem["conflicts"][0]["lease"] == lease.id
+
+
+def test_repeated_assignment_gives_up_at_its_own_deadline(client, connect, run, pool):
+    with run.lease(SCOPE):
+        first = pool.submit(hold_job, connect())
+        queued = waiter(client)
+        with pytest.raises(ringfence.Conflict, match="position 1 of the queue, behind the run 'test'"):
+            client.assign_job("job", SCOPE, wait=0.1)
+        assert waiter(client) == queued
+    assert first.result()
+
+
+@pytest.mark.anyio
+async def test_canceled_job_closes_its_poll_and_is_not_reserved(client, cluster, tenant, run, monkeypatch):
+    # Without the abort, the poll would go on for longer than the test waits.
+    monkeypatch.setattr("ringfence._lease.polls.ROUND_S", 200)
+    async with ringfence.AsyncClient(cluster.urls, tenant.orchestrator.token) as own:
+        with run.lease(SCOPE):
+            task = asyncio.create_task(own.assign_job("job", SCOPE, wait=math.inf))
+            await asyncio.to_thread(wait_until, "it polls", lambda: "ringfence-poll" in threads())
+            task.cancel()
+            await asyncio.wait([task])
+            wait_until("the poll has ended", lambda: "ringfence-poll" not in threads())
+        wait_until("the job leaves", lambda: not client.get_resource(SCOPE)["waiting"])
+        assert client.get_resource(SCOPE)["holders"] == []
+
+
+def threads():
+    return {thread.name for thread in threading.enumerate()}
+
+
+@pytest.mark.matrix
+@both_kinds
+def test_close_ends_a_wait_and_its_threads(client, connect, run, pool, hold):
+    with run.lease(SCOPE):
+        held = pool.submit(hold, own := connect())
+        waiter(client)
+        own.close()
+        assert held.exception().code == "client_closed"
+        wait_until("the threads have ended", lambda: not threads() & {"ringfence-waits", "ringfence-poll"})
+
+
+@pytest.mark.matrix
+def test_forked_child_waits_beside_its_parent(client, run, script):
+    source = """
+        import threading
+        def hold():
+            with client.run() as run, run.lease("group/on-call", wait=600):
+                print("held")
+        thread = threading.Thread(target=hold)
+        thread.start()
+        while not client.get_resource("group/on-call")["waiting"]:
+            time.sleep(0.05)
+        if not os.fork():
+            hold()
+            os._exit(0)
+        os.wait()
+    """
+    with run.lease(SCOPE):
+        process = script(source)
+        queued = queue(client, 2)
+        holds_for("both keep their positions", lambda: queue(client, 2) == queued, 10)
+    assert (process.wait(), process.stdout) == (0, "held\nheld\n"), process.stderr
+
+
+@pytest.mark.matrix
+def test_killed_waiter_leaves_the_queue(client, run, script):
+    with run.lease(SCOPE):
+        process = script("client.assign_job('job', 'group/on-call', wait=86_400)")
+        waiter(client)
+        process.kill()
+        wait_until("it has left", lambda: not client.get_resource(SCOPE)["waiting"])
+
+
+@pytest.mark.matrix
+def test_wait_outlasts_the_token_that_created_its_run(client, tenant, run, relay, pool):
+    relay.before = lambda request: (
+        rejection(401, "unauthorized", "unauthorized") if request.path == POLL else None
+    )
+    with ringfence.Client(relay.url, tenant.orchestrator.token) as own, run.lease(SCOPE) as first:
+        held = pool.submit(hold_lease, own)
+        queued = waiter(client)
+        wait_until("it polls alone", lambda: relay.to(f"/v1/leases/{queued}?wait_ms=2000"))
+        first.release()
+        assert held.result() == client.get_lease(queued)["fence"]
+
+
+@both_kinds
+def test_older_cluster_is_asked_for_five_minutes_and_polled_singly(client, connect, run, relay, pool, hold):
+    def as_older_node(request):
+        if request.path == POLL:
+            return rejection(405, "method_not_allowed", "invalid")
+        if request.body and json.loads(request.body).get("wait_ms", 0) > 300_000:
+            return rejection(400, "invalid_field", "invalid", "wait_ms")
+        return None
+
+    relay.before = as_older_node
+    with run.lease(SCOPE):
+        held = pool.submit(hold, connect(url=relay.url))
+        assert client.get_lease(queued := waiter(client))["expires_in_ms"] <= 300_000
+        wait_until("it has tried the route", lambda: relay.to(POLL))
+    assert held.result() >= client.get_lease(queued)["fence"]
+    assert len(relay.to(POLL)) == 1
