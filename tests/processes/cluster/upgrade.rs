@@ -6,7 +6,7 @@ use crate::harness::{
 use ringfence_core::level;
 use ringfence_protocol::body::{LeaseState, RenewLease};
 
-const BEFORE: u64 = level::POSITIONS as u64;
+const BEFORE: u64 = level::QUEUE as u64;
 const AFTER: u64 = BEFORE + 1;
 
 /// Returns a node's feature level, or `None` if it does not respond.
