@@ -6,7 +6,7 @@
 use ringfence_testkit::world;
 
 use anyhow::{Context, Result, bail};
-use ringfence_core::{Actor, Command, Now, RequestKind, State};
+use ringfence_core::{Actor, Command, Now, RequestKind, State, level};
 use ringfence_guard::{Expiry, FenceState, KnownIncarnation, ModeMarks, Request, ScopeMarks, decide};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
@@ -31,11 +31,12 @@ fn main() -> Result<()> {
     let count = count.parse()?;
     match case.as_str() {
         "cycle" => cycle(count),
+        "handoff" => handoff(count),
         "renew" => renew(count),
         "owner" => owner(count),
         "encode" => encode(count),
         "decide" => decisions(count),
-        _ => bail!("unknown case; use cycle, renew, owner, encode or decide"),
+        _ => bail!("unknown case; use cycle, handoff, renew, owner, encode or decide"),
     }
 }
 
@@ -58,6 +59,31 @@ fn cycle(count: usize) -> Result<()> {
         let acquired = world.ask(Actor::Run(run), Some(key(&format!("{one:032}"), 1)), spec).reply;
         let released = world.ask(Actor::Run(run), None, RequestKind::Release { lease: id }).reply;
         black_box(acquired.and(released)).map_err(|refusal| anyhow::anyhow!("{refusal:?}"))?;
+    }
+    Ok(())
+}
+
+/// Queues a request behind the holder, whose release then grants it. Two runs take turns, at the latest feature level.
+fn handoff(count: usize) -> Result<()> {
+    let (mut world, first, _) = populated_world()?;
+    world.apply(ringfence_core::Request::RaiseLevel(level::supported()));
+    let planner = world.token("default", "orchestrator", "second");
+    let runs = [first, world.create_run(planner, 3_600_000)];
+    let mut held = world
+        .exclusive(first, "release/prod-eu", TTL_MS)
+        .map_err(|refusal| anyhow::anyhow!("{refusal:?}"))?
+        .id;
+
+    for one in 0..count {
+        let (holder, waiter, id) = (runs[one % 2], runs[(one + 1) % 2], LeaseId::from_bits(world.id()));
+        let mut spec = acquire_operation(id, None, &[entry("release/prod-eu", Mode::Exclusive)], TTL_MS);
+        if let RequestKind::Acquire { terms, .. } = &mut spec {
+            terms.wait_ms = 60_000;
+        }
+        let queued = world.ask(Actor::Run(waiter), Some(key(&format!("{one:032}"), 1)), spec).reply;
+        let released = world.ask(Actor::Run(holder), None, RequestKind::Release { lease: held }).reply;
+        black_box(queued.and(released)).map_err(|refusal| anyhow::anyhow!("{refusal:?}"))?;
+        held = id;
     }
     Ok(())
 }
