@@ -1,6 +1,7 @@
 """Measure what waiting leases and jobs cost a node and a client, and how long they take to serve."""
 
 import argparse
+import os
 import subprocess
 import sys
 import tempfile
@@ -75,13 +76,14 @@ def measure(cluster: Cluster, client: str, kind: str, count: int, idle_s: float)
             if len(queued) != count or queue() != queued:
                 raise SystemExit("benchmark failed: a waiter has lost its position")
 
-            started = time.monotonic()
+            started, cpu_s = time.monotonic(), tree_cpu_s(os.getpid())
             holder.release()
             if process.wait(1800):
                 raise SystemExit("benchmark failed: a waiter was not served")
-            elapsed_s = time.monotonic() - started
+            elapsed_s, cpu_s = time.monotonic() - started, tree_cpu_s(os.getpid()) - cpu_s
 
-    each_ms = elapsed_s * 1000 / count
+    # This includes the nodes and the client. Unlike the elapsed time, it hardly depends on other load.
+    each_ms = cpu_s * 1000 / count
     return f"| {client} | {count} {kind} | {' | '.join(columns)} | {elapsed_s:.1f} s | {each_ms:.1f} ms |"
 
 
@@ -102,7 +104,7 @@ def main() -> None:
     ):
         idle = measure_idle(cluster.start(), args.seconds)
         print(f"Without waiters, a node writes {idle.disk_kb_per_s:.0f} kB/s.\n")
-        print("| Client | Waiters | A node's writes | Client's CPU | Time to serve | Per waiter |")
+        print("| Client | Waiters | A node's writes | Client's CPU | Time to serve | CPU time per waiter |")
         print("| --- " * 6 + "|")
         for client, kind, count in product(args.clients, args.kinds, args.counts):
             idle_s = args.seconds if count == max(args.counts) else 0

@@ -95,7 +95,7 @@ class Takeover(LeaseState):
                 self.hold,
                 process_exit.Release(self._session, self.run.ending("exited"), self.release_at_exit),
             )
-            self._keep(await self._confirmed(Reply(run["leases"][0], sent), now()))
+            self._keep(await self._wait(0).for_grant(Reply(run["leases"][0], sent)))
             if self.run.job and self.run.job.attempt > 1:
                 await self.run.job.settle(self._session)
         except BaseException as error:

@@ -3,9 +3,9 @@
 from .._common.log import warn_once
 from .._common.time import now
 from .._common.types import Json
-from .._lease.lease import POLL_S, RETRY_S
+from .._lease.lease import RETRY_S
 from .._lease.polls import POLL_PATH, poller_of
-from .._lease.queueing import LATE_S, ask
+from .._lease.queueing import LATE_S, POLL_S, ask
 from .._transport.session import Call, Reply, Session
 from ..errors import AssignmentCanceled, Conflict, Error, OutcomeUnknown, Unavailable, from_problem
 

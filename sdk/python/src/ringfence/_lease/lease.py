@@ -3,25 +3,20 @@
 import os
 from dataclasses import replace
 
-from .._common.time import now
-from .._common.types import Json, grant_field
+from .._common.types import Json
 from .._transport.session import Call, Reply, Session, key_header, new_key
-from ..errors import Conflict, Error, InvalidRequest, LeaseLost, from_problem
+from ..errors import Error, InvalidRequest, LeaseLost
 from . import process_exit
 from .evidence import count_write
-from .hold import Hold, usable_until
+from .hold import Hold
 from .keeper import loss_reason
 from .limits import Limits
-from .polls import poller_of
-from .queueing import LATE_S, ask
+from .queueing import ask
 from .run import RunState
 from .step_context import current_step, refuse_unnamed, unnamed
+from .wait import Wait
 
-# Short polls detect a hung node, which closes no connection.
-POLL_S = 2
 RETRY_S = 0.25
-# The time after which a request that polls by itself tries the shared polls again.
-ALONE_S = 30
 
 
 class LeaseState:
@@ -96,19 +91,23 @@ class LeaseState:
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
         if self._granted:
             raise InvalidRequest(f"{self.hold.id} was already acquired; call run.lease() for another lease")
+        wait = self._wait(wait_s)
         try:
-            await self._ask_until(now() + wait_s, wait_for_own_run)
+            await self._ask_repeatedly(wait, wait_for_own_run)
         except Error:
-            await self._credit_wait()
+            await wait.end()
             raise
         finally:
-            self.run.lifetime.end_wait(self)
+            self.run.lifetime.end_wait(wait)
 
-    async def _ask_until(self, deadline: float, wait_for_own_run: bool) -> None:
+    def _wait(self, wait_s: float) -> Wait:
+        return Wait(self.run, self._session, self.hold, self.lost, wait_s)
+
+    async def _ask_repeatedly(self, wait: Wait, wait_for_own_run: bool) -> None:
         while True:
-            left_s = max(deadline - now(), 0)
+            left_s = wait.left_s
             try:
-                return await self._acquire_or_cancel(left_s)
+                return await self._acquire_or_cancel(wait)
             except Error as error:
                 # The request has ended for certain, so a new key cannot yield a second lease. The last
                 # request does not wait, and so reports the current holders.
@@ -118,16 +117,10 @@ class LeaseState:
                     left_s and (expired or own or error.code in ("write_set_conflict", "approval_pending"))
                 ):
                     raise
-            self.run.lifetime.begin_wait(self)
-            await self.run.lifetime.credit(self.blocking, only_if_due=True)
-            await self._session.io.sleep(min(RETRY_S, deadline - now()))
+            await wait.pause(RETRY_S)
 
-    async def _credit_wait(self) -> None:
-        if self.run.lifetime.end_wait(self):
-            await self.run.lifetime.credit(self.blocking)
-
-    async def _acquire_or_cancel(self, wait_s: float) -> None:
-        self._check_wanted()
+    async def _acquire_or_cancel(self, wait: Wait) -> None:
+        wait.check_wanted()
         session, key, reply = self._session, new_key(), None
 
         async def send(accepted_s: float) -> Reply:
@@ -136,13 +129,12 @@ class LeaseState:
                 body, headers = {**body, "wait_ms": wait_ms}, {"Prefer": "respond-async, batch-poll"}
             return await session.send(Call("POST", "/v1/leases", body, key, headers))
 
-        deadline = now() + wait_s
         # This call leaves the queue or releases the lease, whichever applies when it arrives.
         cancel = Call("POST", "/v1/leases/cancel", {"key": key})
         try:
             process_exit.track(self.hold, process_exit.Release(session, cancel, self.release_at_exit))
-            reply = await ask(send, wait_s)
-            self._keep(await self._wait_for_grant(reply, deadline))
+            reply = await ask(send, wait.left_s)
+            self._keep(await wait.for_grant(reply))
             process_exit.track(
                 self.hold, process_exit.Release(self.run.creator, self._revocation(), self.release_at_exit)
             )
@@ -171,81 +163,6 @@ class LeaseState:
             return None
         body = {"fence": self.granted["fence"], "reason": "the holder exited in the middle of its work"}
         return Call("POST", f"/v1/leases/{self.hold.id}/revoke", body)
-
-    def _check_wanted(self) -> None:
-        if reason := self.hold.reason:
-            raise self.lost(reason)
-
-    async def _wait_for_grant(self, reply: Reply, deadline: float) -> Reply:
-        lease = reply.body
-        if lease["state"] != "waiting":
-            await self._credit_wait()
-            return await self._confirmed(reply, deadline)
-
-        self.run.lifetime.begin_wait(self)
-        while lease["state"] == "waiting":
-            lease = await self._poll_together(lease, deadline) or await self._poll_alone(lease, deadline)
-        self._check_not_ended(lease)
-        # This comes first, because the run's end can cut the renewed TTL short.
-        await self._credit_wait()
-        return await self._renewed(lease, deadline)
-
-    async def _poll_together(self, lease: Json, deadline: float) -> Json | None:
-        """Return the lease once it is held, or `None` if the shared polls cannot serve it or are overdue."""
-        run = self.run
-        with poller_of(run.creator if run.is_creators else run.session).polling(
-            lease["id"], self.blocking
-        ) as waiter:
-            self.hold.listeners.add(waiter.wake)
-            try:
-                while not waiter.is_done and now() < deadline + LATE_S:
-                    self._check_wanted()
-                    await waiter.sleep(until=min(deadline + LATE_S, run.lifetime.due_at))
-                    await run.lifetime.credit(self.blocking, only_if_due=True)
-            finally:
-                self.hold.listeners.discard(waiter.wake)
-
-        if not waiter.result:
-            return None
-        if waiter.result["state"] == "held":
-            return {**lease, "state": "held"}
-        error = from_problem(waiter.result["error"])
-        if error.code == "run_ended":
-            # A single poll reports this as the end of the lease.
-            raise LeaseLost(str(error), problem={"lease": lease["id"], "reason": "run_ended"})
-        raise error
-
-    async def _poll_alone(self, lease: Json, deadline: float) -> Json:
-        poll = Call("GET", f"/v1/leases/{lease['id']}?wait_ms={POLL_S * 1000}", poll_s=POLL_S)
-        until = now() + ALONE_S
-        while lease["state"] == "waiting" and now() < until:
-            self._check_wanted()
-            await self.run.lifetime.credit(self.blocking, only_if_due=True)
-            lease = (await self._session.send(poll, max(deadline - now(), 0))).body
-        return lease
-
-    def _check_not_ended(self, lease: Json) -> None:
-        if lease["state"] != "ended":
-            return
-        if lease["reason"] == "released":
-            raise Conflict(f"the request for {lease['id']} was canceled", code="canceled")
-        raise self.lost(lease["reason"])
-
-    async def _confirmed(self, reply: Reply, deadline: float) -> Reply:
-        """Return a lease that was granted at once. If the response was slow, renew it first."""
-        lease, sent = reply
-        self._check_not_ended(lease)
-        return (
-            reply if now() < (sent + usable_until(lease, sent)) / 2 else await self._renewed(lease, deadline)
-        )
-
-    async def _renewed(self, lease: Json, deadline: float) -> Reply:
-        """After a wait or a slow response, a renewal establishes how much time is really left."""
-        call = Call("POST", f"/v1/leases/{lease['id']}/renew", grant_field(self.hold.has_grant))
-        renewed, sent = await self._session.send(call, max(deadline - now(), 0))
-        if usable_until(renewed, sent) <= now():
-            raise self.lost("expired")
-        return Reply({**renewed, "previous": lease["previous"] or renewed["previous"]}, sent)
 
     async def release(self, check: bool = False) -> None:
         """Release the lease. With `check`, raise `LeaseLost` if it did not last until now."""

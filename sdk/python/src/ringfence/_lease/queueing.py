@@ -10,6 +10,8 @@ from ..errors import Conflict, Error
 MAX_OLD_WAIT_S = 300
 # The time after a deadline in which the cluster normally reports that the wait has ended.
 LATE_S = 2
+# The length of a single request's poll. Short polls detect a hung node, which closes no connection.
+POLL_S = 2
 
 
 async def ask(send: Callable[[float], Awaitable[Reply]], wait_s: float) -> Reply:
