@@ -24,6 +24,7 @@
 --  17. The rows and values in a seal
 --  18. Rules on deletions
 --  19. Protecting a schema
+--  20. Rows without a parent
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

@@ -218,9 +218,11 @@ BEGIN
     END IF;
 END $$;
 
--- Advances a resource's version and, in a guarded transaction, notes the change for `check_changes`.
-CREATE FUNCTION ringfence.record_change(table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL)
-RETURNS void LANGUAGE plpgsql AS $$
+-- Advances a resource's version and, in a guarded transaction, notes the change for `check_changes`. `is_only_noted` leaves the version
+-- as it is, and needs no grant.
+CREATE FUNCTION ringfence.record_change(
+    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     writer uuid;
     needs_grant boolean;
@@ -238,7 +240,7 @@ BEGIN
     END IF;
 
     writer := nullif(current_setting('ringfence.writer', true), '');
-    needs_grant := operation <> 'UNCHANGED';
+    needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = current_setting('ringfence.subject') THEN
         ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
         IF current_setting('ringfence.checks_positions', true) IS DISTINCT FROM 'on' THEN
@@ -461,9 +463,14 @@ END $$;
 CREATE FUNCTION ringfence.is_new_resource(resource text, table_numbers integer[], added_rows integer[], removes_old_rows boolean[])
 RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    present record := ringfence.find_rows(resource);
+    present record;
     total record;
 BEGIN
+    IF ringfence.is_parentless(resource) THEN
+        RETURN 1 = ANY (added_rows) AND true <> ALL (removes_old_rows);
+    END IF;
+
+    present := ringfence.find_rows(resource);
     SELECT sum(added) AS added, bool_or(added > 0) AS has_added, bool_or(removes_old) AS has_removed_old INTO total
     FROM unnest(table_numbers, added_rows, removes_old_rows) AS change (number, added, removes_old) WHERE number = ANY (present.numbers);
     IF total.has_added IS NOT TRUE THEN
@@ -549,8 +556,9 @@ BEGIN
         PERFORM ringfence.reject_altered(name);
     END IF;
     PERFORM ringfence.reject(ringfence.refusal('out_of_scope', jsonb_build_object('detail',
-        format('the write %s %s, which no grant covers; do that outside a guarded route',
-            CASE operation WHEN 'TRUNCATE' THEN 'truncates' ELSE 'changes a row with a null key in' END, name))));
+        format(CASE operation WHEN 'TRUNCATE' THEN 'the write truncates %s, which no grant covers; do that outside a guarded route'
+            ELSE 'the write changes a row with a null key in %s, which no grant covers on this route; ask the service''s owner to '
+                'declare the route with `positions`' END, name))));
 END $$;
 
 -- Checks the changes that no call has checked: those of a deferred trigger, and those of a guard that knows nothing of protected tables.

@@ -56,7 +56,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore, independent, show);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
@@ -273,10 +273,11 @@ END $$;
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
 CREATE FUNCTION ringfence.create_recorder(
-    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[], independent text[] DEFAULT '{}',
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
     show text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+    key record := ringfence.key_of(relation, family, columns);
     hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
         FROM unnest(ignore) AS name);
     hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
@@ -299,7 +300,7 @@ DECLARE
         SELECT 'BEGIN row_key := sha256(record_send(ROW(' || string_agg(format('old.%I', attname), ', ' ORDER BY attnum)
             || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
         FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
-        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
     body text := format($body$
         DECLARE
             operation text := TG_OP;
@@ -337,16 +338,17 @@ DECLARE
                     %10$s
                     ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
                         OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
-                    ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+                    %11$s
                 END;
             ELSE
                 %8$s
-                ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+                %11$s
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, old_name, new_name, hide_ignored, hide_independent,
+        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
-        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key);
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
+        ringfence.recording_source(relation, table_number, family, columns));
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);

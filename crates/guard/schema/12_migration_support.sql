@@ -97,7 +97,7 @@ BEGIN
             IF pg_has_role(recorder.owner, 'USAGE') THEN
                 key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
-                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, key.old_name, key.new_name,
+                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
                     recorder.ignore, recorder.independent, recorder.show);
                 EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);

@@ -536,5 +536,7 @@ CREATE FUNCTION ringfence.conflict_rejection(error text, resources text[], probl
         WHEN cardinality(resources) > 64 THEN format(problem, 'more than 64 resources')
             || '; split the write into parts of at most 64, and read the resources of each part'
         ELSE format(problem, array_to_string(resources, ', '))
-            || '; read each resource at its own URL, without a query, and check whether your change is still needed' END))
+            || '; read each resource at its own URL, without a query, and check whether your change is still needed'
+            || CASE WHEN ringfence.is_parentless(array_to_string(resources, ','))
+                THEN '; `~null` marks a row without a parent, which has no such URL, so repeat all reads in a new run' ELSE '' END END))
 $$;

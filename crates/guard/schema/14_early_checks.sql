@@ -58,6 +58,7 @@ BEGIN
     RETURN ARRAY(
         SELECT (resource, family, bool_or(needs_grant), CASE
                 WHEN known_new ? resource THEN true
+                WHEN ringfence.is_parentless(resource) THEN bool_or(added_rows > 0) AND NOT bool_or(removes_old_row)
                 -- These two spare most resources the lookup, and also hold for a row that the lookup misses.
                 WHEN bool_or(is_parent AND removes_old_row) THEN false
                 WHEN bool_or(is_parent AND added_rows = 0) AND NOT ringfence.has_added_row(resource, array_agg(table_number)) THEN false

@@ -1,5 +1,5 @@
--- Holds an approved write to the rows and values of its summary, applies the rules on deletions, and adds `protect_schema`. It rewrites
--- no table, and keeps all versions.
+-- Holds an approved write to the rows and values of its summary, applies the rules on deletions, checks rows without a parent, and adds
+-- `protect_schema`. It rewrites no table, and keeps all versions.
 -- `../schema/` explains the tables and functions.
 
 -- The new checks rely on a setting that the triggers of a write in progress have not made, so this waits for such writes.
@@ -12,6 +12,7 @@ ALTER TYPE ringfence.row_change ADD ATTRIBUTE row_key bytea, ADD ATTRIBUTE new_p
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.lack_of_cover;
+DROP FUNCTION ringfence.record_change;
 DROP FUNCTION ringfence.lock_resources;
 DROP FUNCTION ringfence.note_row;
 DROP FUNCTION ringfence.postpone;
@@ -20,9 +21,11 @@ DROP FUNCTION ringfence.request_approval;
 DROP FUNCTION ringfence.exceeds_approval;
 DROP FUNCTION ringfence.summarize;
 DROP FUNCTION ringfence.title_of;
+DROP FUNCTION ringfence.create_recorder;
 
-CREATE OR REPLACE FUNCTION ringfence.record_change(table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL)
-RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.record_change(
+    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     writer uuid;
     needs_grant boolean;
@@ -40,7 +43,7 @@ BEGIN
     END IF;
 
     writer := nullif(current_setting('ringfence.writer', true), '');
-    needs_grant := operation <> 'UNCHANGED';
+    needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = current_setting('ringfence.subject') THEN
         ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
         IF current_setting('ringfence.checks_positions', true) IS DISTINCT FROM 'on' THEN
@@ -164,6 +167,35 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.is_new_resource(resource text, table_numbers integer[], added_rows integer[], removes_old_rows boolean[])
+RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    present record;
+    total record;
+BEGIN
+    IF ringfence.is_parentless(resource) THEN
+        RETURN 1 = ANY (added_rows) AND true <> ALL (removes_old_rows);
+    END IF;
+
+    present := ringfence.find_rows(resource);
+    SELECT sum(added) AS added, bool_or(added > 0) AS has_added, bool_or(removes_old) AS has_removed_old INTO total
+    FROM unnest(table_numbers, added_rows, removes_old_rows) AS change (number, added, removes_old) WHERE number = ANY (present.numbers);
+    IF total.has_added IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    IF present.row_count > 0 THEN
+        RETURN present.row_count = total.added;
+    END IF;
+
+    IF total.added = 0 THEN
+        RETURN NOT total.has_removed_old;
+    END IF;
+
+    RETURN EXISTS (SELECT FROM ringfence.protected_tables AS protected WHERE number = ANY (present.numbers) GROUP BY family
+        HAVING bool_and(is_parent AND 1 = (
+            SELECT coalesce(sum(added), 0) FROM unnest(table_numbers, added_rows) AS change (number, added) WHERE number = protected.number)));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.check_changes() RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -216,6 +248,19 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.reject_unnamed(table_number integer, operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    name text := (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number);
+BEGIN
+    IF operation = 'ALTERED' THEN
+        PERFORM ringfence.reject_altered(name);
+    END IF;
+    PERFORM ringfence.reject(ringfence.refusal('out_of_scope', jsonb_build_object('detail',
+        format(CASE operation WHEN 'TRUNCATE' THEN 'the write truncates %s, which no grant covers; do that outside a guarded route'
+            ELSE 'the write changes a row with a null key in %s, which no grant covers on this route; ask the service''s owner to '
+                'declare the route with `positions`' END, name))));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.protect(
     relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
@@ -261,7 +306,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore, independent, show);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
@@ -278,11 +323,12 @@ BEGIN
     WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.create_recorder(
-    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[], independent text[] DEFAULT '{}',
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
     show text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+    key record := ringfence.key_of(relation, family, columns);
     hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
         FROM unnest(ignore) AS name);
     hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
@@ -303,7 +349,7 @@ DECLARE
         SELECT 'BEGIN row_key := sha256(record_send(ROW(' || string_agg(format('old.%I', attname), ', ' ORDER BY attnum)
             || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
         FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
-        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
     body text := format($body$
         DECLARE
             operation text := TG_OP;
@@ -341,16 +387,17 @@ DECLARE
                     %10$s
                     ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
                         OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
-                    ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+                    %11$s
                 END;
             ELSE
                 %8$s
-                ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+                %11$s
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, old_name, new_name, hide_ignored, hide_independent,
+        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
-        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key);
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
+        ringfence.recording_source(relation, table_number, family, columns));
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
@@ -359,6 +406,53 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 24 $$;
+
+CREATE OR REPLACE FUNCTION ringfence.refresh_protections() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+    key record;
+    protected ringfence.protected_tables;
+BEGIN
+    INSERT INTO ringfence.protected_tables
+    SELECT number, relation::text, format(replace(family, '{}', '{%s}'), VARIADIC columns), family,
+        '^' || replace(regexp_replace(family, '([.+])', E'[\\1]', 'g'), '{}', '(.+)') || '$', ringfence.is_parent(relation, columns),
+        coalesce(ringfence.layout_of(relation), '')
+    FROM ringfence.installed_recorders() ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        UPDATE ringfence.history SET has_protected_tables = true;
+    END IF;
+    IF EXISTS (SELECT FROM ringfence.protected_tables) THEN
+        PERFORM ringfence.ensure_seal_key();
+    END IF;
+
+    FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
+        SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;
+        BEGIN
+            IF protected.table_name <> recorder.relation::text OR ringfence.layout_of(recorder.relation) IS NULL THEN
+                PERFORM ringfence.reject_altered(protected.table_name);
+            END IF;
+            PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
+
+            IF pg_has_role(recorder.owner, 'USAGE') THEN
+                key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
+                UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
+                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
+                    recorder.ignore, recorder.independent, recorder.show);
+                EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
+                PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
+                PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
+                PERFORM ringfence.warn_of_gaps(protected);
+            ELSE
+                PERFORM ringfence.protect(recorder.relation, protected.template,
+                    ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))));
+            END IF;
+        EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
+            RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;
+        END;
+    END LOOP;
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
 LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
@@ -529,6 +623,31 @@ BEGIN
     WHERE resource = ANY (names) AND transaction_id >= first_running
         AND (transaction_id IS DISTINCT FROM own_id OR newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0);
     RETURN ARRAY(SELECT item FROM unnest(written) AS item WHERE suspects <> '{}' AND suspects ?| ARRAY[resource, family]);
+END $$;
+
+CREATE FUNCTION ringfence.is_parentless(resource text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT strpos(resource, '~null.') > 0
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.noted_since(checks integer) RETURNS ringfence.noted_resource[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    state jsonb := ringfence.current_write();
+    known_new jsonb := coalesce(state->'created', '{}') || coalesce(state->'inserted', '{}');
+BEGIN
+    RETURN ARRAY(
+        SELECT (resource, family, bool_or(needs_grant), CASE
+                WHEN known_new ? resource THEN true
+                WHEN ringfence.is_parentless(resource) THEN bool_or(added_rows > 0) AND NOT bool_or(removes_old_row)
+                WHEN bool_or(is_parent AND removes_old_row) THEN false
+                WHEN bool_or(is_parent AND added_rows = 0) AND NOT ringfence.has_added_row(resource, array_agg(table_number)) THEN false
+                ELSE NOT ringfence.has_old_rows(resource, array_agg(table_number) FILTER (WHERE removes_old_row)) END,
+            bool_or(sets_independent))::ringfence.noted_resource
+        FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
+        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
+        GROUP BY resource, family ORDER BY resource);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.check_grant_so_far(state jsonb, noted ringfence.noted_resource[]) RETURNS void LANGUAGE plpgsql AS $$
@@ -1255,10 +1374,96 @@ BEGIN
     RETURN strpos(installed.prosrc, (ringfence.key_of(of_relation, installed.family, installed.columns)).condition) > 0;
 END $$;
 
+CREATE FUNCTION ringfence.recording_source(relation regclass, table_number integer, family text, columns text[]) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    label text := (SELECT left(regexp_replace(relname, '[^A-Za-z0-9_]', '_', 'g'), 40) FROM pg_class WHERE oid = relation);
+    primary_key text[] := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+        WHERE conrelid = relation AND contype = 'p' ORDER BY attnum);
+    read_primary_keys text;
+BEGIN
+    BEGIN
+        read_primary_keys := 'old_key := ' || ringfence.keys_source(relation, primary_key, 'old') || '::text; '
+            || 'new_key := ' || ringfence.keys_source(relation, primary_key, 'new') || '::text;';
+    EXCEPTION WHEN SQLSTATE 'RF400' THEN
+        read_primary_keys := NULL;
+    END;
+
+    RETURN format($source$
+        IF (old_resource IS NOT NULL OR operation = 'INSERT') AND (new_resource IS NOT NULL OR operation = 'DELETE') THEN
+            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+        ELSE
+            DECLARE
+                old_key text;
+                new_key text;
+                old_name text;
+                new_name text;
+            BEGIN
+                BEGIN %4$s EXCEPTION WHEN OTHERS THEN NULL; END;
+                old_name := CASE WHEN operation <> 'INSERT' THEN ringfence.parentless_resource(%2$L, %5$s, %3$L, old_key) END;
+                new_name := CASE WHEN operation <> 'DELETE' THEN ringfence.parentless_resource(%2$L, %6$s, %3$L, new_key) END;
+                IF operation = 'UPDATE' THEN
+                    %7$s
+                END IF;
+                ignored := ringfence.record_parentless(%1$s, operation, old_resource, new_resource, independent, old_name, new_name,
+                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END) IS NULL;
+            END;
+        END IF;$source$, table_number, family, label, read_primary_keys,
+        ringfence.keys_source(relation, columns, 'old'), ringfence.keys_source(relation, columns, 'new'),
+        (SELECT string_agg(format('new.%1$I := old.%1$I;', name), ' ') FROM unnest(columns) AS name));
+END $$;
+
+CREATE FUNCTION ringfence.record_parentless(
+    table_number integer, operation text, old_resource text, new_resource text, independent text, old_name text, new_name text,
+    is_single boolean, sets_only_keys boolean
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_guarded boolean := coalesce(current_setting('ringfence.depth', true), '') <> '';
+    is_checked boolean := is_guarded AND coalesce(current_setting('ringfence.checks_positions', true), '') = 'on';
+    writer uuid := CASE WHEN is_guarded THEN nullif(current_setting('ringfence.writer', true), '') END;
+    is_moved boolean := old_name IS DISTINCT FROM new_name;
+    needs_check boolean := is_checked AND old_name IS NOT NULL AND NOT (is_single AND ringfence.has_added_row(old_name, ARRAY[table_number]));
+    is_edit boolean := needs_check AND new_resource IS NULL AND operation <> 'UNCHANGED';
+BEGIN
+    IF NOT is_checked OR operation = 'INSERT' OR coalesce(old_resource, new_resource) IS NOT NULL THEN
+        PERFORM ringfence.record_row(table_number, operation, old_resource, new_resource, independent);
+    END IF;
+
+    IF is_edit THEN
+        PERFORM ringfence.record_change(table_number, operation, old_name, -is_moved::integer, independent);
+    ELSIF old_name IS NOT NULL AND operation <> 'UNCHANGED' THEN
+        PERFORM ringfence.append_change(old_name, nullif(independent = 'only', false), writer);
+    END IF;
+    IF is_moved AND new_name IS NOT NULL THEN
+        PERFORM ringfence.append_change(new_name, NULL, writer);
+    END IF;
+    IF old_resource IS NOT NULL THEN
+        PERFORM ringfence.append_change(new_name || '.detached', NULL, writer);
+    END IF;
+
+    IF is_checked AND is_single AND operation = 'INSERT' THEN
+        PERFORM ringfence.record_change(table_number, operation, new_name, 1, is_only_noted => true);
+    ELSIF needs_check AND NOT is_edit THEN
+        PERFORM ringfence.record_change(table_number, operation, old_name || CASE WHEN sets_only_keys THEN '.detached' ELSE '' END, 0,
+            independent, is_only_noted => true)
+        WHERE ringfence.current_write() #>> '{attempt,positions}' <> '';
+    END IF;
+END $$;
+
 CREATE FUNCTION ringfence.approved_positions(attempt jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT concat_ws(',', min(value COLLATE "C") FILTER (WHERE kind = 'general'), attempt #>> '{approval,read_positions}',
         'writer=' || min(value) FILTER (WHERE kind = 'writer'))
     FROM ringfence.position_items(attempt #>> '{approval,read_positions}')
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.conflict_rejection(error text, resources text[], problem text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal(error, jsonb_build_object('resource', resources[1], 'resources', resources[:64], 'detail', CASE
+        WHEN cardinality(resources) > 64 THEN format(problem, 'more than 64 resources')
+            || '; split the write into parts of at most 64, and read the resources of each part'
+        ELSE format(problem, array_to_string(resources, ', '))
+            || '; read each resource at its own URL, without a query, and check whether your change is still needed'
+            || CASE WHEN ringfence.is_parentless(array_to_string(resources, ','))
+                THEN '; `~null` marks a row without a parent, which has no such URL, so repeat all reads in a new run' ELSE '' END END))
 $$;
 
 CREATE FUNCTION ringfence.listed_rows(changes ringfence.row_change[]) RETURNS TABLE (place bigint, item ringfence.row_change, entry jsonb)
@@ -1282,6 +1487,18 @@ CREATE FUNCTION ringfence.unapproved_deletion(statement jsonb, deleted text[]) R
     SELECT min(alike[1]) FROM ringfence.group_alike(statement->>'covers', deleted) AS alike
     WHERE NOT (ringfence.is_covered(statement, alike[1]) AND (coalesce(statement->'further_actions' ? 'delete', false)
         OR ringfence.seal_field(string_to_array(statement #>> '{summary,seal}', ';'), 'deletes') IS NOT NULL))
+$$;
+
+CREATE FUNCTION ringfence.parentless_resource(family text, keys text[], label text, primary_key text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT left(format(replace(family, '{}', '%s'),
+        VARIADIC array_replace(keys, NULL, concat_ws('.', '~null', label, left(ringfence.digest_of(primary_key), 16)))), 513)
+    WHERE array_position(keys, NULL) IS NOT NULL
+$$;
+
+CREATE FUNCTION ringfence.keys_source(relation regclass, columns text[], of_row text) RETURNS text LANGUAGE sql AS $$
+    SELECT 'ARRAY[' || string_agg(regexp_replace((ringfence.key_of(relation, '{}', ARRAY[name])).old_name, 'OLD[.]', of_row || '.'), ', '
+        ORDER BY place) || ']'
+    FROM unnest(columns) WITH ORDINALITY AS listed (name, place)
 $$;
 
 CREATE FUNCTION ringfence.bound_rows(changes ringfence.row_change[], written ringfence.written_resource[])

@@ -167,7 +167,10 @@ def test_a_part_with_an_optional_parent_belongs_to_it_while_it_has_one(farm):
 
     assert farm.write(cows.update().values(field_id=None)) == CREATED
     assert farm.write(cows.insert().values(id=2)) == CREATED
-    assert farm.write(cows.update().values(size=9)) == farm.write(cows.delete()) == (403, "out_of_scope")
+    assert farm.write(cows.update().values(size=9)) == CREATED
+    for write in (cows.update().values(field_id=1, size=9), cows.update().values(size=9), cows.delete()):
+        assert farm.write_after("UPDATE cows SET size = size + 1", write) == STALE
+    assert farm.write(cows.delete().where(cows.c.id == 2)) == CREATED
     assert farm.write(cows.update().values(field_id=1)) == farm.write(cows.delete()) == CREATED
 
 

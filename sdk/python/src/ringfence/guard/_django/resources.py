@@ -118,7 +118,7 @@ class Resources:
         return Naming(f"{meta.app_label}/{meta.model_name}", key)
 
     def _through(self, link: Any, children: tuple[type[Model], ...]) -> Naming:
-        """Name a row after the one to which its foreign key points. With a null there, it has no resource."""
+        """Name a row after the one to which its foreign key points. With a null, it is its own resource."""
         model, target = link.model, link.related_model
         if not isinstance(link, ForeignKey):
             problem = "is not a required foreign key or a nullable one; name the parent's field in `parts`"

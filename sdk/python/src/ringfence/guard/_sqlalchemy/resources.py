@@ -152,7 +152,7 @@ class Resources:
     def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming | None:
         """Name a row after the one to which its foreign key points, unless it lacks that resource's key.
 
-        While that key is null, the row belongs to no resource, and an agent can only give it a parent.
+        While that key is null, the triggers make the row its own resource.
         """
         table, links = column.table, self._links(column)
         if len({link.referred_table for link in links}) != 1:

@@ -172,16 +172,19 @@ class Router(SimpleTestCase):
         assert not self.conflicts("patch", self.url, {"price": 12}, position)
         assert Stock.objects.values_list("quantity", "product__price").get(id=self.stock.id) == (4, 12)
 
-    def test_an_agent_cannot_change_a_part_without_a_parent(self):
+    def test_an_agent_changes_a_part_without_a_parent_only_after_a_read(self):
         sql("ALTER TABLE shop_stock ALTER product_id DROP NOT NULL")
         self.addCleanup(sql, "DELETE FROM shop_stock; ALTER TABLE shop_stock ALTER product_id SET NOT NULL")
         assert not self.conflicts("patch", self.url, {"stock": {"product": None}}, self.read())
         stock = Stock.objects.filter(id=self.stock.id)
+        earlier = self.read()
         assert stock.update(quantity=4) == 1
 
         with mock.patch.object(Products, "perform_update", lambda *_: stock.update(quantity=15)):
-            response = self.write("patch", self.url, {"stock": {}}, self.read())
-        assert (response.json()["error"], stock.get().quantity) == ("out_of_scope", 4)
+            [conflict] = self.conflicts("patch", self.url, {"stock": {}}, earlier)
+            assert conflict.startswith("shop/product/~null.shop_stock.") and stock.get().quantity == 4
+            assert not self.conflicts("patch", self.url, {"stock": {}}, self.read())
+        assert stock.get().quantity == 15
 
     def test_a_bulk_write_needs_a_direct_read_of_an_edited_row(self):
         body = {"ids": [self.product.pk, self.other.pk]}
