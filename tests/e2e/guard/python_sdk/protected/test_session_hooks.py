@@ -87,17 +87,63 @@ def test_before_commit_sees_the_objects_of_each_commit_as_for_a_person(store, st
             assert seen == [1, 2][: 1 + leaves_work]
 
 
+def charge_in_block(db, _):
+    with db.begin():
+        db.add(Entry(text="charge"))
+
+
+LATER_WORK = {
+    "object": lambda db, _: db.add(Entry(text="charge")),
+    "statement": lambda db, _: db.execute(text("INSERT INTO entries (text) VALUES ('charge')")),
+    "block": charge_in_block,
+    "read": lambda db, _: db.execute(text("SELECT 1")),
+}
+
+
 @SESSIONS
-@pytest.mark.parametrize("statement", ["INSERT INTO entries (text) VALUES ('log')", "SELECT 1"])
-def test_later_work_of_a_dependency_commits_but_starts_no_hook_of_a_rejected_write(store, stack, statement):
-    mails, lines = [], ["log"] * ("log" in statement)
+@pytest.mark.parametrize("work", first_in_ci(*LATER_WORK))
+def test_later_work_of_a_dependency_commits_only_after_a_successful_write(store, stack, work, caplog):
+    mails, lines = [], ["charge"] * (work != "read")
     store.listen("after_commit", mails.append)
     with store.serving(stack):
-        store.after = lambda db, _: db.execute(text(statement))
+        store.after = LATER_WORK[work]
+        assert store.put(BOT).status_code == 428
         assert store.put(store.stale_headers()).status_code == 412
-        assert (store.rows()[1], len(mails)) == (lines, 0)
-        assert store.put(store.headers()).status_code == 200
-        assert (store.rows()[1], len(mails)) == (lines * 2, 1 + len(lines))
+        store.handler = lambda *_: 400
+        assert store.put(store.headers()).status_code == 400
+        assert (store.rows()[1], len(mails)) == ([], 0)
+        assert ("use another session" in caplog.text) == bool(lines)
+
+        store.handler, headers = lambda db, _: set_price(db), store.headers()
+        commits = 1 + len(lines) + (work == "block")
+        for outcome in ("created", "replayed"):
+            assert store.put(headers).headers["Ringfence-Outcome"] == outcome
+            assert (store.rows()[1], len(mails)) == (lines, commits)
+
+        store.handler = lambda *_: 400
+        assert (store.put(ANN).status_code, store.rows()[1]) == (400, lines * 2)
+
+
+@SESSIONS
+def test_a_dependency_can_undo_its_own_commit_after_a_rejection(store, stack):
+    with store.serving(stack):
+        store.before = lambda db, _: db.add(Entry(text="lock")) or db.commit()
+        store.after = lambda db, _: db.execute(text("DELETE FROM entries"))
+        assert store.put(store.stale_headers()).status_code == 412
+    assert store.rows()[1] == []
+
+
+@SESSIONS
+def test_another_session_can_log_a_rejected_write(store, stack):
+    def log(db, second):
+        second.add(Entry(text="second"))
+        db.close()
+        db.add(Entry(text="reopened"))
+
+    with store.serving(stack):
+        store.after = log
+        assert store.put(store.stale_headers()).status_code == 412
+    assert store.rows()[1] == ["reopened", "second"]
 
 
 @SESSIONS

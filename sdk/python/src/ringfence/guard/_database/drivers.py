@@ -4,7 +4,7 @@ import json
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 from typing import Any, cast
 
 import psycopg
@@ -102,6 +102,20 @@ def watching_sessions(
     from .sqlalchemy_sessions import rejecting_pending_changes
 
     return rejecting_pending_changes(watch, db, on_own_connection)
+
+
+@contextmanager
+def discarding_later_work(native: Any) -> Iterator[None]:
+    """If the write in the block does not take place, a session commits nothing that its dependency adds."""
+    session = native() if is_scoped_session(native) else native
+    session = getattr(session, "sync_session", session)
+    try:
+        yield
+    finally:
+        if isinstance(session, _imported((("sqlalchemy.orm", "Session"),))):
+            from .sqlalchemy_later_work import discard_later_work
+
+            discard_later_work(cast(Any, session))
 
 
 def observing_errors(connection: object, listener: ErrorListener) -> AbstractContextManager[None]:

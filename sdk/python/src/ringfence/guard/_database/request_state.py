@@ -15,6 +15,8 @@ class RequestState:
         self.cleanup = ExitStack()
         self.sessions: WeakSet[Any] = WeakSet()
         """SQLAlchemy's sessions that have begun a transaction. No other can have a pending change."""
+        self.committed_sessions: WeakSet[Any] = WeakSet()
+        """Those in which the application has committed."""
 
 
 _STATE: ContextVar[RequestState | None] = ContextVar("ringfence_request", default=None)

@@ -1,7 +1,7 @@
 """Calls a session's commit listeners for an agent's write, and not for the guard's savepoints and records."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from typing import Any, Literal
 
 from sqlalchemy.orm import Session
@@ -42,6 +42,7 @@ class CommitHooks:
     def __init__(self, session: Session, has_write: Callable[[], bool]) -> None:
         require_patchable_hooks(session)
         self.phase: Phase = "guard"
+        self.cleanup = ExitStack()
         self._session, self._has_write = session, has_write
         self._has_prepared = False
 
@@ -54,6 +55,7 @@ class CommitHooks:
 
     def release(self) -> None:
         if hooks_of(self._session) is self:
+            self.cleanup.close()
             dispatch: Any = self._session.dispatch
             dispatch.before_commit, dispatch.after_commit = self._before.listeners, self._after.listeners
             del vars(self._session)[_HOOKS]
@@ -85,13 +87,17 @@ class CommitHooks:
         return is_savepoint
 
     def _has_later_work(self) -> bool:
-        session = self._session
-        has_work = bool(session.new or session.dirty or session.deleted)
-        if not has_work and getattr(session.get_transaction(), "_connections", True):
-            has_work = bool(session.connection().exec_driver_sql(_HAS_WRITTEN).scalar())
-        if has_work:
+        if is_due := has_work(self._session):
             self.release()
-        return has_work
+        return is_due
+
+
+def has_work(session: Session) -> bool:
+    """Return whether a commit of the session would change anything."""
+    if session.new or session.dirty or session.deleted:
+        return True
+    is_connected = getattr(session.get_transaction(), "_connections", True)
+    return bool(is_connected and session.connection().exec_driver_sql(_HAS_WRITTEN).scalar())
 
 
 def hooks_of(db: object) -> CommitHooks | None:

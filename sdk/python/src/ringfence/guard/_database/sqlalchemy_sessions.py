@@ -42,7 +42,12 @@ def track_sessions() -> None:
         if request := current_request():
             request.sessions.add(session)
 
+    def note_commit(session: Session) -> None:
+        if (request := current_request()) and not session.in_nested_transaction():
+            request.committed_sessions.add(session)
+
     event.listen(Session, "after_transaction_create", note)
+    event.listen(Session, "after_commit", note_commit)
 
 
 @asynccontextmanager

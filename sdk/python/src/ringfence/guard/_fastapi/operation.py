@@ -12,7 +12,7 @@ from fastapi.concurrency import run_in_threadpool
 from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Json, Rejection
 from .._database.database import resolved, run_blocking
-from .._database.drivers import is_scoped_session
+from .._database.drivers import discarding_later_work, is_scoped_session
 from .._protection.positions import require_arrival
 from .._route.route import Route
 from .._web.screening import SCREENING, require_screened
@@ -57,7 +57,8 @@ class Operation:
 
         if is_async_database(type(db)):
             respond = call.respond if is_async else respond_in_thread
-            return call.exchange.finish(await guard.execute_async(db, route, request, respond))
+            with discarding_later_work(db):
+                return call.exchange.finish(await guard.execute_async(db, route, request, respond))
 
         if is_async and is_scoped_session(db):
             from .scoped_sessions import session_of
@@ -69,14 +70,16 @@ class Operation:
 
         # The guard's statements can wait for another request, so they must not block the event loop.
         run = (lambda write: from_thread.run(call.respond, write)) if is_async else _blocking(call.respond)
-        return call.exchange.finish(await run_in_threadpool(guard.execute, db, route, request, run))
+        return call.exchange.finish(await run_in_threadpool(self._execute, db, route, request, run))
 
     def serve_in_thread(self, call: Call) -> fastapi.Response:
         """Serve a write in the calling thread. Waiting for a second one could exhaust the pool."""
         route, request = from_thread.run(self._read, call)
-        return call.exchange.finish(
-            self.declared.guard.execute(call.db, route, request, _blocking(call.respond))
-        )
+        return call.exchange.finish(self._execute(call.db, route, request, _blocking(call.respond)))
+
+    def _execute(self, db: Any, route: Route, request: Request, run: Callable[[Write], Response]) -> Response:
+        with discarding_later_work(db):
+            return self.declared.guard.execute(db, route, request, run)
 
     async def _read(self, call: Call) -> tuple[Route, Request]:
         native, inputs = call.exchange.request, self._inputs_of(call.exchange.route.dependant)
