@@ -30,6 +30,7 @@ mod polls;
 mod queue;
 mod quorum;
 mod rights;
+mod run_handles;
 mod runs;
 mod shared;
 mod streams;

@@ -8,6 +8,7 @@ use crate::{
     hold::{FailedTakes, Revocations},
     nodes::{NodeUrl, NodeUrlError, Ring},
     response::{ApiResponse, Reply, decode},
+    settings::SettingsError,
     transport::{Sharing, Tcp, Transport},
     wait::{CreatedRuns, Poller, WaitObserver},
 };
@@ -56,6 +57,9 @@ pub enum BuildError {
         /// The node.
         node: NodeUrl,
     },
+    /// The environment names no cluster or token, or an unusable file.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
     /// The deadline is too short.
     #[error("the call deadline is {given:?}, but must be at least {MIN_DEADLINE:?}")]
     Deadline {

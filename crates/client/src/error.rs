@@ -1,4 +1,5 @@
 //! Errors returned by client calls.
+use crate::hold::Lost;
 use ringfence_protocol::{ErrorCode, LeaseId, Problem, idempotency::IdempotencyKey};
 
 /// Error from a client call.
@@ -57,6 +58,9 @@ pub enum Error {
     /// The request could not be built. Nothing was sent.
     #[error("failed to build the request: {0}")]
     Invalid(String),
+    /// The lease has been lost, so the work under it must stop.
+    #[error(transparent)]
+    Lost(#[from] Lost),
 }
 
 impl Error {
@@ -69,7 +73,8 @@ impl Error {
             | Self::Unknown { .. }
             | Self::TooLate { .. }
             | Self::Unreadable { .. }
-            | Self::Invalid(_) => None,
+            | Self::Invalid(_)
+            | Self::Lost(_) => None,
         }
     }
 
@@ -85,7 +90,7 @@ impl Error {
         match self {
             Self::Refused { unanswered: uncertain_key, .. } => uncertain_key.is_some(),
             Self::Unknown { .. } | Self::Unreadable { .. } => true,
-            Self::Unreachable { .. } | Self::TooLate { .. } | Self::Invalid(_) => false,
+            Self::Unreachable { .. } | Self::TooLate { .. } | Self::Invalid(_) | Self::Lost(_) => false,
         }
     }
 }

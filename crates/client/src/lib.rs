@@ -1,50 +1,41 @@
-//! The async ringfence client for orchestrators, agents and targets, with automatic lease renewal.
+//! The async ringfence client, which renews leases in the background and moves to another node when one fails.
 //!
-//! A job holds a lease on resources and writes in steps. Each attempt is a run. The guard or the gateway checks each
-//! write, and rules can require approval.
+//! This program waits for a lease, and writes under it to a guarded service. It needs the feature `reqwest`.
+//!
+#![cfg_attr(feature = "reqwest", doc = "```no_run")]
+#![cfg_attr(not(feature = "reqwest"), doc = "```ignore")]
+//! use ringfence_client::{Client, reqwest};
+//! use serde_json::json;
+//! use std::{env, time::Duration};
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let service = env::var("ALERTS_URL").unwrap_or_else(|_| "http://127.0.0.1:8088".to_owned());
+//!     let url = format!("{service}/v1/notification-policies/search");
+//!
+//!     Client::from_env()?
+//!         .with_run("add-alert", async |run| {
+//!             let lease = run.lease("notification-policy/search").wait(Duration::from_secs(60)).await?;
+//!             let mut http = lease.http(reqwest::Client::builder())?;
+//!
+//!             let alert = json!({"destinations": ["mail"], "severity": "low"});
+//!             let response = http.put(url).header("If-None-Match", "*").json(&alert).send().await?;
+//!             println!("token {}: {}", lease.fence(), response.status());
+//!             Ok(())
+//!         })
+//!         .await
+//! }
+//! ```
+//!
+//! Start at [`Client::from_env`] and [`Client::with_run`], and match on an error's [`ErrorKind`]. [`Client::api`] has the
+//! plain requests, with the types of [`protocol`]. For `https://` nodes, enable the feature `tls`.
 //!
 //! | You have | Use |
 //! | --- | --- |
 //! | An unchanged command | `ringfence exec`, which needs no library |
-//! | A worker or an agent | A job: [`Client::assign_job`], then [`Client::take_job`] |
+//! | A worker or an agent | A job: [`Client::new_job`], then `Client::work_on` |
 //! | One function | `once` in the Python or TypeScript SDK, or here a job with one step |
 //! | A service | The crate `ringfence-guard`, with `protect` |
-//!
-//! # A lease without a job
-//!
-//! ```no_run
-//! use ringfence_client::{Client, Hold, KeepAlive, LeaseView};
-//! use ringfence_protocol::body::AcquireLease;
-//!
-//! # async fn deploy(_grant: &str) {}
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let nodes = ["http://127.0.0.1:7101", "http://127.0.0.1:7102", "http://127.0.0.1:7103"];
-//! let client = Client::new(nodes, &std::env::var("RINGFENCE_TOKEN")?)?;
-//!
-//! let spec: AcquireLease = serde_json::from_str(
-//!     r#"{"write_set": [{"scope": "release/prod-eu", "mode": "exclusive", "actions": ["deploy"]}], "ttl_ms": 10000}"#,
-//! )?;
-//! let hold = Hold::new(spec, KeepAlive::default())?;
-//!
-//! let ran = client
-//!     .run_while_held(hold, |lease: LeaseView| async move {
-//!         for _step in 0..3 {
-//!             // Fails after the deadline, regardless of network or runtime delays.
-//!             let authority = lease.check()?;
-//!             tokio::select! {
-//!                 () = deploy(&authority.grant) => {}
-//!                 () = lease.cancelled() => break, // Stop, clean up, return.
-//!             }
-//!         }
-//!         Ok::<_, ringfence_client::Lost>(())
-//!     })
-//!     .await?;
-//! if let Some(lost) = ran.lost {
-//!     eprintln!("the lease was lost on the way: {lost}");
-//! }
-//! # Ok(())
-//! # }
-//! ```
 //!
 //! # Leases need fencing
 //!
@@ -83,17 +74,25 @@ mod clock;
 mod deprecated;
 mod error;
 mod follow;
+#[cfg(feature = "reqwest")]
+mod guarded;
 mod hold;
 pub mod job;
+mod kind;
 mod liveness;
 mod nodes;
 mod query;
+mod reads;
 mod response;
+mod run;
+#[doc(hidden)]
+pub mod settings;
 #[cfg(feature = "tls-no-provider")]
 mod tls;
 mod token;
 mod transport;
 mod wait;
+mod write_set;
 
 pub use api::{Api, operations::OperationFilter};
 pub use audit::{AuditExport, AuditFilter, BackupStream};
@@ -103,11 +102,21 @@ pub use clock::{BootInstant, Clock, SystemClock};
 pub use deprecated::*;
 pub use error::Error;
 pub use follow::{EventBatch, Follow, FollowState};
+#[cfg(feature = "reqwest")]
+pub use guarded::{Http, resources_to_read};
 pub use hold::{
     Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
     TakenAssignment, TimingError, WorkOutcome, local_deadline,
 };
+pub use kind::ErrorKind;
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use query::{LeaseFilter, PageOf, RunFilter};
+#[cfg(feature = "reqwest")]
+pub use reqwest;
+#[cfg(feature = "reqwest")]
+pub use reqwest_middleware;
 pub use response::ApiResponse;
+pub use ringfence_protocol::{self as protocol, Mode, Role, RunId};
+pub use run::{LeaseBuilder, RunBuilder, RunHandle, RunLease};
 pub use transport::{Chunks, Exchange, SendError, StreamExchange, Transport};
+pub use write_set::WriteSet;

@@ -23,7 +23,7 @@ use ringfence_cli::{
         discovery::{DEFAULT_DIR, local_clusters},
         failure::Failure,
         global::Global,
-        local::{ClusterFile, URL_FILE},
+        local::{ClusterFile, URL_FILE, write_cluster_file},
         output, pid_file,
     },
 };
@@ -224,7 +224,7 @@ async fn serve(
         nodes: nodes.list(),
         tokens,
     };
-    file.write(dir).map_err(|error| Failure::local("failed to write cluster.json", error))?;
+    write_cluster_file(dir, &file).map_err(|error| Failure::local("failed to write cluster.json", error))?;
     if let Some(config) = &gateway.config {
         store::install_policies(&store::secrets_of(config), dir).await?;
     } else if let Ok(earlier) = fs::read_to_string(dir.join(ringfence_exec::confine::GATEWAY_PATH_FILE)) {

@@ -1,12 +1,10 @@
 //! Connection options: cluster addresses, credentials and TLS.
-use super::{
-    failure::Failure,
-    local::ClusterFile,
-    profile::{self, CA_FILE, Profile},
-};
+use super::failure::Failure;
 use clap::Args;
-use ringfence_client::{BuildError, Call, Client, ClientBuilder};
-use ringfence_connect::IdentityError;
+use ringfence_client::{
+    BuildError, Call, Client, ClientBuilder,
+    settings::{self, Settings, SettingsError},
+};
 use ringfence_protocol::Role;
 use std::path::{Path, PathBuf};
 
@@ -104,13 +102,7 @@ impl ConnectionArgs {
     /// Fails if `cluster.json` cannot be read.
     pub fn urls(&self) -> Result<Vec<String>, Failure> {
         self.start_global()?;
-        match &self.dir {
-            Some(dir) if self.url.is_empty() && Profile::is_in(dir) => Ok(Profile::read(dir)?.urls),
-            Some(dir) if self.url.is_empty() => Ok(ClusterFile::read(dir)?.urls()),
-            Some(_) | None => {
-                Ok(self.url.iter().flat_map(|url| url.split_whitespace()).map(str::to_owned).collect())
-            }
-        }
+        Ok(self.settings().node_urls()?)
     }
 
     /// Returns the URL below which people reach the console: `console.url`, or else that of a node that is ready.
@@ -139,8 +131,7 @@ impl ConnectionArgs {
 
     /// Returns the CA file from the options or from the profile.
     pub fn ca_path(&self) -> Option<PathBuf> {
-        let of_profile = || Some(self.dir.as_ref().filter(|dir| Profile::is_in(dir))?.join(CA_FILE));
-        self.ca_file.clone().or_else(|| of_profile().filter(|file| file.exists()))
+        self.settings().ca_path()
     }
 
     /// Returns the directory's token for a role, unless a token was given.
@@ -149,11 +140,7 @@ impl ConnectionArgs {
     /// Fails if the directory or the profile's token file cannot be read.
     pub(crate) fn stored_token(&self, role: Role) -> Result<Option<String>, Failure> {
         self.start_global()?;
-        match self.dir.as_ref().filter(|_| self.token.is_none()) {
-            Some(dir) if Profile::is_in(dir) => profile::read_token(dir, role.as_str()).map(Some),
-            Some(dir) => Ok(ClusterFile::read(dir)?.token(role)),
-            None => Ok(None),
-        }
+        Ok(self.settings().stored_token(role)?)
     }
 
     /// Returns the first of `roles` for which the directory has a token, or else the first.
@@ -171,7 +158,7 @@ impl ConnectionArgs {
         // The gateway's role is not a `Role`.
         let only_gateway =
             self.dir.as_ref().filter(|_| self.role.is_none() && self.stored_token(role).is_err());
-        match only_gateway.and_then(|dir| profile::read_token(dir, "gateway").ok()) {
+        match only_gateway.and_then(|dir| settings::read_token(dir, "gateway").ok()) {
             Some(token) => Self { token: Some(token), ..self.clone() }.client(role),
             None => self.client(role),
         }
@@ -196,8 +183,7 @@ impl ConnectionArgs {
                     .to_owned(),
             )
         })?;
-        let profile = self.dir.as_ref().filter(|dir| self.token.is_none() && Profile::is_in(dir));
-        authorized(builder, &token, profile.map(|dir| profile::token_file(dir, role.as_str())))
+        authorized(builder, &token, self.settings().token_file(role))
     }
 
     /// Builds a client with the `token` that was read from `file`, and follows that file.
@@ -217,47 +203,60 @@ impl ConnectionArgs {
     }
 
     fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let urls = self.urls()?;
-        if urls.is_empty() {
-            return Err(Failure::Usage(
-                "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR, or start one here with `ringfence up`".to_owned(),
-            ));
+        self.start_global()?;
+        Ok(self.settings().builder()?)
+    }
+
+    fn settings(&self) -> Settings {
+        Settings {
+            urls: self.url.clone(),
+            token: self.token.clone(),
+            ca_file: self.ca_file.clone(),
+            identity_files: self.client_cert_file.clone().zip(self.client_key_file.clone()),
+            dir: self.dir.clone(),
+            compact_grants: self.compact_grants,
         }
-        let is_https = urls.iter().any(|url| url.to_ascii_lowercase().starts_with("https:"));
-        let mut builder = Client::builder().nodes(urls);
-        if self.compact_grants {
-            builder = builder.compact_grants();
-        }
-        if let Some(file) = self.ca_path() {
-            builder = builder.ca_certificate(read(&file)?);
-            // A pipe can be read only once.
-            if file.is_file() {
-                builder = builder.ca_file(file);
+    }
+}
+
+/// A command's remedies name its options, which a library does not have.
+impl From<SettingsError> for Failure {
+    fn from(error: SettingsError) -> Self {
+        Self::Usage(match &error {
+            SettingsError::ClusterFile { .. } | SettingsError::Profile { .. } => {
+                return Self::Local(error.to_string());
             }
-        } else if let Some(pem) = is_https.then(ringfence_connect::system_ca_pem).flatten() {
-            builder = builder.ca_certificate(pem);
-        }
-        if let (Some(cert), Some(key)) = (&self.client_cert_file, &self.client_key_file) {
-            let (chain_pem, key_pem) = (read(cert)?, read(key)?);
-            ringfence_connect::check_identity(&chain_pem, &key_pem).map_err(|error| {
-                Failure::Usage(match error {
-                    IdentityError::Key(_) => format!("--client-key-file ({}): {error}", key.display()),
-                    IdentityError::Chain(_) => format!("--client-cert-file ({}): {error}", cert.display()),
-                })
-            })?;
-            builder = builder.client_certificate(chain_pem, key_pem);
-            if cert.is_file() && key.is_file() {
-                builder = builder.client_certificate_files(cert, key);
+            SettingsError::NoCluster => {
+                "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR, or start one here with `ringfence up`".to_owned()
             }
-        }
-        Ok(builder)
+            SettingsError::UnreadableToken { role, file, reason } => {
+                let source = if role == "operator" {
+                    "`ringfence cluster init` writes to DIR/client"
+                } else {
+                    "`ringfence tenant create` writes"
+                };
+                format!(
+                    "this command needs the {role} token, but {} is unreadable: {reason}; use the profile that {source}, or set --token",
+                    file.display()
+                )
+            }
+            SettingsError::EmptyToken { role, file } => {
+                format!("{} is empty; write the {role} token to it, or set --token", file.display())
+            }
+            SettingsError::Key { file, reason } => format!("--client-key-file ({}): {reason}", file.display()),
+            SettingsError::Certificate { file, reason } => {
+                format!("--client-cert-file ({}): {reason}", file.display())
+            }
+            SettingsError::NoToken(_) | SettingsError::Pem { .. } | SettingsError::IncompleteIdentity => {
+                error.to_string()
+            }
+        })
     }
 }
 
 /// Reads a PEM file that an option names.
 pub fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    ringfence_input::file::read_pem(file)
-        .map_err(|error| Failure::Usage(format!("failed to read {}: {error}", file.display())))
+    Ok(settings::read_pem(file)?)
 }
 
 fn unusable(error: &BuildError) -> String {
@@ -268,10 +267,5 @@ fn unusable(error: &BuildError) -> String {
 }
 
 fn authorized(builder: ClientBuilder, text: &str, file: Option<PathBuf>) -> Result<Client, Failure> {
-    let token = super::input::flags::token(text);
-    let file = file.filter(|file| file.is_file() && token == text.trim());
-    file.into_iter()
-        .fold(builder.token(token), ClientBuilder::token_file)
-        .build()
-        .map_err(|error| Failure::Usage(unusable(&error)))
+    settings::authorized(builder, text, file).build().map_err(|error| Failure::Usage(unusable(&error)))
 }

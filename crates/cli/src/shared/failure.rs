@@ -231,7 +231,7 @@ fn problem_code(problem: &Problem) -> u8 {
 fn error_code(error: &Error) -> u8 {
     match error {
         Error::Unreachable { .. } | Error::Unknown { .. } => 5,
-        Error::TooLate { .. } => 3,
+        Error::TooLate { .. } | Error::Lost(_) => 3,
         Error::Invalid(_) => 2,
         Error::Refused { .. } | Error::Unreadable { .. } | _ => 1,
     }
@@ -247,9 +247,12 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
         }
         Error::Unknown { key, .. } => Some(key.as_ref()),
         Error::Refused { unanswered: Some(key), .. } => Some(Some(key)),
-        Error::Refused { .. } | Error::TooLate { .. } | Error::Unreadable { .. } | Error::Invalid(_) | _ => {
-            None
-        }
+        Error::Refused { .. }
+        | Error::TooLate { .. }
+        | Error::Unreadable { .. }
+        | Error::Invalid(_)
+        | Error::Lost(_)
+        | _ => None,
     };
     match (uncertain_key, repeat) {
         (Some(Some(key)), RetryMode::WithItsKey) => Some(format!(

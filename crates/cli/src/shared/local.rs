@@ -1,17 +1,13 @@
 //! `cluster.json`, which has the connection details of a local cluster, and atomic writes of private files.
 use super::failure::Failure;
-use ringfence_protocol::{Role, format::V1, id::ClusterId};
-use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
-/// File name within the local cluster directory.
-pub const CLUSTER_FILE: &str = "cluster.json";
+pub use ringfence_client::settings::{CLUSTER_FILE, ClusterFile, LocalNode};
 
 /// The file with the gateway's token. It is separate from `cluster.json`, in which 0.1.0 rejects unknown roles.
 pub const TOKEN_FILE: &str = "gateway.token";
@@ -19,71 +15,14 @@ pub const TOKEN_FILE: &str = "gateway.token";
 /// The file in a cluster directory or profile from which `exec` reads the URL of the gateway.
 pub const URL_FILE: &str = "gateway.url";
 
-/// One node of a local cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LocalNode {
-    /// The node ID.
-    pub id: u64,
-    /// The URL of its API.
-    pub api: String,
-    /// The address of its peer listener.
-    pub peer: String,
-    /// Its process ID.
-    pub pid: u32,
-    /// Its data directory.
-    pub data_dir: PathBuf,
-    /// Its configuration file.
-    pub config: PathBuf,
-}
-
-/// A local cluster: its nodes and a token for each role.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterFile {
-    /// The version of the file's format.
-    #[serde(default, skip_serializing)]
-    pub format: V1,
-    /// The cluster ID.
-    pub cluster: ClusterId,
-    /// The members.
-    pub nodes: Vec<LocalNode>,
-    /// The secret of each role.
-    pub tokens: BTreeMap<Role, String>,
-}
-
-impl ClusterFile {
-    /// Reads `cluster.json` from `dir`.
-    ///
-    /// # Errors
-    /// Returns [`Failure::Local`] with a hint if the file is unreadable or invalid.
-    pub fn read(dir: &Path) -> Result<Self, Failure> {
-        let file = dir.join(CLUSTER_FILE);
-        let hint = format!(
-            "failed to read {} (expected a directory created by `ringfence up`, or a client profile such as DIR/client of `ringfence cluster init`)",
-            file.display()
-        );
-        let text = ringfence_input::file::read_config(&file).map_err(|error| Failure::local(&hint, error))?;
-        serde_json::from_str(&text).map_err(|error| Failure::local(&hint, error))
-    }
-
-    /// Writes the file atomically with mode 0600.
-    ///
-    /// # Errors
-    /// Fails if the directory is not writable.
-    pub fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut text = serde_json::to_vec_pretty(self)?;
-        text.push(b'\n');
-        write_private(&dir.join(CLUSTER_FILE), &text)
-    }
-
-    /// The nodes' API addresses.
-    pub fn urls(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.api.clone()).collect()
-    }
-
-    /// The token of a role.
-    pub fn token(&self, role: Role) -> Option<String> {
-        self.tokens.get(&role).cloned()
-    }
+/// Writes `cluster.json` atomically with mode 0600.
+///
+/// # Errors
+/// Fails if the directory is not writable.
+pub fn write_cluster_file(dir: &Path, cluster: &ClusterFile) -> io::Result<()> {
+    let mut text = serde_json::to_vec_pretty(cluster)?;
+    text.push(b'\n');
+    write_private(&dir.join(CLUSTER_FILE), &text)
 }
 
 /// Replaces a file atomically with mode 0600, syncing its content to disk first.

@@ -136,7 +136,7 @@ impl Outcome {
             | Error::Unreachable { .. }
             | Error::Unknown { .. }
             | Error::Unreadable { .. } => Self::Unknown,
-            Error::TooLate { .. } | Error::Invalid(_) => Self::Refused,
+            Error::TooLate { .. } | Error::Invalid(_) | Error::Lost(_) => Self::Refused,
         }
     }
 

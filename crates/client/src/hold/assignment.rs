@@ -207,6 +207,12 @@ impl TakenAssignment {
         self.end_with("finish", serde_json::json!({})).await
     }
 
+    /// Leaves the job to the next worker, as dropping does.
+    #[cfg(feature = "reqwest")]
+    pub(crate) fn give_up(&self) {
+        self.lease.give_up();
+    }
+
     pub(crate) async fn end_with(self, action: &str, body: serde_json::Value) -> Result<(), Error> {
         self.lease.end(Lost::Released);
         let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &body);

@@ -70,12 +70,17 @@ impl HeldLease {
         };
         ended.unwrap_or_else(|| Err(task_is_gone()))
     }
+
+    /// Stops the renewals, and releases the lease in the background.
+    pub(crate) fn give_up(&self) {
+        self.view.end(Lost::Released);
+        self.owner.cancel();
+    }
 }
 
 impl Drop for HeldLease {
     fn drop(&mut self) {
-        self.view.end(Lost::Released);
-        self.owner.cancel();
+        self.give_up();
     }
 }
 

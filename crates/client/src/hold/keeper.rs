@@ -50,12 +50,21 @@ impl Keeper {
     /// The future can be dropped at any time. The request is cancelled by key in the background, whether it
     /// is queued, granted or still in transit.
     pub async fn hold(&self, hold: Hold) -> Result<HeldLease, Error> {
-        let owner = CancellationToken::new();
+        self.hold_until(hold, CancellationToken::new(), &TaskTracker::new()).await
+    }
+
+    /// Like [`Self::hold`]. Cancelling `owner` also gives the lease up, and `tasks` is empty once that is done.
+    pub(crate) async fn hold_until(
+        &self,
+        hold: Hold,
+        owner: CancellationToken,
+        tasks: &TaskTracker,
+    ) -> Result<HeldLease, Error> {
         // Arm this before anything is sent, so that the task always learns if the caller is dropped.
         let guard = owner.clone().drop_guard();
         let (granted, response) = oneshot::channel();
         let task = Task::new(self.client.clone(), hold, owner.clone(), self.changes());
-        let task = self.client.tasks.spawn(task.run(granted));
+        let task = self.client.tasks.spawn(tasks.track_future(task.run(granted)));
         let view = response.await.map_err(|_| task_is_gone())??;
         drop(guard.disarm());
         Ok(HeldLease::new(view, owner, task))

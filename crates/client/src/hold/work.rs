@@ -101,6 +101,6 @@ fn is_transient(error: &Error) -> bool {
     match error {
         Error::Refused { problem, .. } => problem.retryable || problem.error == ErrorCode::AlreadyHeld,
         Error::Unreachable { .. } | Error::Unknown { .. } | Error::TooLate { .. } => true,
-        Error::Unreadable { .. } | Error::Invalid(_) => false,
+        Error::Unreadable { .. } | Error::Invalid(_) | Error::Lost(_) => false,
     }
 }

@@ -71,10 +71,14 @@ fn decision_of(error: Error) -> Result<Decision, JobError> {
 impl StrictJob {
     /// Returns the key's request for approval, if it has a summary. A failure only costs a dry run.
     pub(super) async fn summarized_request(&self, key: &str) -> Option<Operation> {
+        self.request_of(key).await.filter(|operation| operation.summary.is_some())
+    }
+
+    /// Returns the key's request for approval.
+    pub(super) async fn request_of(&self, key: &str) -> Option<Operation> {
         let filter =
             OperationFilter { key: Some(IdempotencyKey::from_text(key).ok()?), ..OperationFilter::default() };
-        let operation = self.taken.client().api().operations(&filter).await.ok()?.body.items.pop()?;
-        operation.summary.is_some().then_some(operation)
+        self.taken.client().api().operations(&filter).await.ok()?.body.items.pop()
     }
 
     /// Starts an approved operation by repeating its claim, and returns its statement.

@@ -59,7 +59,9 @@ impl StrictJob {
         }
 
         let mut has_changed = false;
-        for entries in groups.values().flat_map(|entries| entries.chunks(Lookup::MAX_KEYS)) {
+        // An iterator with a closure would keep the compiler from proving that the future is `Send`.
+        let lookups: Vec<_> = groups.values().flat_map(|entries| entries.chunks(Lookup::MAX_KEYS)).collect();
+        for entries in lookups {
             let findings = self.findings(entries).await?;
             if !findings.is_empty() {
                 self.record(HistoryEvent::Report(findings)).await?;

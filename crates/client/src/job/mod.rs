@@ -17,24 +17,34 @@
 //! ```
 mod advice;
 mod approval;
+mod builder;
 mod history;
 mod lookup;
 mod probes;
 mod route;
 mod routing;
+mod step_reads;
+#[cfg(feature = "reqwest")]
+mod worker;
 mod write;
 
+pub use builder::JobBuilder;
 pub use history::{Resumed, describe};
+#[cfg(feature = "reqwest")]
+pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
 
-use crate::{Call, Client, Error, Exchange, KeepAlive, Lost, SendError, TakenAssignment};
+use crate::{
+    Call, Client, Error, ErrorKind, Exchange, KeepAlive, Lost, SendError, TakenAssignment,
+    reads::{Rejection, TaskReads},
+};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Reason, RunId,
     api::{
-        AssignedJob, BeginStep, EndStep, HistoryEvent, HistoryOutcome, HistoryUpdate, Json, ResolveStep,
-        TakeAssignment, UpdateHistory,
+        AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryEvent, HistoryOutcome, HistoryUpdate, Json,
+        ResolveStep, TakeAssignment, UpdateHistory,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -88,6 +98,38 @@ pub enum JobError {
     ApprovalDenied(String),
 }
 
+impl JobError {
+    /// Returns the kind of this error.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Cluster(error) => error.kind(),
+            Self::Lost(_) => ErrorKind::LeaseLost,
+            Self::Send(SendError::NotSent(_)) => ErrorKind::Unavailable,
+            Self::Send(SendError::NoAnswer(_)) => ErrorKind::OutcomeUnknown,
+            Self::Status(response) if response.status() == 412 => ErrorKind::Stale,
+            Self::Status(response) if write::evidence(response).is_none() => ErrorKind::OutcomeUnknown,
+            Self::Status(_)
+            | Self::AlreadyWritten(_)
+            | Self::Unconfirmed(_)
+            | Self::ApprovalPending(_)
+            | Self::ApprovalDenied(_) => ErrorKind::Other,
+        }
+    }
+
+    /// Returns the IDs of the resources that a guard's 412 or 428 names, such as `shop/products/7`.
+    ///
+    /// Read each at its own URL, and then decide again. The list is empty for any other error.
+    #[must_use]
+    pub fn resources_to_read(&self) -> Vec<String> {
+        if let Self::Status(response) = self {
+            Rejection::parse(response.body()).resources
+        } else {
+            Vec::new()
+        }
+    }
+}
+
 fn invalid(error: impl fmt::Display) -> JobError {
     Error::Invalid(error.to_string()).into()
 }
@@ -108,6 +150,7 @@ pub struct StrictJob {
     sent_parts: Mutex<BTreeMap<String, Vec<route::Part>>>,
     /// The steps that this attempt is running, or that have returned.
     called: Mutex<BTreeSet<Reason>>,
+    reads: step_reads::JobReads,
 }
 
 impl Client {
@@ -183,9 +226,11 @@ impl Client {
             probes: Mutex::default(),
             sent_parts: Mutex::default(),
             called: Mutex::default(),
+            reads: step_reads::JobReads::default(),
         };
         if attempt > 1 {
-            job.settle().await?;
+            // A `begin` clears the mark of a stale step, so it is read here.
+            job.settle().await?.history.iter().for_each(|entry| job.reads.note_end(entry));
         }
         Ok(job)
     }
@@ -246,8 +291,7 @@ impl StrictJob {
         arguments: &impl Serialize,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let result = self.run_step(call_of(name, None, arguments)?, function).await?;
-        result.ok_or_else(|| invalid("the cluster returned no entry for the step").into())
+        self.run_step(call_of(name, None, arguments)?, None, function).await.and_then(require_entry)
     }
 
     /// Like [`Self::step`], for a function that is safe to run again, such as one that reads an object and drafts a change.
@@ -262,10 +306,11 @@ impl StrictJob {
         arguments: &impl Serialize,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let begin = BeginStep { rerunnable: self.has_level_12(), ..call_of(name, None, arguments)? };
-        self.run_step(begin, function)
-            .await?
-            .ok_or_else(|| invalid("the cluster returned no entry for the step").into())
+        self.run_step(self.rerunnable_call(name, arguments)?, None, function).await.and_then(require_entry)
+    }
+
+    fn rerunnable_call(&self, name: &str, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
+        Ok(BeginStep { rerunnable: self.has_level_12(), ..call_of(name, None, arguments)? })
     }
 
     /// Runs a step that undoes the step `original`, after which both can run again under new keys. Returns `None`
@@ -280,27 +325,32 @@ impl StrictJob {
         arguments: &impl Serialize,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        self.run_step(call_of(name, Some(original), arguments)?, function).await
+        self.run_step(call_of(name, Some(original), arguments)?, None, function).await
     }
 
     async fn run_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
         &self,
         begin: BeginStep,
+        task: Option<TaskReads>,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let step = begin.step.clone();
-        let HistoryUpdate { entry, result, .. } = self.begin_step(begin).await?;
+        let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
+        let HistoryUpdate { entry, result, read_positions, .. } = self.begin_step(begin).await?;
         let Some(entry) = entry else {
             tracing::debug!(%step, "the step has nothing to undo");
             return Ok(None);
         };
         if let Some(result) = result {
             tracing::debug!(%step, "the step is replayed");
+            if let Some(task) = task.as_ref().filter(|_| step_reads::can_be_draft(&result)) {
+                self.reads.note_replay(task, &entry, is_rerunnable, read_positions.as_deref());
+            }
             return Ok(Some(serde_json::from_str(&result).map_err(invalid)?));
         }
 
         tracing::debug!(%step, outcome = ?entry.outcome, "the step runs");
-        let mut write = JobWrite::of_step(self, step.clone(), entry);
+        let reads = task.as_ref().map(|task| task.begin_step(self.reads.is_redone(&entry, is_rerunnable)));
+        let mut write = JobWrite::of_step(self, step.clone(), entry, task.clone());
         let result = function(&mut write).await.and_then(|value| {
             // The first attempt gets the result as later ones will, so a value that cannot be replayed fails now.
             let text = serde_json::to_string(&value).map_err(invalid)?;
@@ -312,11 +362,19 @@ impl StrictJob {
             Ok((value, text)) => (Ok(value), Some(text)),
             Err(error) => (Err(error), None),
         };
-        let ended = self.end_step(step.clone(), write, text).await;
+        let draft = reads.filter(|_| text.as_deref().is_some_and(step_reads::can_be_draft));
+        let is_draft = draft.is_some();
+        let positions =
+            draft.filter(|_| self.has_label("step_positions")).and_then(|it| step_reads::stored(&it));
+
+        let ended = self.end_step(step.clone(), write, text, positions.clone()).await;
+        if let (Ok(entry), true) = (&ended, is_draft) {
+            self.reads.note_result(entry, is_rerunnable, positions.as_deref());
+        }
         if matches!(ended, Err(JobError::Cluster(_) | JobError::Send(_))) {
             self.interrupt(&step).await;
         }
-        value.and_then(|value| ended.map(|()| Some(value)).map_err(E::from))
+        value.and_then(|value| ended.map(|_| Some(value)).map_err(E::from))
     }
 
     fn check_result(&self, text: &str) -> Result<(), JobError> {
@@ -369,7 +427,8 @@ impl StrictJob {
         step: Reason,
         mut write: JobWrite<'_>,
         mut result: Option<String>,
-    ) -> Result<(), JobError> {
+        read_positions: Option<String>,
+    ) -> Result<HistoryEntry, JobError> {
         write.note_failure().await;
 
         // The function may have ignored an error, or have seen the effect of a write whose response was lost.
@@ -383,15 +442,15 @@ impl StrictJob {
         }
 
         let stale = write.stale.filter(|_| result.is_none() && self.has_level_12());
-        let update = self
-            .record(HistoryEvent::End(EndStep { stale, ..EndStep::new(step.clone(), result, write.finding) }))
-            .await?;
+        let read_positions = read_positions.filter(|_| result.is_some());
+        let end = EndStep { stale, read_positions, ..EndStep::new(step.clone(), result, write.finding) };
+        let update = self.record(HistoryEvent::End(end)).await?;
         self.warn_of_stale_steps(&update);
 
-        let is_finished = update.entry.is_some_and(|it| it.is_finished);
-        tracing::debug!(%step, is_finished, "the step has ended");
-        if is_finished {
-            return Ok(());
+        let finished = update.entry.inspect(|entry| self.reads.note_end(entry)).filter(|it| it.is_finished);
+        tracing::debug!(%step, is_finished = finished.is_some(), "the step has ended");
+        if let Some(entry) = finished {
+            return Ok(entry);
         }
         self.called().remove(&step);
         Err(JobError::Unconfirmed(step.to_string()))
@@ -473,6 +532,11 @@ impl StrictJob {
             result => Ok(result?),
         }
     }
+}
+
+/// Only an undoing step can be without an entry.
+fn require_entry<T, E: From<JobError>>(result: Option<T>) -> Result<T, E> {
+    result.ok_or_else(|| invalid("the cluster returned no entry for the step").into())
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {

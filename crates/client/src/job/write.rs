@@ -8,7 +8,10 @@ use super::{
     routing::{ResendCheck, is_missing},
     sha256_hex,
 };
-use crate::{Error, OperationFilter, SendError, fresh_key};
+use crate::{
+    Error, OperationFilter, SendError, fresh_key,
+    reads::{Location, Rejection, TaskReads, WriteReads},
+};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
@@ -50,6 +53,10 @@ pub struct JobWrite<'a> {
     requests_approval: bool,
     /// The missing writes of earlier attempts that have the name of this resumed one, until its first request.
     missing: Vec<HistoryEntry>,
+    /// The reads of the step, if its job remembers any.
+    task: Option<TaskReads>,
+    /// The read positions of the write that is being sent.
+    positions: Option<WriteReads>,
 }
 
 /// The members of an error that describe the record of a key.
@@ -64,7 +71,7 @@ pub(super) fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'
 }
 
 /// Returns what a response proves about its key, or `None` if the outcome is unknown.
-fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
+pub(super) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
     use ErrorCode::{AnswerTooLarge, FingerprintConflict, KeyRetired, OperationInProgress, OutcomeUnknown};
 
     if is_success(response) {
@@ -133,8 +140,13 @@ fn stale_condition(request: &Request<Bytes>, response: &Response<Bytes>) -> Opti
 }
 
 impl<'a> JobWrite<'a> {
-    pub(super) fn of_step(job: &'a StrictJob, step: Reason, entry: HistoryEntry) -> Self {
-        Self::new(job, SendWrite { step: Some(step), ..SendWrite::default() }, entry)
+    pub(super) fn of_step(
+        job: &'a StrictJob,
+        step: Reason,
+        entry: HistoryEntry,
+        task: Option<TaskReads>,
+    ) -> Self {
+        Self { task, ..Self::new(job, SendWrite { step: Some(step), ..SendWrite::default() }, entry) }
     }
 
     pub(super) fn resumed(job: &'a StrictJob, name: Reason, history: &[HistoryEntry]) -> Self {
@@ -160,6 +172,8 @@ impl<'a> JobWrite<'a> {
             approval_wait: Duration::ZERO,
             requests_approval: true,
             missing: Vec::new(),
+            task: None,
+            positions: None,
         }
     }
 
@@ -188,7 +202,9 @@ impl<'a> JobWrite<'a> {
         let (scheme, host) = origin.ok_or_else(|| invalid("the request needs an absolute URL"))?;
 
         let target = format!("{} {scheme}://{host}{}", request.method(), uri.path());
-        self.send(&request, Some(target)).await
+        let location = Location::new(scheme.as_str(), uri.host().unwrap_or(host), uri.port_u16(), uri.path());
+        self.positions = self.task.as_ref().map(|task| task.begin_write(location, request.headers()));
+        self.dispatch(&request, Some(target)).await
     }
 
     /// Sends the write to the gateway, with its key and the run's credential.
@@ -196,10 +212,11 @@ impl<'a> JobWrite<'a> {
     /// # Errors
     /// As for [`Self::to_guard`].
     pub async fn to_gateway(&mut self, request: Request<Bytes>) -> Result<Response<Bytes>, JobError> {
-        self.send(&request, None).await
+        self.positions = None;
+        self.dispatch(&request, None).await
     }
 
-    async fn send(
+    async fn dispatch(
         &mut self,
         request: &Request<Bytes>,
         target: Option<String>,
@@ -349,7 +366,40 @@ impl<'a> JobWrite<'a> {
         result
     }
 
+    /// Sends the write, and again if the guard asks for read positions that it lacked.
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
+        let mut request = request.clone();
+        loop {
+            if let Some(positions) = &self.positions {
+                positions.set_header(request.headers_mut());
+            }
+            let result = self.exchange_once(&request).await;
+            let response = match &result {
+                Ok(response) => response,
+                Err(JobError::Status(response)) => response.as_ref(),
+                Err(_) => return result,
+            };
+
+            if Box::pin(self.has_unbound_approval(response)).await {
+                return result;
+            }
+            let Some(positions) = &mut self.positions else { return result };
+            if !positions.receive(response.status(), response.headers(), response.body()) {
+                return result;
+            }
+        }
+    }
+
+    /// Returns whether the write has asked for approval without positions before. With them, it would ask again.
+    async fn has_unbound_approval(&self, response: &Response<Bytes>) -> bool {
+        let may_have_asked =
+            self.entry.sends > 1 && self.positions.as_ref().is_some_and(WriteReads::withholds);
+        may_have_asked
+            && Rejection::parse(response.body()).error == ErrorCode::ApprovalRequired.as_str()
+            && self.job.request_of(&self.entry.key).await.is_some_and(|it| it.read_positions.is_none())
+    }
+
+    async fn exchange_once(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         self.is_unconfirmed = true;
         self.report().await?;
         let parts = self.job.routing.parts_of(request);

@@ -112,7 +112,7 @@ fn is_transient(error: &Error) -> bool {
         Error::Refused { problem, .. } => problem.status,
         Error::Unreadable { status, .. } => *status,
         Error::Unreachable { .. } | Error::Unknown { .. } => return true,
-        Error::TooLate { .. } | Error::Invalid(_) => return false,
+        Error::TooLate { .. } | Error::Invalid(_) | Error::Lost(_) => return false,
     };
     status == 429 || status >= 500
 }

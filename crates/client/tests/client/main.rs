@@ -12,6 +12,9 @@ mod calls;
 #[cfg(test)]
 mod following;
 #[cfg(test)]
+#[cfg(feature = "reqwest")]
+mod guarded;
+#[cfg(test)]
 mod keeping;
 #[cfg(test)]
 mod long_waits;

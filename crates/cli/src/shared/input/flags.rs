@@ -20,6 +20,8 @@ use std::{
     str::FromStr,
 };
 
+pub use ringfence_client::settings::bare_token as token;
+
 /// Parses the command line. On an error or `--help`, prints the message and returns the exit code.
 pub fn parse<T: FromArgMatches>(definition: Command) -> Result<T, ExitCode> {
     let arguments: Vec<OsString> = env::args_os().collect();
@@ -111,15 +113,6 @@ fn without_mode<T: FromStr<Err = ResourceError>>(text: &str) -> Result<T, String
 /// Normalizes the spelling of a fixed choice, such as `Awaiting-Approval`.
 pub(crate) fn keyword(text: &str) -> String {
     text.trim().to_ascii_lowercase().replace('-', "_").replace("cancelled", "canceled")
-}
-
-/// Removes the quotes that an environment file leaves around a token, and a copied `Bearer` prefix.
-pub fn token(text: &str) -> &str {
-    let text = text.trim().trim_start_matches("Bearer ");
-    // The operator's token is free-form, so quotes may be part of it.
-    Some(text.trim_matches(['"', '\'']))
-        .filter(|bare| bare.starts_with("rft_") || bare.starts_with("eyJ"))
-        .unwrap_or(text)
 }
 
 fn trimmed<T: FromStr>(text: &str) -> Result<T, T::Err> {

@@ -1,4 +1,6 @@
 //! Runs the commands of the job scenarios with the Rust client. The README describes them.
+mod rust_agent;
+
 use bytes::Bytes;
 use http::{HeaderName, Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -271,5 +273,13 @@ async fn main() {
         .with_ansi(false)
         .with_writer(io::stderr)
         .init();
-    Driver::default().serve(None).await.ok();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match &arguments[..] {
+        [mode, scope] if mode == "lease" => rust_agent::under_lease(scope).await.expect("the agent works"),
+        [mode, id] if mode == "job" => {
+            let error = rust_agent::in_job(id).await.expect_err("every attempt fails");
+            tracing::warn!("{error:#}");
+        }
+        _ => drop(Driver::default().serve(None).await),
+    }
 }

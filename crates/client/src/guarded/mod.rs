@@ -1,0 +1,229 @@
+//! The HTTP client for guarded services.
+mod middleware;
+
+use crate::{
+    Error, ErrorKind, LeaseView, SendError, fresh_key,
+    reads::{RunReads, TaskReads},
+};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use middleware::{Authorize, Identify, Resources, WriteKey};
+use reqwest::{IntoUrl, Method, ResponseBuilderExt, StatusCode, Url, redirect};
+use reqwest_middleware::{ClientWithMiddleware, Middleware, RequestBuilder};
+use std::{fmt, iter::successors, sync::Arc};
+
+/// An HTTP client for guarded services, for one task. [`RunLease::http`](crate::RunLease::http) returns it.
+///
+/// It gives each write the lease's latest grant and an idempotency key, and does not send it once the lease is lost. It
+/// follows no redirect.
+///
+/// # Remembered reads
+///
+/// A write gets 412 if someone else has changed one of its rows since the run first read from that service. Then read
+/// each of [`resources_to_read`] at its own URL, and decide again:
+///
+/// ```no_run
+/// # use ringfence_client::{RunLease, reqwest::{self, StatusCode}};
+/// # async fn example(lease: RunLease, url: &str) -> anyhow::Result<()> {
+/// let mut http = lease.http(reqwest::Client::builder())?;
+/// loop {
+///     let cents: u32 = http.get(url).send().await?.error_for_status()?.json().await?;
+///     let response = http.put(url).json(&(cents - cents / 10)).send().await?;
+///     if response.status() != StatusCode::PRECONDITION_FAILED {
+///         break;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// An old body passes if you send it again after such a read. So can data from another client or from before the run.
+/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is.
+///
+/// # Several tasks
+///
+/// One task's new read must not excuse another's stale write, so it counts only for the handle that got the 412. That is
+/// why the methods take `&mut self`. Give each task, and each branch of a `join!`, a clone: it shares the connections and
+/// the run's oldest read, but counts as someone else.
+///
+/// ```compile_fail,E0499
+/// async fn edit(http: &mut ringfence_client::Http) {}
+///
+/// async fn example(mut http: ringfence_client::Http) {
+///     tokio::join!(edit(&mut http), edit(&mut http));
+/// }
+/// ```
+///
+/// # Errors and retries
+///
+/// Pass a request's error to [`ErrorKind::of`]. A write that fails with [`ErrorKind::OutcomeUnknown`], or gets a 5xx
+/// status, may have taken effect. To retry it with the same key, add a [middleware](Self::with), send a copy from
+/// [`RequestBuilder::try_clone`], or set `Idempotency-Key` yourself.
+///
+/// # Cancel safety
+///
+/// If the future of a write is dropped, the write may still take effect.
+pub struct Http {
+    client: reqwest::Client,
+    middleware: Vec<Arc<dyn Middleware>>,
+    /// `None` in a job, whose writes go through its steps.
+    lease: Option<LeaseView>,
+    reads: TaskReads,
+}
+
+impl Http {
+    pub(crate) fn new(
+        builder: reqwest::ClientBuilder,
+        lease: Option<LeaseView>,
+        run: &RunReads,
+    ) -> Result<Self, Error> {
+        let client = builder.redirect(redirect::Policy::none()).build();
+        let client = client.map_err(|error| Error::Invalid(describe(&error)))?;
+        Ok(Self { client, middleware: Vec::new(), lease, reads: run.new_task() })
+    }
+
+    /// Adds a middleware, such as that of `reqwest-retry`.
+    ///
+    /// Every try that it makes has the same idempotency key, and the grant that is then the latest.
+    #[must_use]
+    pub fn with(mut self, middleware: impl Middleware) -> Self {
+        self.middleware.push(Arc::new(middleware));
+        self
+    }
+
+    /// Starts a request. Every method except GET, HEAD and OPTIONS counts as a write.
+    pub fn request(&mut self, method: Method, url: impl IntoUrl) -> RequestBuilder {
+        let mut stack: Vec<Arc<dyn Middleware>> = vec![Arc::new(Identify)];
+        stack.extend(self.middleware.iter().cloned());
+        stack.push(Arc::new(Authorize { lease: self.lease.clone(), reads: self.reads.clone() }));
+
+        let client = ClientWithMiddleware::new(self.client.clone(), stack);
+        client.request(method, url).with_extension(WriteKey(fresh_key()))
+    }
+
+    /// Starts a GET request.
+    pub fn get(&mut self, url: impl IntoUrl) -> RequestBuilder {
+        self.request(Method::GET, url)
+    }
+
+    /// Starts a POST request.
+    pub fn post(&mut self, url: impl IntoUrl) -> RequestBuilder {
+        self.request(Method::POST, url)
+    }
+
+    /// Starts a PUT request.
+    pub fn put(&mut self, url: impl IntoUrl) -> RequestBuilder {
+        self.request(Method::PUT, url)
+    }
+
+    /// Starts a PATCH request.
+    pub fn patch(&mut self, url: impl IntoUrl) -> RequestBuilder {
+        self.request(Method::PATCH, url)
+    }
+
+    /// Starts a DELETE request.
+    pub fn delete(&mut self, url: impl IntoUrl) -> RequestBuilder {
+        self.request(Method::DELETE, url)
+    }
+
+    pub(crate) const fn inner(&self) -> &reqwest::Client {
+        &self.client
+    }
+
+    pub(crate) const fn reads(&self) -> &TaskReads {
+        &self.reads
+    }
+}
+
+impl Clone for Http {
+    /// Returns a handle for another task. See [Several tasks](Http#several-tasks).
+    fn clone(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            middleware: self.middleware.clone(),
+            lease: self.lease.clone(),
+            reads: self.reads.run().new_task(),
+        }
+    }
+}
+
+impl fmt::Debug for Http {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Http").field("lease", &self.lease.as_ref().map(LeaseView::id)).finish_non_exhaustive()
+    }
+}
+
+/// Returns the IDs of the resources that a guard's 412 or 428 names, such as `shop/products/7`.
+///
+/// Read each at its own URL with the same [`Http`], and then decide again. The list is empty for any other response.
+///
+/// ```no_run
+/// # use ringfence_client::{Http, reqwest::Response, resources_to_read};
+/// # async fn example(mut http: Http, response: Response) -> anyhow::Result<()> {
+/// for resource in resources_to_read(&response) {
+///     let url = resource.replace("shop/", "https://shop.example/");
+///     println!("it is now {}", http.get(url).send().await?.text().await?);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[must_use]
+pub fn resources_to_read(response: &reqwest::Response) -> &[String] {
+    response.extensions().get::<Resources>().map(|it| it.0.as_slice()).unwrap_or_default()
+}
+
+/// Returns the kind of an error of reqwest.
+pub(crate) fn kind_of(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
+    // Both variants are transparent, so `source` would skip the error inside.
+    let error = match error.downcast_ref::<reqwest_middleware::Error>() {
+        Some(reqwest_middleware::Error::Middleware(inner)) => return Some(ErrorKind::of(&**inner)),
+        Some(reqwest_middleware::Error::Reqwest(inner)) => inner,
+        None => error.downcast_ref::<reqwest::Error>()?,
+    };
+    if error.status() == Some(StatusCode::PRECONDITION_FAILED) {
+        return Some(ErrorKind::Stale);
+    }
+    error.is_connect().then_some(ErrorKind::Unavailable)
+}
+
+/// Formats an error with its causes, which reqwest leaves out.
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    successors(Some(error), |&error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+fn is_unsent(error: &reqwest::Error) -> bool {
+    error.is_connect() || error.is_builder()
+}
+
+/// Sends one request of a job.
+pub(crate) async fn exchange(
+    client: reqwest::Client,
+    request: http::Request<Bytes>,
+) -> Result<http::Response<Bytes>, SendError> {
+    let send = async { whole(client.execute(request.try_into()?).await?).await };
+    send.await.map_err(|error| {
+        if is_unsent(&error) {
+            SendError::NotSent(describe(&error))
+        } else {
+            SendError::NoAnswer(describe(&error))
+        }
+    })
+}
+
+pub(crate) async fn buffered(request: reqwest::Request) -> reqwest::Result<http::Request<Bytes>> {
+    let (head, body) = http::Request::<reqwest::Body>::try_from(request)?.into_parts();
+    Ok(http::Request::from_parts(head, body.collect().await?.to_bytes()))
+}
+
+async fn whole(response: reqwest::Response) -> reqwest::Result<http::Response<Bytes>> {
+    let (head, body) = http::Response::<reqwest::Body>::from(response).into_parts();
+    Ok(http::Response::from_parts(head, body.collect().await?.to_bytes()))
+}
+
+pub(crate) fn response_of(mut response: http::Response<Bytes>, url: Url) -> reqwest::Response {
+    // Only a builder can make the extension from which reqwest takes the URL.
+    if let Ok(with_url) = http::Response::builder().url(url).body(()) {
+        response.extensions_mut().extend(with_url.into_parts().0.extensions);
+    }
+    response.into()
+}

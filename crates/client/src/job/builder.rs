@@ -1,0 +1,82 @@
+//! The assignment of a job whose scopes are given as text.
+use crate::{Client, Error, WriteSet, wait::millis, write_set::parse};
+use futures_util::future::BoxFuture;
+use ringfence_protocol::{RunId, api::CreateAssignment};
+use std::time::Duration;
+
+impl Client {
+    /// Prepares a job. Await the builder to reserve its write set, and pass the ID to a worker.
+    ///
+    /// The name identifies the job, so assigning it again returns the same ID. The ID is not a credential.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(client: ringfence_client::Client) -> Result<(), ringfence_client::Error> {
+    /// let id = client.new_job("spring-sale-7", "shop/products/7").wait(Duration::from_hours(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn new_job(&self, name: &str, write_set: impl Into<WriteSet>) -> JobBuilder {
+        JobBuilder {
+            client: self.clone(),
+            name: name.to_owned(),
+            write_set: write_set.into(),
+            workers: Vec::new(),
+            wait: None,
+            lifetime: None,
+        }
+    }
+}
+
+/// A job that is assigned when it is awaited. [`Client::new_job`] returns it.
+///
+/// See [`Client::assign_job`] for its errors and cancel safety.
+#[derive(Debug)]
+#[must_use = "the job is not assigned until it is awaited"]
+pub struct JobBuilder {
+    client: Client,
+    name: String,
+    write_set: WriteSet,
+    workers: Vec<String>,
+    wait: Option<Duration>,
+    lifetime: Option<Duration>,
+}
+
+impl JobBuilder {
+    /// Sets how long to wait for the write set, up to 30 days. Default: no wait.
+    pub const fn wait(mut self, wait: Duration) -> Self {
+        self.wait = Some(wait);
+        self
+    }
+
+    /// Sets the time for all of the job's attempts, counted from its reservation. Default: a day.
+    ///
+    /// [`Api::extend_run`](crate::Api::extend_run) extends it.
+    pub const fn lifetime(mut self, lifetime: Duration) -> Self {
+        self.lifetime = Some(lifetime);
+        self
+    }
+
+    /// Lets the orchestrator tokens of this name take the job, besides the caller's. A final `*` matches any rest.
+    pub fn worker(mut self, name: impl Into<String>) -> Self {
+        self.workers.push(name.into());
+        self
+    }
+
+    async fn assign(self) -> Result<RunId, Error> {
+        let (write_set, pool) = self.write_set.entries()?;
+        let mut request = CreateAssignment::new(parse("job name", &self.name)?, write_set);
+        (request.pool, request.workers) = (pool, self.workers);
+        (request.wait_ms, request.lifetime_ms) = (self.wait.map(millis), self.lifetime.map(millis));
+        Ok(self.client.assign_job(&request).await?.body.id)
+    }
+}
+
+impl IntoFuture for JobBuilder {
+    type Output = Result<RunId, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.assign())
+    }
+}

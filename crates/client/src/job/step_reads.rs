@@ -1,0 +1,102 @@
+//! Stores read positions with a step's result, so that its replay does not pass for a fresh read.
+use crate::reads::{Saved, StepReads, TaskReads};
+use ringfence_protocol::{
+    Reason,
+    api::{HistoryEntry, HistoryOutcome},
+};
+use serde::Deserialize;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+const MAX_BYTES: usize = 16 << 10;
+
+/// Returns whether a write can be built on this result. The second text is TypeScript's empty result.
+pub(super) fn can_be_draft(result: &str) -> bool {
+    !matches!(result, "null" | r#"{"$ringfence":"undefined","value":null}"#)
+}
+
+/// Returns as many of a result's positions as fit. A result without any counts as stale.
+pub(super) fn stored(reads: &StepReads) -> Option<String> {
+    let texts = reads.save().map(|saved| serde_json::json!({ "reads": saved }).to_string());
+    texts.into_iter().find(|text| text.len() <= MAX_BYTES)
+}
+
+/// Returns a result's headers, or `None` if its worker has stored none that this one knows.
+fn saved_in(stored: Option<&str>) -> Option<Saved> {
+    #[derive(Deserialize)]
+    struct Stored {
+        reads: Saved,
+    }
+    serde_json::from_str::<Stored>(stored?).ok().map(|stored| stored.reads)
+}
+
+/// The facts about an attempt's steps that decide whether a step's reads renew their resources.
+#[derive(Debug, Default)]
+pub(super) struct JobReads(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The numbers of the steps that have ended with a 412.
+    stale: BTreeMap<Option<Reason>, u64>,
+    has_fixed_draft: bool,
+}
+
+impl JobReads {
+    /// Returns whether a step runs again because of a 412.
+    ///
+    /// A retry of the job has not seen that 412. Without this, an earlier step's replay would make it recur.
+    pub(super) fn is_redone(&self, entry: &HistoryEntry, is_rerunnable: bool) -> bool {
+        let state = self.lock();
+        let was_reset = is_rerunnable && state.stale.values().any(|stale| entry.number < *stale);
+        // A draft that cannot run again may still be the basis of the write.
+        (was_reset || state.stale.contains_key(&entry.name)) && !state.has_fixed_draft
+    }
+
+    pub(super) fn note_end(&self, entry: &HistoryEntry) {
+        let mut state = self.lock();
+        state.stale.remove(&entry.name);
+        if entry.is_stale {
+            state.stale.insert(entry.name.clone(), entry.number);
+        }
+    }
+
+    pub(super) fn note_result(&self, entry: &HistoryEntry, is_rerunnable: bool, stored: Option<&str>) {
+        let may_have_read = saved_in(stored).is_none_or(|saved| !saved.is_empty());
+        let is_unwritten = matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost);
+        self.lock().has_fixed_draft |= may_have_read && is_unwritten && !is_rerunnable;
+    }
+
+    pub(super) fn note_replay(
+        &self,
+        task: &TaskReads,
+        entry: &HistoryEntry,
+        is_rerunnable: bool,
+        stored: Option<&str>,
+    ) {
+        self.note_result(entry, is_rerunnable, stored);
+        task.restore(saved_in(stored).as_ref());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_positions_match_the_vectors() {
+        for case in crate::reads::tests::cases_with("stored") {
+            assert_eq!(
+                serde_json::json!(saved_in(case["stored"].as_str())),
+                case["saved"],
+                "{}",
+                case["name"]
+            );
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! A worker whose requests go through reqwest.
+use super::{JobError, JobWrite, StrictJob, call_of, invalid, require_entry};
+use crate::{Client, Http, TakenAssignment, guarded, reads::RunReads, wait::millis};
+use futures_util::future::BoxFuture;
+use reqwest_middleware::RequestBuilder;
+use ringfence_protocol::{
+    ApprovalId, RunId,
+    api::{BeginStep, TakeAssignment},
+};
+use serde::{Serialize, de::DeserializeOwned};
+use std::{mem, sync::Arc, time::Duration};
+use tokio_util::task::TaskTracker;
+
+/// Long enough for the lease of a crashed worker to expire.
+const DEFAULT_WAIT: Duration = Duration::from_mins(1);
+
+impl Client {
+    /// Prepares to take a job from [`new_job`](Self::new_job). Pass a closure to [`WorkerBuilder::with`], or await the
+    /// builder for the job as a value.
+    ///
+    /// `http` sends the job's reads and writes, and the lookups with which it asks services about earlier writes. So
+    /// put a service's credential in its default headers. Its redirects and retries are turned off, because the job
+    /// must know what became of each request.
+    ///
+    /// ```no_run
+    /// # use ringfence_client::{Client, RunId, job::JobError, reqwest};
+    /// # async fn example(client: Client, id: RunId) -> anyhow::Result<()> {
+    /// let url = "https://shop.example/products/7/stock";
+    /// let worker = client.work_on(id, reqwest::Client::builder());
+    /// worker
+    ///     .with(async |job| {
+    ///         job.step("reserve", &url, async |write, http| {
+    ///             let stock: u32 = http.get(url).send().await?.error_for_status()?.json().await?;
+    ///             match write.send(http.put(url).json(&(stock - 1))).await {
+    ///                 Ok(_) | Err(JobError::AlreadyWritten(_)) => anyhow::Ok(()),
+    ///                 Err(error) => Err(error.into()),
+    ///             }
+    ///         })
+    ///         .await
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    pub fn work_on(&self, id: RunId, http: reqwest::ClientBuilder) -> WorkerBuilder {
+        let terms = TakeAssignment::default();
+        WorkerBuilder { client: self.clone(), id, http, terms, wait: DEFAULT_WAIT, routing: None }
+    }
+}
+
+/// A job that is taken when it is awaited. [`Client::work_on`] returns it.
+///
+/// See [`Client::take_job`] for its errors.
+///
+/// # Cancel safety
+/// If the future is dropped, the job can be taken again at once.
+#[derive(Debug)]
+#[must_use = "the job is not taken until it is awaited"]
+pub struct WorkerBuilder {
+    client: Client,
+    id: RunId,
+    http: reqwest::ClientBuilder,
+    terms: TakeAssignment,
+    wait: Duration,
+    routing: Option<Vec<String>>,
+}
+
+impl WorkerBuilder {
+    /// Sets how long to wait while another worker holds the job. Default: a minute.
+    pub const fn wait(mut self, wait: Duration) -> Self {
+        self.wait = wait;
+        self
+    }
+
+    /// Sets the time after this worker's crash at which another can take over. Default:
+    /// [`DEFAULT_TTL`](crate::DEFAULT_TTL).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.terms.ttl_ms = Some(millis(ttl));
+        self
+    }
+
+    /// Lists the names that select a service's database. See [`Client::take_job_with_routing`].
+    pub fn routing(mut self, names: &[&str]) -> Self {
+        self.routing = Some(names.iter().map(|&name| name.to_owned()).collect());
+        self
+    }
+
+    /// Takes the job, calls `work` with it, and finishes it. After an error, it frees the job for the next worker
+    /// before it returns.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, of [`Client::take_job`] or of [`Job::finish`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job is left to the next worker in the background.
+    pub async fn with<T, E: From<JobError>>(
+        mut self,
+        work: impl AsyncFnOnce(&mut Job) -> Result<T, E>,
+    ) -> Result<T, E> {
+        // The attempt's tasks get a tracker of their own, because the client's also has those of other jobs.
+        let tasks = TaskTracker::new();
+        let working = tasks.token();
+        tasks.close();
+        let of_client = mem::replace(&mut self.client.tasks, tasks.clone());
+        let settled = of_client.spawn(async move { tasks.wait().await });
+
+        let result = self.attempt(work).await;
+        drop(working);
+        settled.await.ok();
+        result
+    }
+
+    async fn attempt<T, E: From<JobError>>(
+        self,
+        work: impl AsyncFnOnce(&mut Job) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut job = self.into_future().await?;
+        // A clone in another task would otherwise keep the job.
+        let value = work(&mut job).await.inspect_err(|_| job.strict.taken.give_up())?;
+        job.finish().await?;
+        Ok(value)
+    }
+
+    async fn take(self) -> Result<Job, JobError> {
+        let http = Http::new(self.http.retry(reqwest::retry::never()), None, &RunReads::default())?;
+        let sender = http.inner().clone();
+        let send = move |request| guarded::exchange(sender.clone(), request);
+
+        let routing: Option<Vec<&str>> =
+            self.routing.as_ref().map(|it| it.iter().map(String::as_str).collect());
+        let strict =
+            self.client.take_strict(self.id, &self.terms, self.wait, routing.as_deref(), send).await?;
+        Ok(Job { strict: Arc::new(strict), http })
+    }
+}
+
+impl IntoFuture for WorkerBuilder {
+    type Output = Result<Job, JobError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.take())
+    }
+}
+
+/// A job that this process holds, with an HTTP client that remembers its reads.
+///
+/// The steps are those of [`StrictJob`]. Their functions also get that client, to read and to build the request for
+/// [`JobWrite::send`]. A step's result is stored with its read positions, so a write that is built on a replayed result
+/// is checked against the reads of the attempt that made it.
+///
+/// For steps that run side by side, give each task a clone, as with [`Http`]. Dropping all of them leaves the job to the
+/// next worker.
+#[derive(Debug, Clone)]
+#[must_use = "the job is not finished unless `finish` is called"]
+pub struct Job {
+    strict: Arc<StrictJob>,
+    http: Http,
+}
+
+impl Job {
+    /// Returns the worker's lease and run, for a pool's chosen member and to notice a loss.
+    pub fn lease(&self) -> &TakenAssignment {
+        self.strict.lease()
+    }
+
+    /// Returns the client for reads outside a step. It refuses to send a write.
+    pub const fn http(&mut self) -> &mut Http {
+        &mut self.http
+    }
+
+    /// Runs a function that may make one write, unless an attempt has finished this step. Then it returns that result.
+    ///
+    /// # Errors
+    /// See [`StrictJob::step`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, only a later attempt can finish the job.
+    pub async fn step<T: Serialize + DeserializeOwned, E: From<JobError>>(
+        &mut self,
+        name: &str,
+        arguments: &impl Serialize,
+        function: impl AsyncFnOnce(&mut JobWrite<'_>, &mut Http) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.run_step(call_of(name, None, arguments)?, function).await.and_then(require_entry)
+    }
+
+    /// Like [`Self::step`], for a function that is safe to run again. See [`StrictJob::rerunnable_step`].
+    ///
+    /// # Errors
+    /// See [`StrictJob::step`].
+    pub async fn rerunnable_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
+        &mut self,
+        name: &str,
+        arguments: &impl Serialize,
+        function: impl AsyncFnOnce(&mut JobWrite<'_>, &mut Http) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let begin = self.strict.rerunnable_call(name, arguments)?;
+        self.run_step(begin, function).await.and_then(require_entry)
+    }
+
+    /// Like [`Self::step`], for a step that undoes the step `original`. Returns `None` without running if that has had
+    /// no effect.
+    ///
+    /// # Errors
+    /// See [`StrictJob::undo`].
+    pub async fn undo<T: Serialize + DeserializeOwned, E: From<JobError>>(
+        &mut self,
+        name: &str,
+        original: &str,
+        arguments: &impl Serialize,
+        function: impl AsyncFnOnce(&mut JobWrite<'_>, &mut Http) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        self.run_step(call_of(name, Some(original), arguments)?, function).await
+    }
+
+    async fn run_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
+        &mut self,
+        begin: BeginStep,
+        function: impl AsyncFnOnce(&mut JobWrite<'_>, &mut Http) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let Self { strict, http } = self;
+        let task = http.reads().clone();
+        strict.run_step(begin, Some(task), async move |write| function(write, http).await).await
+    }
+
+    /// Checks that the guarded services still have the job's writes, and finishes it.
+    ///
+    /// # Errors
+    /// Fails, and leaves the job to the next worker, if a clone still exists. See also [`StrictJob::finish`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job is either finished or left to the next worker.
+    pub async fn finish(self) -> Result<(), JobError> {
+        self.into_last()?.finish().await
+    }
+
+    /// Frees the job's write set, and keeps its history. See [`StrictJob::pause_for`] for `approvals`, which can be
+    /// empty.
+    ///
+    /// # Errors
+    /// See [`Self::finish`].
+    pub async fn pause_for(self, approvals: &[ApprovalId]) -> Result<(), JobError> {
+        self.into_last()?.pause_for(approvals).await
+    }
+
+    fn into_last(self) -> Result<StrictJob, JobError> {
+        Arc::try_unwrap(self.strict).map_err(|shared| {
+            shared.taken.give_up();
+            invalid("a clone of the job may still run a step; drop every clone before the job ends")
+        })
+    }
+}
+
+impl JobWrite<'_> {
+    /// Like [`Self::to_guard`], for a request from the step's [`Http`]. A streaming body is buffered.
+    ///
+    /// # Errors
+    /// See [`Self::to_guard`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the write may have taken effect. Send the same request again, or let the step fail.
+    pub async fn send(&mut self, request: RequestBuilder) -> Result<reqwest::Response, JobError> {
+        let request = request.build().map_err(invalid)?;
+        let url = request.url().clone();
+        let request = guarded::buffered(request).await.map_err(invalid)?;
+        Ok(guarded::response_of(self.to_guard(request).await?, url))
+    }
+}

@@ -1,0 +1,103 @@
+//! The kinds of error on which a caller decides what to do next.
+use crate::{Error, Lost, job::JobError};
+use ringfence_protocol::{ErrorCode, Problem, problem::Applied};
+use std::iter::successors;
+
+/// The kind of an error of the client, a lease, a job or a guarded request.
+///
+/// ```no_run
+/// # use ringfence_client::{ErrorKind, RunHandle};
+/// # async fn example(run: RunHandle) -> Result<(), ringfence_client::Error> {
+/// match run.lease("release/prod-eu").await {
+///     Ok(lease) => println!("holding token {}", lease.fence()),
+///     Err(error) if error.kind() == ErrorKind::Conflict => println!("another run is deploying"),
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// Another lease holds part of the write set. Try later, or wait longer.
+    Conflict,
+    /// The lease or its run has ended. Stop, acquire a new lease, and read again.
+    LeaseLost,
+    /// The data has changed since it was read, and nothing was written. Read it again.
+    Stale,
+    /// The request may have taken effect. Retry it only with the same idempotency key.
+    OutcomeUnknown,
+    /// The request had no effect, and can be retried.
+    Unavailable,
+    /// Any other error.
+    Other,
+}
+
+impl ErrorKind {
+    /// Returns the kind of an error, or of the first of its sources that has one.
+    ///
+    /// Use this for the error of a guarded request, and once `?` has converted an error:
+    ///
+    /// ```
+    /// # use ringfence_client::{ErrorKind, Lost};
+    /// let error = anyhow::Error::from(Lost::DeadlinePassed).context("failed to deploy");
+    /// assert_eq!(ErrorKind::of(&*error), ErrorKind::LeaseLost);
+    /// ```
+    #[must_use]
+    pub fn of(error: &(dyn std::error::Error + 'static)) -> Self {
+        successors(Some(error), |&error| error.source()).find_map(Self::of_link).unwrap_or(Self::Other)
+    }
+
+    fn of_link(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
+        #[cfg(feature = "reqwest")]
+        if let Some(kind) = crate::guarded::kind_of(error) {
+            return Some(kind);
+        }
+        if error.is::<Lost>() {
+            return Some(Self::LeaseLost);
+        }
+        let of_job = error.downcast_ref::<JobError>().map(JobError::kind);
+        of_job.or_else(|| error.downcast_ref::<Error>().map(Error::kind))
+    }
+
+    fn of_problem(problem: &Problem) -> Self {
+        use ErrorCode::{
+            AlreadyHeld, Deadlock, Internal, LeaseEnded, OutcomeUncertain, OutcomeUnknown, RunEnded,
+            StaleFence, StaleVersion, WriteSetConflict,
+        };
+
+        let code = problem.error;
+        if problem.applied == Some(Applied::Unknown)
+            || matches!(code, OutcomeUnknown | OutcomeUncertain | Internal)
+        {
+            Self::OutcomeUnknown
+        } else if matches!(code, WriteSetConflict | Deadlock | AlreadyHeld) {
+            Self::Conflict
+        } else if matches!(code, LeaseEnded | RunEnded | StaleFence) {
+            Self::LeaseLost
+        } else if code == StaleVersion {
+            Self::Stale
+        } else if matches!(problem.status, 429 | 503) {
+            Self::Unavailable
+        } else {
+            Self::Other
+        }
+    }
+}
+
+impl Error {
+    /// Returns the kind of this error.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Refused { problem, unanswered: None } => ErrorKind::of_problem(problem),
+            // A rejection says nothing about an earlier attempt that got no response.
+            Self::Refused { unanswered: Some(_), .. } | Self::Unknown { .. } | Self::Unreadable { .. } => {
+                ErrorKind::OutcomeUnknown
+            }
+            Self::Unreachable { .. } | Self::TooLate { .. } => ErrorKind::Unavailable,
+            Self::Lost(_) => ErrorKind::LeaseLost,
+            Self::Invalid(_) => ErrorKind::Other,
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The header `Ringfence-Read-Position`.
+//!
+//! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
+use super::ordered::Ordered;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+};
+
+pub(super) const MAX_DIRECT_READS: usize = 64;
+const MAX_BYTES: usize = 6000;
+/// Beside many open transactions, only a version resolves a conflict, so the latest get extra room.
+const KEPT_VERSIONS: usize = 8;
+const MAX_BYTES_WITH_KEPT_VERSIONS: usize = 8000;
+/// A guard accepts 8,192 bytes, but the same limit of common servers includes the header's name.
+const MAX_JOINED_BYTES: usize = 8160;
+/// Of two epochs, one is foreign to the database, so a third would change nothing.
+const MAX_EPOCHS: usize = 2;
+/// A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write.
+pub(super) const FOREIGN: &str = "00000000000000000000.0000000000000";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct DirectRead {
+    pub(super) position: String,
+    /// The version that the read has seen. A resource that still has it does not conflict.
+    pub(super) version: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct PositionHeader {
+    /// The positions for every resource without a direct read.
+    pub(super) general: Vec<String>,
+    /// The direct reads by resource, oldest first.
+    pub(super) direct: Ordered<DirectRead>,
+    pub(super) writer: Option<String>,
+}
+
+pub(super) fn epoch_of(position: &str) -> &str {
+    position.split_once('.').map_or(position, |(epoch, _)| epoch)
+}
+
+/// Lowers the position of an epoch in `oldest`.
+pub(super) fn keep_oldest(oldest: &mut BTreeMap<String, String>, position: &str) {
+    let known = oldest.entry(epoch_of(position).to_owned()).or_insert_with(|| position.to_owned());
+    if position < known.as_str() {
+        position.clone_into(known);
+    }
+}
+
+fn is_hex(text: &str, length: RangeInclusive<usize>) -> bool {
+    length.contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+fn is_position(text: &str) -> bool {
+    let Some((epoch, rest)) = text.split_once('.') else { return false };
+    let mut parts = rest.split('-');
+    is_hex(epoch, 20..=20)
+        && parts.next().is_some_and(|first| is_hex(first, 13..=13))
+        && parts.enumerate().all(|(index, part)| index < 8 && is_hex(part, 1..=8))
+}
+
+fn is_resource(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.:@+~/-".contains(&byte))
+}
+
+fn is_version(text: &str) -> bool {
+    (1..=19).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+impl PositionHeader {
+    /// Parses a header, and skips its invalid items.
+    pub(super) fn parse(text: &str) -> Self {
+        let mut header = Self::default();
+        let mut versions = BTreeMap::<&str, BTreeSet<(&str, &str)>>::new();
+        for item in text.split(',').map(str::trim) {
+            match item.split_once('=') {
+                None if is_position(item) => header.general.push(item.to_owned()),
+                Some(("writer", id)) if is_hex(id, 32..=32) => header.writer = Some(id.to_owned()),
+                Some((name, position)) if is_position(position) => match name.split_once(';') {
+                    Some((name, version)) if is_version(version) => {
+                        versions.entry(name).or_default().insert((version, position));
+                    }
+                    None if is_resource(name) => {
+                        header.direct.set(name, DirectRead { position: position.to_owned(), version: None });
+                    }
+                    Some(_) | None => {}
+                },
+                Some(_) | None => {}
+            }
+        }
+
+        // Two versions of a resource void each other.
+        for (name, stated) in versions {
+            if let Some(&(version, position)) = stated.first().filter(|_| stated.len() == 1)
+                && header.direct.get(name).is_some_and(|read| read.position == position)
+            {
+                let read = DirectRead { position: position.to_owned(), version: Some(version.to_owned()) };
+                header.direct.set(name, read);
+            }
+        }
+        header
+    }
+
+    pub(super) fn positions(&self) -> impl Iterator<Item = &str> {
+        let direct = self.direct.entries().iter().map(|(_, read)| read.position.as_str());
+        self.general.iter().map(String::as_str).chain(direct)
+    }
+
+    pub(super) fn has_positions(&self) -> bool {
+        self.positions().next().is_some()
+    }
+}
+
+impl fmt::Display for PositionHeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut oldest = BTreeMap::new();
+        self.general.iter().for_each(|position| keep_oldest(&mut oldest, position));
+        let general: Vec<String> = oldest.into_values().take(MAX_EPOCHS).collect();
+        let writer: Vec<String> = self.writer.iter().map(|id| format!("writer={id}")).collect();
+
+        // Each item counts with a comma, of which the last has none. A resource whose read is dropped gets the general
+        // positions, which are older.
+        let mut size: usize = general.iter().chain(&writer).map(|item| item.len() + 1).sum();
+        let (mut reads, mut kept) = (Vec::new(), Vec::new());
+        for (name, read) in self.direct.entries().iter().rev().take(MAX_DIRECT_READS) {
+            let item = format!("{name}={}", read.position);
+            if size + item.len() > MAX_BYTES {
+                break;
+            }
+            size += item.len() + 1;
+            reads.insert(0, item);
+            kept.push((name, read));
+        }
+
+        let mut versions = Vec::new();
+        for (name, read) in kept {
+            let Some(version) = &read.version else { continue };
+            let item = format!("{name};{version}={}", read.position);
+            let limit = if versions.len() < KEPT_VERSIONS { MAX_BYTES_WITH_KEPT_VERSIONS } else { MAX_BYTES };
+            if size + item.len() > limit {
+                break;
+            }
+            size += item.len() + 1;
+            versions.insert(0, item);
+        }
+        f.write_str(&[general, versions, reads, writer].concat().join(","))
+    }
+}
+
+/// Drops the first versions of a program's own header until it fits. A version only excuses a conflict.
+pub(super) fn shorten_joined(text: &str) -> String {
+    if text.len() <= MAX_JOINED_BYTES {
+        return text.to_owned();
+    }
+    let mut seen = BTreeSet::new();
+    let mut items: Vec<&str> = text.split(',').map(str::trim).filter(|item| seen.insert(*item)).collect();
+
+    // Two versions of a resource void each other, so they go together.
+    while items.join(",").len() > MAX_JOINED_BYTES
+        && let Some(name) = items.iter().copied().find_map(versioned_resource)
+    {
+        items.retain(|item| versioned_resource(item) != Some(name));
+    }
+    items.join(",")
+}
+
+fn versioned_resource(item: &str) -> Option<&str> {
+    item.split_once(';').map(|(name, _)| name)
+}

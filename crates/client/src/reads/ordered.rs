@@ -1,0 +1,45 @@
+//! A small map that keeps its order of insertion.
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Ordered<T>(Vec<(String, T)>);
+
+impl<T> Default for Ordered<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T> Ordered<T> {
+    pub(super) fn entries(&self) -> &[(String, T)] {
+        &self.0
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&T> {
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value)
+    }
+
+    /// Sets a value. A name that exists keeps its rank.
+    pub(super) fn set(&mut self, name: &str, value: T) {
+        match self.0.iter_mut().find(|(key, _)| key == name) {
+            Some((_, old)) => *old = value,
+            None => self.0.push((name.to_owned(), value)),
+        }
+    }
+
+    /// Makes a value the latest, and evicts the oldest beyond `limit`.
+    pub(super) fn push(&mut self, name: &str, value: T, limit: usize) {
+        self.0.retain(|(key, _)| key != name);
+        self.0.push((name.to_owned(), value));
+        if self.0.len() > limit {
+            self.0.remove(0);
+        }
+    }
+
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
+        self.0.retain(|(_, value)| keep(value));
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+}

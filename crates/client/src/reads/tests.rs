@@ -1,0 +1,145 @@
+//! The cases of `sdk/vectors/remembered-reads.json`, whose README explains them.
+use super::{header::FOREIGN, *};
+use serde_json::{Value, from_value};
+
+pub(crate) fn cases_with(field: &str) -> Vec<Value> {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../sdk/vectors/remembered-reads.json");
+    let vectors: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    let mut cases = vectors["cases"].as_array().unwrap().clone();
+    cases.retain(|case| case.get(field).is_some());
+    assert!(!cases.is_empty(), "no case has {field}");
+    cases
+}
+
+fn expand(text: &str) -> String {
+    let mut text = text.replace("FOREIGN", FOREIGN);
+    for digit in 0..10 {
+        for epoch in ["A", "B", "C", "D"] {
+            let position = format!("{}.{digit:013}", epoch.to_lowercase().repeat(20));
+            text = text.replace(&format!("{epoch}{digit}"), &position);
+        }
+        text = text.replace(&format!("W{digit}"), &digit.to_string().repeat(32));
+    }
+    text
+}
+
+fn expanded(value: &Value) -> String {
+    expand(value.as_str().unwrap_or_default())
+}
+
+fn number(value: &Value) -> usize {
+    from_value(value.clone()).unwrap()
+}
+
+#[test]
+fn a_header_is_formatted() {
+    for case in cases_with("parse") {
+        let text = PositionHeader::parse(&expanded(&case["parse"])).to_string();
+        assert_eq!(text, expanded(&case["header"]), "{}", case["name"]);
+    }
+}
+
+#[test]
+fn a_long_header_keeps_its_latest_reads() {
+    for case in cases_with("rows") {
+        let (width, position) = (number(&case["key_chars"]), expanded(&case["position"]));
+        let names: Vec<_> = (0..number(&case["rows"])).map(|row| format!("doc/{row:0width$}")).collect();
+        let items: Vec<_> =
+            names.iter().map(|name| format!("{name}={position},{name};7={position}")).collect();
+        let joined = items.join(",");
+        let is_joined = case["is_joined"] == true;
+        let text =
+            if is_joined { shorten_joined(&joined) } else { PositionHeader::parse(&joined).to_string() };
+        assert!(text.len() <= 8160);
+
+        let sent = PositionHeader::parse(&text);
+        for (field, needs_version) in [("direct", false), ("versions", true)] {
+            let reads =
+                sent.direct.entries().iter().filter(|(_, read)| !needs_version || read.version.is_some());
+            let kept: Vec<String> = reads.map(|(name, _)| name.clone()).collect();
+            assert_eq!(kept, &names[names.len() - number(&case[field])..], "{}: {field}", case["name"]);
+        }
+    }
+}
+
+/// The run of one case.
+#[derive(Default)]
+struct Scenario {
+    reads: RememberedReads,
+    readers: BTreeMap<String, Reader>,
+    renewed: Ordered<DirectRead>,
+    random_writers: Vec<String>,
+}
+
+/// Replaces a random writer ID by `N` and its number.
+fn named(random_writers: &mut Vec<String>, text: &str) -> String {
+    let Some((rest, id)) = text.split_once("writer=").filter(|(_, id)| *id != expand("W1")) else {
+        return text.to_owned();
+    };
+    if !random_writers.iter().any(|known| known == id) {
+        random_writers.push(id.to_owned());
+    }
+    format!("{rest}writer=N{}", random_writers.iter().position(|known| known == id).unwrap() + 1)
+}
+
+fn saved(value: &Value) -> Option<Saved> {
+    Some(value.as_object()?.iter().map(|(origin, text)| (origin.clone(), expanded(text))).collect())
+}
+
+impl Scenario {
+    fn apply(&mut self, event: &Value, name: &Value) {
+        let Self { reads, readers, renewed, random_writers } = self;
+        let reader = readers.entry(event["reader"].as_str().unwrap_or("main").to_owned()).or_default();
+        let origin = event["origin"].as_str().unwrap_or("shop");
+        let at =
+            |path: &Value| Location { origin: origin.to_owned(), path: path.as_str().unwrap().to_owned() };
+
+        if let Some(text) = event.get("read") {
+            let header = PositionHeader::parse(&expanded(text));
+            reads.note_read(&at(&event["path"]), from_value(event["status"].clone()).unwrap_or(200), &header);
+            for (resource, read) in header.direct.entries() {
+                if reader.renew(resource, read) {
+                    renewed.set(resource, read.clone());
+                }
+            }
+        } else if event.get("own_condition").is_some() {
+            reads.note_own_condition(origin);
+        } else if let Some(expected) = event.get("save") {
+            let mut headers = reads.save(reader, renewed);
+            headers.values_mut().for_each(|text| *text = named(random_writers, text));
+            assert_eq!(Some(headers), saved(expected), "{name}");
+        } else if let Some(headers) = event.get("restore") {
+            reads.restore(reader, saved(headers).as_ref());
+        } else {
+            let mut write = reads.begin(&at(&event["write"]), reader);
+            let sends = event["sends"].as_array().unwrap();
+            for (index, send) in sends.iter().enumerate() {
+                assert_eq!(
+                    named(random_writers, &write.sent.to_string()),
+                    expanded(&send["header"]),
+                    "{name}"
+                );
+                let rejection = Rejection::parse(send.to_string().as_bytes());
+                let must_resend = reads.note_rejection(origin, reader, &mut write, &rejection);
+                assert_eq!(must_resend, index + 1 < sends.len(), "{name}");
+
+                let received = PositionHeader::parse(&expanded(&send["received"]));
+                reads.note_written(origin, reader, &write.sent, &received, send["is_replay"] == true);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_write_has_the_positions_of_its_run() {
+    for case in cases_with("events") {
+        let mut scenario = Scenario::default();
+        case["events"].as_array().unwrap().iter().for_each(|event| scenario.apply(event, &case["name"]));
+    }
+}
+
+#[test]
+fn an_origin_has_no_default_port() {
+    let origin = |scheme, port| Location::new(scheme, "Shop.test", Some(port), "/").origin;
+    assert_eq!([origin("https", 443), origin("http", 443)], ["https://shop.test", "http://shop.test:443"]);
+}
