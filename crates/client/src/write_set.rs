@@ -63,7 +63,9 @@ impl WriteSet {
             // The cluster would take an empty pool for none, and grant the rest.
             [members] if !members.is_empty() => entries_of(members)?,
             _ => {
-                return Err(Error::Invalid("call `one_of` only once, and with at least one scope".to_owned()));
+                return Err(Error::Invalid(
+                    "call `one_of` only once, and with at least one scope".to_owned(),
+                ));
             }
         };
         Ok((entries_of(&self.scopes)?, pool))

@@ -1,11 +1,14 @@
 """The Rust guides, whose programs are in examples/guides/rust and examples/shop."""
 
 import re
-from contextlib import closing
+from contextlib import closing, suppress
 
+import httpx
+import psycopg
 import pytest
 
 from harness import REPOSITORY, Process, reserve_port, wait_until
+from harness.api import HTTP
 
 from .guides.cluster import LocalCluster
 from .guides.programs import shows
@@ -80,3 +83,61 @@ def test_a_duplicate_a_takeover_an_edit_and_an_approval(assert_output):
     script = "".join(blocks(JOBS, "sh")[1:] + blocks(APPROVALS, "sh")[2:]) + "kill %1"
     script = script.replace("shop serve", "shop serve --listen 127.0.0.1:8080")
     assert_output(JOBS, script, more=blocks(APPROVALS, "text")[-1])
+
+
+def test_the_agent_and_the_front_page_are_the_programs_that_run():
+    [excerpt] = blocks(CLIENT, "rust,no_run")
+    assert excerpt in (REPOSITORY / "examples/guides/rust/discount.rs").read_text()
+
+    [program] = blocks(CLIENT, "rust,ignore")
+    front_page = re.sub(r"(?m)^//! ?", "", (REPOSITORY / "crates/client/src/lib.rs").read_text())
+    assert program.replace("pub(crate) ", "") in front_page
+
+
+@pytest.mark.parametrize("measure", [str.splitlines, str.split, list], ids=["lines", "words", "characters"])
+def test_the_tutorial_is_at_most_half_as_long_again_as_in_python(measure):
+    python = "".join(file.read_text() for file in REPOSITORY.glob("examples/guides/tutorial/*.py"))
+    rust = (REPOSITORY / "examples/guides/rust/tutorial.rs").read_text()
+    assert len(measure(rust)) <= 1.5 * len(measure(python))
+
+
+def test_the_readmes_job_is_a_doctest():
+    [lines] = [block for block in blocks("../README.md", "rust,ignore") if "new_job" in block]
+    assert lines in re.sub(r"(?m)^/// ?", "", (REPOSITORY / "crates/client/src/job/worker.rs").read_text())
+
+
+@pytest.mark.usefixtures("database")
+def test_the_agent_reads_again_after_a_persons_edit(binaries, env, tmp_path, cleanup):
+    ann, observer = (
+        cleanup.enter_context(psycopg.connect(env["DATABASE_URL"], autocommit=True)) for _ in "12"
+    )
+    ann.execute(
+        "CREATE TABLE products (id serial PRIMARY KEY, cents int); INSERT INTO products VALUES (1, 100)"
+    )
+    address = f"127.0.0.1:{reserve_port()}"
+    env |= {"LISTEN": address, "SHOP_URL": f"http://{address}"}
+
+    def start(program):
+        process = Process([binaries.example("guides"), program], tmp_path / program, env)
+        cleanup.callback(process.kill)
+        return process
+
+    def gives_positions():
+        with suppress(httpx.ConnectError):
+            read = HTTP.get(f"http://{address}/products/1", headers={"Ringfence-Read": "true"})
+            return "Ringfence-Read-Position" in read.headers
+
+    start("service")
+    wait_until("the shop has reached the cluster", gives_positions)
+
+    # The agent reads the old price, and its write waits for this transaction.
+    with ann.transaction():
+        ann.execute("UPDATE products SET cents = 200")
+        agent = start("discount")
+        blocked = (
+            "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+        )
+        wait_until("the agent writes", lambda: observer.execute(blocked).rowcount)
+
+    assert agent.wait(60) == 0, agent.stderr
+    assert agent.stdout == 'someone has changed ["shop/products/1"]\n{"cents":180}\n'

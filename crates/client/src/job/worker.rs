@@ -150,6 +150,22 @@ impl IntoFuture for WorkerBuilder {
 ///
 /// For steps that run side by side, give each task a clone, as with [`Http`]. Dropping all of them leaves the job to the
 /// next worker.
+///
+/// ```no_run
+/// # use ringfence_client::{Client, Http, job::JobWrite, reqwest};
+/// # async fn add_channel(_: &mut JobWrite<'_>, _: &mut Http, _: &str) -> anyhow::Result<()> { Ok(()) }
+/// # async fn example(client: Client, name: &str) -> anyhow::Result<()> {
+/// let job_id = client.new_job(name, "notification-policy/prod").await?;
+///
+/// client.work_on(job_id, reqwest::Client::builder()).with(async |job| {
+///     for channel in ["mail", "chat", "pager"] {
+///         job.step(channel, &channel, async |write, http| add_channel(write, http, channel).await).await?;
+///     }
+///     anyhow::Ok(())
+/// }).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct Job {

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 /// Each round follows a request for approval that has ended without a decision.
 const MAX_APPROVAL_ROUNDS: usize = 8;
 const DECLARE_ROUTING: &str = ". The two requests seem to reach different databases, as a renewed token can after a restart of \
-    PostgreSQL. If they reach the same one, pass `take_job_with_routing` an empty list. If the job's writes can reach several, as \
+    PostgreSQL. If they reach the same one, pass `routing` or `take_job_with_routing` an empty list. If the job's writes can reach several, as \
     with two tenants' tokens, list the names that select one instead, such as `Authorization`";
 
 /// The permission to make one write. After an error, the same write can be sent again.

@@ -30,7 +30,9 @@ def rust(shop, *arguments):
     cluster = shop.cluster
     command = [cluster.binaries.example("job-driver"), *arguments]
     env = cluster.cli_env(cluster.role("orchestrator").token)
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env, text=True) as agent:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env, text=True
+    ) as agent:
 
         def send(command, **more):
             print(json.dumps(command | more), file=agent.stdin, flush=True)
