@@ -124,6 +124,8 @@ struct Progress {
     reported: Option<u64>,
     /// Highest value in an acknowledged renewal.
     acknowledged: Option<u64>,
+    /// The time of the grant, or of the last renewal whose progress had increased.
+    moved_at: BootInstant,
 }
 
 /// A successful renewal of one lease.
@@ -144,7 +146,8 @@ struct Shared {
     margin: Duration,
     /// Remaining time after a renewal that no limit shortens.
     full_ttl: Duration,
-    needs_progress: bool,
+    ttl: Duration,
+    stall: Option<Duration>,
     clock: Arc<dyn Clock>,
     progress: Mutex<Progress>,
     state: Mutex<LocalState>,
@@ -234,7 +237,7 @@ impl LeaseView {
     /// Returns whether the lease has `stall_ms` and so requires [progress reports](Self::report_progress).
     #[must_use]
     pub fn needs_progress(&self) -> bool {
-        self.0.needs_progress
+        self.0.stall.is_some()
     }
 
     /// Reports progress as an increasing counter. Lower values are ignored.
@@ -248,7 +251,7 @@ impl LeaseView {
 
     /// Returns the progress to send with a renewal.
     pub(crate) fn progress(&self) -> Option<u64> {
-        self.progress_lock().reported.filter(|_| self.0.needs_progress)
+        self.progress_lock().reported.filter(|_| self.needs_progress())
     }
 
     /// Creates the view for the response to a request that was sent at `sent`, and was queued for `waited`. Returns
@@ -272,9 +275,10 @@ impl LeaseView {
             chosen: lease.chosen.clone(),
             margin,
             full_ttl: stall.map_or(ttl, |stall| stall.min(ttl)),
-            needs_progress: stall.is_some(),
+            ttl,
+            stall,
             clock,
-            progress: Mutex::default(),
+            progress: Mutex::new(Progress { moved_at: sent.plus(waited), ..Progress::default() }),
             state: Mutex::new(held),
             status: watch::Sender::new(Status::Held),
             grants: watch::Sender::new(authority),
@@ -285,7 +289,7 @@ impl LeaseView {
     /// Applies an acknowledged renewal. After the deadline this has no effect, because loss is final.
     pub(crate) fn renewed(&self, prolonged: LeaseExtension, sent: BootInstant) {
         let renewed = local_deadline(sent, Duration::ZERO, prolonged.expires_in, self.0.margin);
-        let now_bound = self.deadline_cause(&prolonged);
+        let now_bound = self.deadline_cause(&prolonged, sent);
         let mut state = self.lock();
         self.end_if_due(&mut state);
         let LocalState::Held { deadline, bound, authority } = &mut *state else {
@@ -305,12 +309,19 @@ impl LeaseView {
 
     /// Determines the constraint on a renewed lease. At least 90% of the full lifetime counts as a full
     /// renewal, to allow for latency.
-    fn deadline_cause(&self, prolonged: &LeaseExtension) -> DeadlineCause {
+    fn deadline_cause(&self, prolonged: &LeaseExtension, sent: BootInstant) -> DeadlineCause {
         let mut known = self.progress_lock();
         let moved = prolonged.progress > known.acknowledged;
         known.acknowledged = known.acknowledged.max(prolonged.progress);
+        if moved {
+            known.moved_at = sent;
+        }
+
+        // The run's end can come long before the stall timeout. The cluster may count that from up to a TTL earlier.
+        let latest_end = self.0.clock.now().plus(prolonged.expires_in).plus(self.0.ttl);
+        let may_stall = !moved && self.0.stall.is_some_and(|stall| known.moved_at.plus(stall) <= latest_end);
         let curtailed = prolonged.expires_in < self.0.full_ttl * 9 / 10;
-        match (curtailed, self.0.needs_progress && !moved) {
+        match (curtailed, may_stall) {
             (false, _) => DeadlineCause::Renewal,
             (true, true) => DeadlineCause::Progress,
             (true, false) => DeadlineCause::Limit,

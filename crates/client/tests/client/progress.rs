@@ -101,3 +101,14 @@ async fn outage_is_not_reported_as_a_stall() {
     lease.cancelled().await;
     assert_eq!(lease.lost(), Some(Lost::DeadlinePassed));
 }
+
+#[tokio::test(start_paused = true)]
+async fn limit_long_before_the_stall_timeout_is_not_reported_as_a_stall() {
+    for (max_hold_ms, expected) in [(20_000, Lost::LimitReached), (90_000, Lost::NoProgress)] {
+        let request =
+            AcquireLease { max_hold_ms: Some(max_hold_ms), ..needing_progress("svc/orders", 3000, 60_000) };
+        let lease = world().client.hold(hold_of(request)).await.unwrap();
+        lease.cancelled().await;
+        assert_eq!(lease.lost(), Some(expected));
+    }
+}
