@@ -1,5 +1,6 @@
 //! The connection between a guard and its cluster: keys, the fences stream and receipts. See [`Guard::connect`].
 mod connection;
+mod environment;
 pub(crate) mod lookup;
 mod starting;
 mod store;

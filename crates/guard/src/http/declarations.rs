@@ -1,6 +1,6 @@
 //! A route's further actions and covered scopes, and their values for one request.
 use crate::idempotency::extent::Extent;
-use ringfence_protocol::{Action, ErrorCode, Problem, Scope};
+use ringfence_protocol::{Action, ErrorCode, Problem, ResourceId, Scope};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ pub(super) struct Declarations {
     further_actions: Vec<Action>,
     add_actions: Option<AddActions>,
     covers: Vec<&'static str>,
+    /// Whether a name from the request is escaped, as the triggers escape a row's key. Otherwise it must be an ID.
+    pub(super) escapes_names: bool,
 }
 
 // Functions have no reliable equality.
@@ -24,10 +26,19 @@ impl PartialEq for Declarations {
 impl Eq for Declarations {}
 
 impl Declarations {
-    pub(super) const NONE: Self = Self { further_actions: Vec::new(), add_actions: None, covers: Vec::new() };
+    pub(super) const NONE: Self =
+        Self { further_actions: Vec::new(), add_actions: None, covers: Vec::new(), escapes_names: false };
 
     pub(super) const fn is_empty(&self) -> bool {
         self.add_actions.is_none() && self.covers.is_empty()
+    }
+
+    /// Returns the ID for a name from the request. It is empty, and so invalid, if the name cannot be escaped.
+    pub(super) fn id_for(&self, name: String) -> String {
+        if !self.escapes_names {
+            return name;
+        }
+        ResourceId::from_name(&name).map(|id| id.to_string()).unwrap_or_default()
     }
 
     pub(super) fn set_actions(&mut self, actions: &[&'static str], add: AddActions) {
@@ -83,7 +94,7 @@ impl Declarations {
     ) -> Result<Extent, Problem> {
         let mut covers = Vec::new();
         for template in &self.covers {
-            let scope = fill(template, |name| segment(name, parameters, input))?;
+            let scope = fill(template, |name| Ok(self.id_for(segment(name, parameters, input)?)))?;
             if !covers.contains(&scope) {
                 covers.push(scope);
             }

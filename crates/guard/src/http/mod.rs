@@ -1,7 +1,8 @@
 //! HTTP integration: a tower layer, and extractors and responses for axum 0.8.
 //!
-//! For protected tables in PostgreSQL, use `ProtectLayer` and `Writer`, whose routes people and agents share. They need
-//! the feature `cluster`, and `sqlx` or `postgres`. The rest of this page describes the layer beneath them.
+//! For protected tables in PostgreSQL, use `GuardedRouter`, whose routes people and agents share. It needs the features
+//! `cluster` and `sqlx`, and is built on `ProtectLayer` and `Writer`, which also serve tokio-postgres. The rest of this
+//! page describes the layer beneath them.
 //!
 //! [`GuardLayer`] parses `Ringfence-Grant`, `Ringfence-Approval`, `Idempotency-Key`, `If-Match`,
 //! `If-None-Match`, `Ringfence-If-Version` and `Ringfence-Preview`. A `PUT`, `PATCH` or `DELETE` without a
@@ -26,6 +27,9 @@ pub(crate) mod query;
 mod read_position;
 mod response;
 mod route;
+#[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
+mod router;
+mod secret;
 mod task;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod writer;
@@ -38,6 +42,9 @@ pub use positions::DisregardsIndependent;
 pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
+#[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
+pub use router::{GuardedRouter, Input, ProtectedRouter, Tx, TxHandler};
+pub use secret::secret_digest;
 #[expect(deprecated, reason = "keeps the 0.1.0 name available")]
 pub use task::see_through;
 pub use task::{run_detached, run_to_end};

@@ -74,6 +74,7 @@ pub struct ProtectLayer {
     agent: Arc<AgentFunction>,
     unguarded: Arc<Vec<(Method, &'static str)>>,
     uses_positions: bool,
+    has_etags_for_people: bool,
 }
 
 impl ProtectLayer {
@@ -118,7 +119,21 @@ impl ProtectLayer {
             let account = agent(head);
             Box::pin(async { account.await.map_err(IntoResponse::into_response) })
         });
-        Self { guard: guard.into(), routes, agent, unguarded: Arc::default(), uses_positions }
+        Self {
+            guard: guard.into(),
+            routes,
+            agent,
+            unguarded: Arc::default(),
+            uses_positions,
+            has_etags_for_people: true,
+        }
+    }
+
+    /// Leaves the reads of people as they are, and saves the query for their version.
+    #[cfg(feature = "sqlx")]
+    pub(super) const fn without_etags_for_people(mut self) -> Self {
+        self.has_etags_for_people = false;
+        self
     }
 
     /// Lets agents use a write route without any check, such as a login, or a search that is a POST.
@@ -165,9 +180,7 @@ impl ProtectLayer {
 
     /// Takes the position of an agent's read before its handler runs. A guarded write gets its own at admission.
     async fn position_for(&self, head: &Parts) -> Result<Option<ReadPosition>, Response> {
-        if !self.uses_positions
-            || !(has_guard_header(head) || head.headers.contains_key(WANT_READ_POSITION_HEADER))
-        {
+        if !self.uses_positions || !wants_position(head) {
             return Ok(None);
         }
         let route = self.route_of(&head.method, head);
@@ -229,6 +242,10 @@ impl ProtectLayer {
     /// Reads the version before the handler reads the rows, so that the content is never older than its `ETag`.
     async fn read(&self, request: Request, inner: impl Inner) -> Response {
         let (head, body) = request.into_parts();
+        if !self.has_etags_for_people && !wants_position(&head) {
+            return call(inner, Request::from_parts(head, body)).await;
+        }
+
         let route =
             self.route_of(if head.method == Method::HEAD { &Method::GET } else { &head.method }, &head);
         let resource = route.and_then(|route| route.resource_at(head.uri.path())?.parse::<ResourceId>().ok());
@@ -321,6 +338,10 @@ fn matched_path(head: &Parts) -> Option<&str> {
 
 fn has_guard_header(head: &Parts) -> bool {
     head.headers.keys().any(|name| name.as_str().starts_with("ringfence-"))
+}
+
+fn wants_position(head: &Parts) -> bool {
+    has_guard_header(head) || head.headers.contains_key(WANT_READ_POSITION_HEADER)
 }
 
 fn reject(code: ErrorCode, detail: &str) -> Response {

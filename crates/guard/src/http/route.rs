@@ -99,6 +99,26 @@ impl Route {
         Self { kind: Kind::Read, ..Self::new(Method::GET, path, resource) }
     }
 
+    /// Sets the template of the write's resource, in place of the one that `GuardedRouter` would derive.
+    #[must_use]
+    pub const fn resource(mut self, template: &'static str) -> Self {
+        self.resource = template;
+        self
+    }
+
+    /// Sets the write's action, in place of the one that `GuardedRouter` would derive.
+    #[must_use]
+    pub const fn action(mut self, action: &'static str) -> Self {
+        self.action = Some(action);
+        self
+    }
+
+    #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
+    pub(super) const fn escaped(mut self) -> Self {
+        self.declarations.escapes_names = true;
+        self
+    }
+
     /// Declares that the write does not depend on a version, as when it appends to a list.
     #[must_use]
     pub const fn unversioned(mut self) -> Self {
@@ -143,10 +163,11 @@ impl Route {
     pub(super) fn resource_at(&self, path: &str) -> Option<String> {
         let (parameters, mut parts) = (self.parameters(path), self.resource.split('{'));
         let start = parts.next()?.to_owned();
-        parts.try_fold(start, |resource, part| {
+        let name = parts.try_fold(start, |resource, part| {
             let (name, literal) = part.split_once('}')?;
             Some(resource + parameters.get(name)?.as_str() + literal)
-        })
+        })?;
+        Some(self.declarations.id_for(name))
     }
 
     /// Sets the party that resolves conflicts.
@@ -238,8 +259,10 @@ impl Route {
     fn is_for(&self, method: &Method, path: &str) -> bool {
         let mut segments = path.split('/');
         let fits = |expected: &str| {
-            let parameter = expected.starts_with('{');
-            segments.next().is_some_and(|segment| parameter && !segment.is_empty() || segment == expected)
+            segments.next().is_some_and(|segment| match expected.split_once('{') {
+                Some((prefix, _)) => segment.len() > prefix.len() && segment.starts_with(prefix),
+                None => segment == expected,
+            })
         };
         let has_rest = self.path.ends_with('}') && self.path.contains("/{*");
         self.method == *method && self.path.split('/').all(fits) && (has_rest || segments.next().is_none())
@@ -248,8 +271,11 @@ impl Route {
     /// Returns a sort key for overlapping routes. As in the router, literals take precedence over parameters
     /// and wildcards.
     fn breadth(&self) -> Vec<u8> {
-        let of_segment =
-            |segment: &str| u8::from(segment.starts_with('{')) + u8::from(segment.starts_with("{*"));
+        let of_segment = |segment: &str| {
+            u8::from(segment.contains('{'))
+                + u8::from(segment.starts_with('{'))
+                + u8::from(segment.starts_with("{*"))
+        };
         self.path.split('/').map(of_segment).collect()
     }
 
@@ -401,6 +427,13 @@ mod tests {
         ] {
             assert!(!route.is_for(&method, path), "{method} {path}");
         }
+    }
+
+    #[test]
+    fn matches_a_parameter_after_a_prefix() {
+        let route = Route::new(Method::POST, "/users/@{name}", "user/{name}");
+        let paths = ["/users/@ann", "/users/ann", "/users/@"];
+        assert_eq!(paths.map(|path| route.is_for(&Method::POST, path)), [true, false, false]);
     }
 
     #[test]

@@ -51,7 +51,8 @@ pub(super) struct Agent {
 
 /// Runs a handler's statements in one transaction, which the guard checks if the caller is an agent.
 ///
-/// Extract it in each handler that is declared to [`ProtectLayer`](super::ProtectLayer) with [`Route::write`].
+/// Extract it in each handler that is declared to [`ProtectLayer`](super::ProtectLayer) with [`Route::write`]. With sqlx,
+/// prefer `GuardedRouter`, where the compiler checks that.
 #[derive(Debug)]
 pub struct Writer(Option<Box<AgentWrite>>);
 
@@ -124,8 +125,13 @@ impl Writer {
         open.finish(result).await
     }
 
+    #[cfg(feature = "sqlx")]
+    pub(super) const fn is_agent(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// The error is the response to a request whose statements must not run.
-    async fn begin<S: Session<Error: Error + 'static>>(
+    pub(super) async fn begin<S: Session<Error: Error + 'static>>(
         self,
         mut transaction: S,
         command: impl Serialize,
@@ -181,20 +187,20 @@ impl AgentWrite {
 }
 
 /// A transaction in which the handler's statements can run.
-enum Open<S: Session> {
+pub(super) enum Open<S: Session> {
     Unchecked(S),
     Admitted(Box<Write<S>>),
 }
 
 impl<S: Session<Error: Error + 'static>> Open<S> {
-    fn connection(&mut self) -> &mut S::Target {
+    pub(super) fn connection(&mut self) -> &mut S::Target {
         match self {
             Self::Unchecked(transaction) => transaction.target_mut(),
             Self::Admitted(write) => write,
         }
     }
 
-    async fn finish<E: IntoResponse>(self, result: Result<Response, E>) -> Result<Response, E> {
+    pub(super) async fn finish<E: IntoResponse>(self, result: Result<Response, E>) -> Result<Response, E> {
         match self {
             Self::Unchecked(transaction) => match result? {
                 response if response.status().as_u16() >= 400 => Ok(response),

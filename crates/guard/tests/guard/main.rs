@@ -19,6 +19,7 @@ mod postgres;
 mod protected_postgres;
 mod receipts;
 mod restores;
+mod router;
 mod sdk_agreement;
 mod shared_routes;
 mod sqlite;

@@ -51,15 +51,19 @@ impl Bench for Sqlx {
     }
 }
 
-/// Connects to a new, migrated database with these tables.
-pub(crate) async fn prepared(tables: &'static str) -> PgConnection {
+/// Creates a database, and returns the options with which sqlx connects to it.
+pub(crate) async fn empty_database() -> PgConnectOptions {
     let config = fresh_database().await;
     let [Host::Unix(directory)] = config.get_hosts() else {
         panic!("the server of the tests listens in a folder");
     };
     let options = PgConnectOptions::new_without_pgpass().socket(directory).username("postgres");
-    let options = options.ssl_mode(PgSslMode::Disable).database(config.get_dbname().unwrap());
-    let mut db = PgConnection::connect_with(&options).await.unwrap();
+    options.ssl_mode(PgSslMode::Disable).database(config.get_dbname().unwrap())
+}
+
+/// Connects to a new, migrated database with these tables.
+pub(crate) async fn prepared(tables: &'static str) -> PgConnection {
+    let mut db = PgConnection::connect_with(&empty_database().await).await.unwrap();
     postgres::sqlx::migrate(db.begin().await.unwrap()).await.unwrap();
     raw_sql(tables).execute(&mut db).await.unwrap();
     db

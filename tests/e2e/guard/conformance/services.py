@@ -21,6 +21,8 @@ FILES = {
     if not file.name.startswith("_")
 }
 SERVICES = ("rust/axum", *FILES)
+ROUTER = "rust/router"
+"""The service of `test_router.py`, which has no external effects and no version column."""
 ONE_PER_LANGUAGE = ("rust/axum", "python/fastapi_asyncpg", "typescript/drizzle")
 
 
@@ -42,7 +44,7 @@ class Service:
         port = reserve_port()
         self.url = f"http://127.0.0.1:{port}"
         self.dsn = dsn
-        self._name, self._output = name, directory / "service"
+        self.name, self._output = name, directory / "service"
         self._env = {
             "PORT": str(port),
             "DATABASE_URL": database_url(dsn),
@@ -53,13 +55,13 @@ class Service:
     def start(self, **env: str) -> None:
         process = self.process = Process(self._command(), self._output, self._env | env)
         try:
-            wait_until(f"{self._name} responds", lambda: not process.running or HTTP.get(self.url), 120)
+            wait_until(f"{self.name} responds", lambda: not process.running or HTTP.get(self.url), 120)
             assert process.running, process.stderr
         except BaseException:
             process.kill()
             raise
 
     def _command(self) -> list[object]:
-        if not (file := FILES.get(self._name)):
-            return [Binaries.from_environment().example("conformance")]
+        if not (file := FILES.get(self.name)):
+            return [Binaries.from_environment().example("conformance"), self.name.removeprefix("rust/")]
         return [sys.executable if file.suffix == ".py" else "node", file]

@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 import psycopg
 
-from guard.conformance.services import Service
+from guard.conformance.services import ROUTER, Service
 from guard.python_sdk.support import temporary_database
 from guard.sql.support import migrations
 from harness import REPOSITORY, Binaries, Cluster, Postgres, wait_until
@@ -31,7 +31,7 @@ FILES = {
     for file in sorted(files)
     if not file.name.startswith("_")
 }
-SERVICES = (*FILES, *("rust/axum" for _ in _HERE.glob("rust/main.rs")))
+SERVICES = (*FILES, "rust/axum", ROUTER)
 
 _PROTECT = """SELECT ringfence.protect('tags', 'order/{order_id}'),
     ringfence.protect('fees', 'order/{order_id}'), ringfence.protect('orders', 'order/{id}')"""
@@ -45,8 +45,8 @@ _ids = itertools.count(1)
 
 class _Service(Service):
     def _command(self) -> list[object]:
-        if not (file := FILES.get(self._name)):
-            return [Binaries.from_environment().example("habits")]
+        if not (file := FILES.get(self.name)):
+            return [Binaries.from_environment().example("habits"), self.name.removeprefix("rust/")]
         return [sys.executable if file.suffix == ".py" else "node", file]
 
 
@@ -105,7 +105,10 @@ class Application:
 
     def _agents_headers(self, id: int) -> dict[str, str]:
         login = {"Authorization": "bot"}
-        read = HTTP.get(f"{self.service.url}/orders/{id}", headers=login).raise_for_status()
+        url = f"{self.service.url}/orders/{id}"
+        # The router leaves the version out unless the reader asks.
+        wanted = {"Want-Ringfence-Read-Position": "true"} if self.service.name == ROUTER else {}
+        read = HTTP.get(url, headers=login | wanted).raise_for_status()
         return login | {
             "Ringfence-Grant": self._cluster.run().acquire(f"order/{id}")["grant"],
             "Idempotency-Key": str(uuid.uuid4()),

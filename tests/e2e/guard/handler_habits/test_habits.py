@@ -12,7 +12,7 @@ from .application import SERVICES, running
 from .table import HABITS, matches
 
 # A sampled `matrix` case would start two processes for one habit, so the other services are `long`.
-IN_CI = ("python/django_orm", "python/fastapi_pool", "rust/axum", "typescript/express")
+IN_CI = ("python/django_orm", "python/fastapi_pool", "rust/axum", "rust/router", "typescript/express")
 POSITION = "Ringfence-Read-Position"
 SAVED, STALE, UNREAD = (200, None), (412, "stale_version"), (428, "precondition_required")
 

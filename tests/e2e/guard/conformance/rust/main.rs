@@ -1,4 +1,6 @@
 //! The conformance suite's service, on axum and tokio-postgres. `../README.md` describes its routes.
+mod router;
+
 use axum::{
     Json, Router,
     extract::{Path, State},
@@ -128,6 +130,10 @@ async fn connect_guard(database: Config) -> Result<Guard, Box<dyn std::error::Er
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    if env::args().any(|argument| argument == "router") {
+        return router::serve().await;
+    }
+
     tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
     let dsn = env::var("DATABASE_DSN")?;
     let database: Config = dsn.parse()?;

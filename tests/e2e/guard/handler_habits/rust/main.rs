@@ -1,4 +1,6 @@
 //! The handler habits on axum and sqlx. `../README.md` describes the routes, and `../table.py` the habits.
+mod router;
+
 use axum::{
     Json, Router,
     extract::{Path, State},
@@ -12,8 +14,10 @@ use sqlx::{Connection, PgConnection, PgPool, query, query_scalar};
 use std::{
     collections::BTreeMap,
     env,
+    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
 };
+use tokio::net::TcpListener;
 
 const HABIT_PATH: &str = "/orders/{id}/{habit}";
 const EDIT: &str = "UPDATE orders SET text = 'new' WHERE id = $1";
@@ -208,12 +212,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // sqlx accepts a URL without a host only if the user is in the query too.
     let pool =
         PgPool::connect(&format!("postgres://?{}", env::var("DATABASE_DSN")?.replace(' ', "&"))).await?;
+    let service = Service { pool: pool.clone(), seen: Arc::default() };
+    let address = SocketAddr::from(([127, 0, 0, 1], env::var("PORT")?.parse::<u16>()?));
     let router = Router::new().route("/orders/{id}", get(())).route("/orders/{id}/seen", get(seen));
     let router = if env::var_os("UNGUARDED").is_some() {
         router.route(HABIT_PATH, patch(unguarded))
     } else {
         let nodes: Vec<_> = env::var("RINGFENCE_URL")?.split(',').map(str::to_owned).collect();
-        let guard = example_common::guard(&nodes, None, "default".parse()?, pool.clone()).await?;
+        let guard = example_common::guard(&nodes, None, "default".parse()?, pool).await?;
+        if env::args().any(|argument| argument == "router") {
+            let app = router::application(guard, service);
+            return Ok(axum::serve(TcpListener::bind(address).await?, app.into_make_service()).await?);
+        }
+
         let routes = [
             Route::read("/orders/{id}", "order/{id}").direct(),
             Route::named_by_response("/slugs/{slug}"),
@@ -224,6 +235,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         router.route(HABIT_PATH, patch(guarded)).layer(ProtectLayer::new(guard, routes, agent))
     };
 
-    let router = router.with_state(Service { pool, seen: Arc::default() });
-    example_common::serve(([127, 0, 0, 1], env::var("PORT")?.parse()?).into(), router).await
+    example_common::serve(address, router.with_state(service)).await
 }

@@ -1,0 +1,306 @@
+//! A router whose handlers take the guard's transaction. It declares its routes to `ProtectLayer`, and writes through
+//! `Writer`.
+mod database;
+mod handler;
+mod input;
+mod paths;
+mod protected;
+mod table;
+mod tx;
+
+pub use handler::TxHandler;
+pub use input::Input;
+pub use protected::ProtectedRouter;
+pub use tx::Tx;
+
+use super::{ProtectLayer, Route};
+use crate::cluster::StartingGuard;
+use axum::{
+    Extension, Router,
+    extract::State,
+    handler::Handler,
+    routing::{self, MethodFilter, MethodRouter},
+};
+use axum_core::{extract::Request, response::IntoResponse};
+use database::Database;
+use http::{Method, request::Parts};
+use sqlx::PgPool;
+use std::convert::Infallible;
+use table::RouteTable;
+use tower_layer::Layer;
+use tower_service::Service;
+
+/// An axum router that opens a write route to agents only if its handler takes a [`Tx`].
+///
+/// Modules build and nest these routers without a guard, and the application ends with [`protect`](Self::protect).
+///
+/// ```
+/// # use axum::{extract::Path, http::StatusCode, routing::post};
+/// # use ringfence_guard::http::{GuardedRouter, Route, Tx};
+/// # async fn read() {}
+/// # async fn upload() {}
+/// async fn remove(mut tx: Tx, Path(id): Path<i32>) -> Result<(), StatusCode> {
+///     let delete = sqlx::query("DELETE FROM products WHERE id = $1").bind(id);
+///     delete.execute(&mut *tx).await.map(drop).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+/// }
+///
+/// let products = GuardedRouter::new()
+///     .direct("/{id}", "shop/products/{id}", read)
+///     .delete("/{id}", remove)
+///     .with(Route::summary)
+///     .route("/{id}/image", post(upload)); // Only people can use this one.
+/// let app: GuardedRouter = GuardedRouter::new().nest("/products", products);
+/// ```
+///
+/// The guard could not check a handler that writes through the pool, so this does not compile:
+///
+/// ```compile_fail,E0277
+/// # use axum::{extract::{Path, State}, http::StatusCode};
+/// # use ringfence_guard::http::GuardedRouter;
+/// # use sqlx::PgPool;
+/// async fn remove(State(pool): State<PgPool>, Path(id): Path<i32>) -> Result<(), StatusCode> {
+///     let delete = sqlx::query("DELETE FROM products WHERE id = $1").bind(id);
+///     delete.execute(&pool).await.map(drop).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+/// }
+///
+/// let app: GuardedRouter<PgPool> = GuardedRouter::new().delete("/products/{id}", remove);
+/// ```
+///
+/// # Resources and actions
+///
+/// Leases and rules name the resource and the action of a write. A write at or below the path of a
+/// [`direct`](Self::direct) read has that read's resource, and any other has one of its own. With the prefix `shop`:
+///
+/// | Route | Resource | Action |
+/// | --- | --- | --- |
+/// | `PUT` or `PATCH /products/{id}` | `shop/products/{id}` | `edit` |
+/// | `DELETE /products/{id}` | `shop/products/{id}` | `delete` |
+/// | `POST /products/{id}/publish` | `shop/products/{id}` | `publish.post` |
+/// | `DELETE /products/{id}/sizes/{size}` | `shop/products/{id}` | `sizes._.delete` |
+/// | `POST /products` | `shop/@post/products` | `post` |
+///
+/// Every row that the handler changes is also checked against the agent's lease and read positions.
+///
+/// # Panics
+///
+/// The methods panic in the same cases as those of [`Router`], for example if two routes overlap.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct GuardedRouter<S = ()> {
+    router: Router<S>,
+    table: RouteTable,
+}
+
+impl<S: Clone + Send + Sync + 'static> Default for GuardedRouter<S> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Agents can use the reads of a plain router, but not its writes.
+impl<S> From<Router<S>> for GuardedRouter<S> {
+    fn from(router: Router<S>) -> Self {
+        Self { router, table: RouteTable::default() }
+    }
+}
+
+impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
+    /// Creates a router without routes.
+    pub fn new() -> Self {
+        Router::new().into()
+    }
+
+    /// Adds a GET that shows all of `resource`, so that an agent which calls it has seen every earlier edit.
+    ///
+    /// `resource` is that of a protected table, with the parameters of the path, such as `shop/products/{id}`.
+    #[track_caller]
+    pub fn direct<T: 'static>(mut self, path: &str, resource: &str, handler: impl Handler<T, S>) -> Self {
+        self.table.add_read(path, Some(resource));
+        self.route(path, routing::get(handler))
+    }
+
+    /// Like [`direct`](Self::direct), for a URL that does not name its resource, for example because it has a slug.
+    ///
+    /// The handler names the resource in the response header `Ringfence-Resource`.
+    #[track_caller]
+    pub fn named_by_response<T: 'static>(mut self, path: &str, handler: impl Handler<T, S>) -> Self {
+        self.table.add_read(path, None);
+        self.route(path, routing::get(handler))
+    }
+
+    /// Adds a POST that is open to agents.
+    #[track_caller]
+    pub fn post<T: 'static>(self, path: &str, handler: impl TxHandler<T, S>) -> Self {
+        self.write(Method::POST, path, handler)
+    }
+
+    /// Adds a PUT that is open to agents.
+    #[track_caller]
+    pub fn put<T: 'static>(self, path: &str, handler: impl TxHandler<T, S>) -> Self {
+        self.write(Method::PUT, path, handler)
+    }
+
+    /// Adds a PATCH that is open to agents.
+    #[track_caller]
+    pub fn patch<T: 'static>(self, path: &str, handler: impl TxHandler<T, S>) -> Self {
+        self.write(Method::PATCH, path, handler)
+    }
+
+    /// Adds a DELETE that is open to agents.
+    #[track_caller]
+    pub fn delete<T: 'static>(self, path: &str, handler: impl TxHandler<T, S>) -> Self {
+        self.write(Method::DELETE, path, handler)
+    }
+
+    #[track_caller]
+    fn write<T: 'static>(self, method: Method, path: &str, handler: impl TxHandler<T, S>) -> Self {
+        let call = move |state: State<S>, database: Extension<Database>, request: Request| async move {
+            let (State(state), Extension(database)) = (state, database);
+            handler.call(request, state, database).await
+        };
+        let mut added = self.route(path, routing::on(filter_for(&method), call));
+        added.table.add_write(method, path);
+        added
+    }
+
+    /// Changes the options of the write that was added last.
+    ///
+    /// ```
+    /// # use axum::{Json, http::StatusCode};
+    /// # use ringfence_guard::http::{GuardedRouter, Route, Tx};
+    /// # use serde_json::Value;
+    /// # async fn create(_: Tx) -> Result<(), StatusCode> { Ok(()) }
+    /// # async fn refund(_: Tx, _: Json<Value>) -> Result<(), StatusCode> { Ok(()) }
+    /// fn large_refund(refund: &Value) -> Result<Vec<&'static str>, String> {
+    ///     let cents = refund["cents"].as_u64().ok_or("`cents` is missing")?;
+    ///     Ok(if cents > 10_000 { vec!["large_refund"] } else { vec![] })
+    /// }
+    ///
+    /// let orders: GuardedRouter = GuardedRouter::new()
+    ///     .post("/orders", create)
+    ///     .with(|route| route.action("create").creates())
+    ///     .post("/orders/{id}/refunds", refund)
+    ///     .with(|route| route.further_actions(&["large_refund"], large_refund));
+    /// ```
+    ///
+    /// # Panics
+    /// If it does not directly follow `post`, `put`, `patch`, `delete` or another `with`.
+    #[track_caller]
+    pub fn with(mut self, options: impl FnOnce(Route) -> Route) -> Self {
+        self.table.change_last_write(options);
+        self
+    }
+
+    /// Changes the options of all writes that have been added so far, as in `.with_each(Route::summary)`.
+    pub fn with_each(mut self, options: impl Fn(Route) -> Route) -> Self {
+        self.table.change_writes(options);
+        self
+    }
+
+    /// Adds a write route that agents can use without any check, such as a login, or a search that is a POST.
+    #[track_caller]
+    pub fn unguarded<T: 'static>(mut self, method: Method, path: &str, handler: impl Handler<T, S>) -> Self {
+        let filter = filter_for(&method);
+        self.table.add_unguarded(method, path);
+        self.route(path, routing::on(filter, handler))
+    }
+
+    /// Like [`Router::route`]. Agents can use these reads, and get 403 from these writes.
+    #[track_caller]
+    pub fn route(self, path: &str, method_router: MethodRouter<S>) -> Self {
+        Self { router: self.router.route(path, method_router), table: self.table.settled() }
+    }
+
+    /// Like [`Router::nest`]. `router` can also be a plain `Router`, whose writes are closed to agents.
+    #[track_caller]
+    pub fn nest(self, path: &str, router: impl Into<Self>) -> Self {
+        let inner: Self = router.into();
+        Self {
+            router: self.router.nest(path, inner.router),
+            table: self.table.merge(inner.table.under(path)),
+        }
+    }
+
+    /// Like [`Router::merge`]. Merge a plain `Router` to add a fallback or a service.
+    #[track_caller]
+    pub fn merge(self, router: impl Into<Self>) -> Self {
+        let other: Self = router.into();
+        Self { router: self.router.merge(other.router), table: self.table.merge(other.table) }
+    }
+
+    /// Like [`Router::layer`]. The layer runs after the guard has called `agent`, so add a login on which `agent`
+    /// depends with [`ProtectedRouter::layer`] instead.
+    pub fn layer<L>(self, layer: L) -> Self
+    where
+        L: Layer<routing::Route> + Clone + Send + Sync + 'static,
+        L::Service: Service<Request> + Clone + Send + Sync + 'static,
+        <L::Service as Service<Request>>::Response: IntoResponse + 'static,
+        <L::Service as Service<Request>>::Error: Into<Infallible> + 'static,
+        <L::Service as Service<Request>>::Future: Send + 'static,
+    {
+        Self { router: self.router.layer(layer), table: self.table.settled() }
+    }
+
+    /// Like [`Router::route_layer`]. As with [`layer`](Self::layer), it runs after the guard has called `agent`.
+    #[track_caller]
+    pub fn route_layer<L>(self, layer: L) -> Self
+    where
+        L: Layer<routing::Route> + Clone + Send + Sync + 'static,
+        L::Service: Service<Request> + Clone + Send + Sync + 'static,
+        <L::Service as Service<Request>>::Response: IntoResponse + 'static,
+        <L::Service as Service<Request>>::Error: Into<Infallible> + 'static,
+        <L::Service as Service<Request>>::Future: Send + 'static,
+    {
+        Self { router: self.router.route_layer(layer), table: self.table.settled() }
+    }
+
+    /// Like [`Router::with_state`].
+    pub fn with_state<S2>(self, state: S) -> GuardedRouter<S2> {
+        GuardedRouter { router: self.router.with_state(state), table: self.table.settled() }
+    }
+}
+
+impl GuardedRouter {
+    /// Returns the whole application, in which every other write route is closed to agents. Supply the
+    /// [state](Self::with_state) first.
+    ///
+    /// Each [`Tx`] comes from `pool`. `prefix` starts the resources of the routes that are not below a direct read, and
+    /// is usually that of `ringfence.protect_schema`. `agent` returns the caller's account if the caller is an agent,
+    /// and `None` for a person or a caller who does not authenticate. Its error becomes the response.
+    ///
+    /// This logs a warning for each DELETE whose action is not `delete`, because a rule on that action can miss it.
+    /// Agents' writes get 500 until the tables of all direct reads are protected.
+    ///
+    /// # Panics
+    /// If a resource names a parameter that its path lacks, or a path is too long to make an action.
+    pub fn protect<F, E>(
+        self,
+        guard: impl Into<StartingGuard>,
+        pool: PgPool,
+        prefix: &str,
+        agent: impl Fn(Parts) -> F + Send + Sync + 'static,
+    ) -> ProtectedRouter
+    where
+        F: Future<Output = Result<Option<String>, E>> + Send + 'static,
+        E: IntoResponse,
+    {
+        let routes = self.table.routes(prefix);
+        for warning in routes.iter().filter_map(table::deletion_warning) {
+            tracing::warn!("{warning}");
+        }
+
+        let mut layer = ProtectLayer::new(guard, routes, agent).without_etags_for_people();
+        for (method, path) in self.table.unguarded() {
+            layer = layer.unguarded(method, path);
+        }
+
+        // The layer takes an extension that is added beneath it for a late login, and would call `agent` again.
+        let database = Extension(Database::new(pool, self.table.row_resources()));
+        ProtectedRouter::new(self.router.layer(layer).layer(database))
+    }
+}
+
+#[track_caller]
+fn filter_for(method: &Method) -> MethodFilter {
+    MethodFilter::try_from(method.clone()).expect("axum routes only the standard methods")
+}

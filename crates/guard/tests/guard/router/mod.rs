@@ -1,0 +1,5 @@
+//! `GuardedRouter` and `Tx` on PostgreSQL.
+mod commands;
+mod routes;
+mod shop;
+mod transactions;

@@ -1,0 +1,36 @@
+"""The Rust `GuardedRouter` passes each test of `service` that needs no external effect or versioned route."""
+
+import pytest
+
+from . import test_conformance, test_contract, test_lookups
+from .services import ROUTER
+from .test_contract import resource, url  # noqa: F401
+from .test_lookups import expiring_grant, job, run  # noqa: F401
+
+pytestmark = pytest.mark.parametrize("service", [ROUTER], indirect=True)
+
+NOT_APPLICABLE = {
+    "test_external_effect_is_found": "A `Tx` cannot claim an external effect.",
+    "test_writes_and_version_errors_name_the_resource": "The routes take positions, and require no version.",
+    "test_discovery_describes_each_route": "It expects a versioned route and an external effect.",
+}
+globals().update(
+    (name, test)
+    for module in (test_contract, test_lookups)
+    for name, test in vars(module).items()
+    if name.startswith("test_") and name not in NOT_APPLICABLE
+)
+
+
+def test_json_writes(cluster, service, tmp_path):
+    test_conformance.test_json_writes(cluster, service, tmp_path)
+
+
+@pytest.mark.matrix
+def test_json_writes_in_every_scenario(cluster, service, tmp_path):
+    test_conformance.test_json_writes_in_every_scenario(cluster, service, tmp_path)
+
+
+@pytest.mark.matrix
+def test_form_writes(cluster, service, tmp_path):
+    test_conformance.test_form_writes(cluster, service, tmp_path)
