@@ -2,49 +2,89 @@
 //!
 //! # An axum service on PostgreSQL
 //!
-//! With the features `axum`, `cluster` and `sqlx`, `http::ProtectLayer` tells agents from people, and each handler
-//! runs its statements through an `http::Writer`. A person's write only commits. An agent's must also have a lease on
-//! every row that it changes, and the version that the agent has read.
+//! With the features `axum`, `cluster` and `sqlx`, `http::GuardedRouter` lets people and agents share a service's routes.
+//! A person's write only commits. An agent's must also have a lease on every row that it changes, and cannot overwrite
+//! an edit that the agent has not read.
 //!
 //! ```no_run
 //! # #[cfg(all(feature = "axum", feature = "cluster-no-provider", feature = "sqlx"))]
 //! # mod example {
-//! use axum::{Json, Router, extract::{Path, State}, http::{Method, StatusCode, request::Parts}};
-//! use axum::{response::Response, routing::get};
-//! use ringfence_guard::{Guard, cluster::Client, http::{ProtectLayer, Route, Writer}, postgres};
-//! use sqlx::{PgPool, query, raw_sql};
+//! use axum::{
+//!     Json,
+//!     extract::{Path, State},
+//!     http::{HeaderMap, StatusCode, request::Parts},
+//! };
+//! use ringfence_guard::{
+//!     Guard,
+//!     http::{GuardedRouter, Tx},
+//!     postgres,
+//! };
+//! use serde::{Deserialize, Serialize};
+//! use sqlx::{PgPool, query_scalar, raw_sql};
+//! use std::env;
+//! use tokio::net::TcpListener;
 //!
-//! async fn router(pool: PgPool, client: Client) -> Result<Router, Box<dyn std::error::Error>> {
+//! #[derive(Serialize, Deserialize)]
+//! struct Price {
+//!     cents: i32,
+//! }
+//!
+//! #[tokio::main]
+//! pub(crate) async fn main() -> anyhow::Result<()> {
+//!     tracing_subscriber::fmt().with_env_filter("warn").init();
+//!
+//!     let pool = PgPool::connect(&env::var("DATABASE_URL")?).await?;
 //!     postgres::sqlx::migrate(pool.begin().await?).await?;
-//!     raw_sql("SELECT ringfence.protect('products', 'product/{id}')").execute(&pool).await?;
+//!     raw_sql("SELECT ringfence.protect_schema('shop')").execute(&pool).await?;
 //!
-//!     let guard = Guard::start(move || Ok(client.clone()), "default".parse()?, pool.clone());
-//!     let routes = [
-//!         Route::read("/products/{id}", "product/{id}"),
-//!         Route::write(Method::PUT, "/products/{id}", "product/{id}", "edit"),
-//!     ];
-//!     let router = Router::new().route("/products/{id}", get(read).put(edit));
-//!     Ok(router.layer(ProtectLayer::new(guard, routes, agent)).with_state(pool))
+//!     let app = GuardedRouter::new()
+//!         .direct("/products/{id}", "shop/products/{id}", read)
+//!         .put("/products/{id}", edit)
+//!         .with_state(pool.clone())
+//!         .protect(Guard::from_env(pool.clone())?, pool, "shop", agent);
+//!
+//!     let address = env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:8080".to_owned());
+//!     Ok(axum::serve(TcpListener::bind(address).await?, app.into_make_service()).await?)
+//! }
+//!
+//! async fn read(State(pool): State<PgPool>, Path(id): Path<i32>) -> Result<Json<Price>, StatusCode> {
+//!     let select = query_scalar("SELECT cents FROM products WHERE id = $1").bind(id);
+//!     Ok(Json(Price { cents: select.fetch_one(&pool).await.map_err(|e| status(&e))? }))
 //! }
 //!
 //! async fn edit(
-//!     State(pool): State<PgPool>,
+//!     mut tx: Tx,
 //!     Path(id): Path<i32>,
-//!     writer: Writer,
-//!     Json(cents): Json<i32>,
-//! ) -> Result<Response, StatusCode> {
-//!     let failed = |_| StatusCode::INTERNAL_SERVER_ERROR;
-//!     let update = query("UPDATE products SET cents = $2 WHERE id = $1").bind(id).bind(cents);
-//!     let transaction = pool.begin().await.map_err(failed)?;
-//!     writer.write(transaction, cents, async |db| update.execute(db).await.map(drop).map_err(failed)).await
+//!     headers: HeaderMap,
+//!     Json(price): Json<Price>,
+//! ) -> Result<Json<Price>, StatusCode> {
+//!     user(&headers).ok_or(StatusCode::UNAUTHORIZED)?;
+//!     let update = query_scalar("UPDATE products SET cents = $2 WHERE id = $1 RETURNING cents");
+//!     let cents = update.bind(id).bind(price.cents).fetch_one(&mut *tx).await.map_err(|e| status(&e))?;
+//!     Ok(Json(Price { cents }))
 //! }
 //!
-//! /// Returns the account of an agent according to your login, and `None` for a person.
+//! /// Returns the account of an agent, and `None` for a person.
 //! async fn agent(request: Parts) -> Result<Option<String>, StatusCode> {
-//!     // …
-//! #   Ok(None)
+//!     Ok(user(&request.headers).filter(|name| name.starts_with("bot-")).map(str::to_owned))
 //! }
-//! # async fn read() {}
+//!
+//! /// Stands for the application's own login.
+//! fn user(headers: &HeaderMap) -> Option<&'static str> {
+//!     match headers.get("Authorization")?.as_bytes() {
+//!         b"Bearer ann-token" => Some("ann"),
+//!         b"Bearer bot-token" => Some("bot-pricing"),
+//!         _ => None,
+//!     }
+//! }
+//!
+//! fn status(error: &sqlx::Error) -> StatusCode {
+//!     if matches!(error, sqlx::Error::RowNotFound) {
+//!         return StatusCode::NOT_FOUND;
+//!     }
+//!     tracing::error!(%error, "a statement failed");
+//!     StatusCode::INTERNAL_SERVER_ERROR
+//! }
 //! # }
 //! ```
 //!
@@ -161,7 +201,8 @@
 //! - `cluster`: `Guard::connect`, which adds an HTTP client, and enables ring in rustls. If your application's rustls
 //!   has another crypto provider, such as aws-lc, use `cluster-no-provider`.
 //! - `tracing`: emit an event for each decision.
-//! - `axum`: a tower layer, extractors and responses.
+//! - `axum`: a router, tower layers, extractors and responses.
+//! - `form`: `axum::Form` as the body of a guarded handler.
 mod admission;
 pub mod amount;
 pub mod clock;

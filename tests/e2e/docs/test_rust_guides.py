@@ -24,6 +24,12 @@ def test_a_guide_prints_its_whole_program(page, file):
     assert blocks(page, "rust,ignore") == [code]
 
 
+def test_the_guards_rustdoc_opens_with_the_program_of_its_guide():
+    [program] = blocks(GUARD, "rust,ignore")
+    rustdoc = re.sub(r"(?m)^//! ?", "", (REPOSITORY / "crates/guard/src/lib.rs").read_text())
+    assert program in rustdoc.split("```")[1]
+
+
 def test_each_excerpt_is_part_of_the_shop():
     source = " ".join(" ".join(file.read_text().split()) for file in REPOSITORY.glob("examples/shop/*.rs"))
     assert [
