@@ -70,41 +70,56 @@ impl Devices {
         Self { app: app.layer(layer).with_state(own), cluster, db }
     }
 
-    /// Sends the write under a grant in which `held` needs approval. Returns the status and the problem.
-    async fn send(
-        &self,
-        path: &str,
-        (scopes, held): (&[&str], &str),
-        statement: Option<&str>,
-    ) -> (u16, Value) {
+    /// Returns the claims of a grant in which `held` needs approval.
+    fn grant(&self, scopes: &[&str], held: &str) -> Value {
         let scopes: Vec<_> = scopes.iter().map(|scope| (*scope, Mode::Exclusive)).collect();
         let mut grant = json!(self.cluster.claims(5, &scopes));
         grant["denials"] = true.into();
         for entry in grant["scopes"].as_array_mut().unwrap().iter_mut().filter(|entry| entry["s"] == held) {
             entry["apr"] = json!(["*"]);
         }
+        grant
+    }
 
-        let grant = self.cluster.signer.sign(GRANT_TYPE, &grant).unwrap();
+    /// Sends the write under such a grant. Returns the status and the problem.
+    async fn send(
+        &self,
+        path: &str,
+        (scopes, held): (&[&str], &str),
+        statement: Option<&str>,
+    ) -> (u16, Value) {
+        let header = statement.map(|token| ("ringfence-approval", token));
+        self.send_with(path, &self.grant(scopes, held), header).await
+    }
+
+    async fn send_with(&self, path: &str, grant: &Value, header: Option<(&str, &str)>) -> (u16, Value) {
+        let grant = self.cluster.signer.sign(GRANT_TYPE, grant).unwrap();
         let request = Request::post(path).header("ringfence-grant", grant).header("idempotency-key", KEY);
-        let request = statement.into_iter().fold(request, |it, token| it.header("ringfence-approval", token));
+        let request = header.into_iter().fold(request, |it, (name, value)| it.header(name, value));
         let response = self.app.clone().call(request.body(Body::empty()).unwrap()).await.unwrap();
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         (status, serde_json::from_slice(&body).unwrap_or_default())
     }
 
+    /// Returns the fingerprint of the command that a rejection shows.
+    fn fingerprint(&self, problem: &Value) -> Fingerprint {
+        let tenant = &self.cluster.claims(5, &[]).tenant;
+        let (resource, action) = ("device/1".parse().unwrap(), "remove".parse().unwrap());
+        Fingerprint::of(tenant, &resource, &action, &problem["command"]).unwrap()
+    }
+
     /// Signs the statement that the cluster would sign for a rejection.
     fn approve(&self, problem: &Value) -> String {
         let claims = self.cluster.claims(5, &[]);
-        let (resource, action) = ("device/1".parse().unwrap(), "remove".parse().unwrap());
-        let command = Fingerprint::of(&claims.tenant, &resource, &action, &problem["command"]).unwrap();
         let summary: ChangeSummary = serde_json::from_value(problem["summary"].clone()).unwrap();
-        let (summary, fingerprint) = summary.bind(command);
+        let (summary, fingerprint) = summary.bind(self.fingerprint(problem));
 
         let statement = json!({
             "iss": claims.iss, "tenant": "default", "operation": OperationId::from_bits(7), "key": KEY,
-            "fingerprint": fingerprint, "resource": resource, "action": action, "summary": summary,
+            "fingerprint": fingerprint, "resource": "device/1", "action": "remove", "summary": summary,
             "covers": problem["covers"].as_array().cloned().unwrap_or_default(),
+            "further_actions": problem["further_actions"].as_array().cloned().unwrap_or_default(),
             "requested_by": claims.principal, "approved_by": "approver:ana", "exp": NOW_S + 600,
         });
         self.cluster.signer.sign(APPROVAL_TYPE, &statement).unwrap()
@@ -161,4 +176,38 @@ async fn an_approved_write_that_has_grown_is_rejected() {
 
     // Without a rule, the same route writes at once.
     assert_eq!(devices.send("/summarized", (BOTH, ""), None).await.0, 204);
+}
+
+#[tokio::test]
+async fn a_rule_on_deletions_holds_a_route_with_another_action() {
+    let devices = Devices::start().await;
+    let mut grant = devices.grant(BOTH, "");
+    grant["deletions"] = json!([{"s": "port/**", "apr": true}]);
+
+    let (status, problem) = devices.send_with("/summarized", &grant, None).await;
+    assert_eq!((status, &problem["further_actions"]), (409, &json!(["delete"])), "{problem}");
+    assert_eq!(problem["covers"], json!(["port/1", "port/2"]));
+    assert_eq!(devices.rows().await, (2, 0));
+
+    let statement = devices.approve(&problem);
+    let approval = Some(("ringfence-approval", statement.as_str()));
+    let (status, problem) = devices.send_with("/summarized", &grant, approval).await;
+    assert_eq!((status, devices.rows().await), (204, (0, 1)), "{problem}");
+}
+
+#[tokio::test]
+async fn only_the_denied_command_gets_no_dry_run() {
+    let devices = Devices::start().await;
+    let grant = devices.grant(BOTH, "device/1");
+    let (_, problem) = devices.send_with("/summarized", &grant, None).await;
+    let fingerprint = devices.fingerprint(&problem).to_string();
+
+    for (denied, has_summary) in [(fingerprint.as_str(), false), ("sha256:other", true)] {
+        let header = Some(("ringfence-denied", denied));
+        let (status, problem) = devices.send_with("/summarized", &grant, header).await;
+        assert_eq!((status, &problem["error"]), (409, &json!("approval_required")), "{problem}");
+        assert_eq!(problem["action"], "remove");
+        assert_eq!(problem["summary"].is_object(), has_summary);
+    }
+    assert_eq!(devices.rows().await, (2, 0));
 }
