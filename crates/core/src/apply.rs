@@ -1,14 +1,10 @@
 //! Dispatch of commands: the only entry point that changes the state.
 use crate::{
-    command::{
-        ClientRequest, Command, Genesis, Request, RequestKind,
-        validation::{check_range, invalid},
-    },
+    command::{ClientRequest, Command, Genesis, Request, RequestKind, validation::check_range},
     outcome::{Outcome, Refusal, Reply, Success},
-    state::{ApplyContext, State, empty_reply, private_scopes},
+    state::{ApplyContext, State, empty_reply},
     stored::archive_entry::ArchiveLookup,
 };
-use ringfence_protocol::refusal::Violation;
 
 impl State {
     /// Applies a log entry.
@@ -37,7 +33,7 @@ impl State {
             | Request::AdmitNode(_)
             | Request::Denied(_) => Ok(empty_reply()),
             Request::Attend(leases) => {
-                self.mark_reconnected(&leases, &mut apply);
+                leases.iter().for_each(|lease| self.lessor.mark_reconnected(*lease, &mut apply.rechecks));
                 Ok(empty_reply())
             }
             Request::Absent(leases) => {
@@ -86,17 +82,7 @@ impl State {
             check_range("wait_ms", operation.wait_ms(), &(0..=crate::limits::MAX_POLL_MS))?;
         }
         operation.check()?;
-
-        let mut entries = operation.write_set().iter().chain(operation.pool());
-        if self.level >= crate::level::JOB_IDENTITY
-            && entries.any(|entry| private_scopes::is_private(&entry.scope))
-        {
-            return Err(invalid(
-                "write_set",
-                "the scopes under `ringfence-job/` are reserved; use another name",
-            ));
-        }
-        Ok(())
+        self.check_reserved_scopes(operation)
     }
 
     fn serve(&mut self, request: ClientRequest, apply: &mut ApplyContext) -> Result<Success, Refusal> {
@@ -146,46 +132,5 @@ impl State {
                 Ok(empty_reply())
             }
         }
-    }
-}
-
-impl State {
-    /// Returns the active feature level. This build must stop if it exceeds [`supported`](crate::level::supported).
-    #[must_use]
-    pub const fn level(&self) -> u32 {
-        self.level
-    }
-
-    /// Raises the feature level. It never decreases.
-    pub(crate) fn raise_level(&mut self, level: u32) -> Success {
-        if (self.level + 1..=level).contains(&crate::level::CAUSES) {
-            self.schedule_earlier_retirements();
-        }
-        if (self.level + 1..=level).contains(&crate::level::JOBS) {
-            self.index_open_jobs();
-        }
-        if (self.level + 1..=level).contains(&crate::level::JOB_IDENTITY) {
-            self.job_index.renew_all();
-            self.link_earlier_assignments();
-        }
-        if (self.level + 1..=level).contains(&crate::level::CONTINUATION) {
-            self.index_unapproved();
-        }
-        if (self.level + 1..=level).contains(&crate::level::POSITIONS) {
-            self.exclude_runs_from_positions();
-        }
-        if (self.level + 1..=level).contains(&crate::level::QUEUE) {
-            self.defer_lifetimes_of_waiting_jobs();
-        }
-        self.level = self.level.max(level);
-        empty_reply()
-    }
-
-    pub(crate) fn expect_level(&self, request: &Request) -> Result<(), Refusal> {
-        let needed = request.level();
-        if needed <= self.level {
-            return Ok(());
-        }
-        Err(Refusal::InvalidTransition(Violation::LevelTooLow(needed, self.level).into()))
     }
 }

@@ -28,9 +28,9 @@ mod collections;
 pub mod command;
 mod format;
 mod gateway;
-mod injected_bugs;
 mod invariants;
 mod lease;
+mod lessor;
 pub mod level;
 pub mod limits;
 mod membership;
@@ -40,14 +40,15 @@ mod overview;
 pub mod permission;
 pub mod plan;
 mod policy;
-mod queue;
 mod quota;
 pub mod read;
 pub mod restore;
 mod state;
 mod stored;
 pub mod stream;
+mod time;
 mod timers;
+mod upgrade;
 mod webhook;
 
 pub use approval::statements::Signable;
@@ -79,6 +80,7 @@ pub use gateway::{
     operation_request,
     undo::history::{ObjectWrite, job_history},
 };
+pub use lease::views::WaitStatus;
 pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;
@@ -96,7 +98,6 @@ pub use policy::Requirements;
 pub use policy::grant_rules::{grant_rules, leased_grant_rules};
 pub use policy::retention_classes::RetentionClass;
 pub use policy::retention_classes::RetentionClasses;
-pub use queue::outcome::WaitStatus;
 pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};

@@ -1,13 +1,13 @@
 //! Reads that give an overview of a tenant. People poll them, so their cost does not grow with the number of leases.
 use crate::{
     auth::Subject,
+    lessor::records::TenantRecord,
     outcome::Refusal,
     permission::Permission,
     read::start_after,
     state::{
         Now, State,
         operation_tables::{ApprovalIndex, OperationIndex},
-        records::TenantRecord,
     },
 };
 use alloc::{
@@ -146,7 +146,7 @@ impl State {
 
     fn leaf(&self, record: &TenantRecord, scope: &Scope, now: Now) -> ScopeEntry {
         let holders = || record.index.held().get(scope).into_iter().flat_map(|holders| holders.iter());
-        let mut queue: Vec<_> = record.lines.get(scope).into_iter().flat_map(|queue| queue.iter()).collect();
+        let mut queue: Vec<_> = record.queues.get(scope).into_iter().flat_map(|queue| queue.iter()).collect();
         queue.sort_unstable_by_key(|(seq, ..)| *seq);
         let waiters = (1..).zip(&queue).take(MAX_LISTED).map(|(position, (_, mode, entry))| Waiter {
             lease: entry.lease,
@@ -179,14 +179,18 @@ impl State {
     ) -> Result<Vec<QueuedLease>, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let own = usize::try_from(record.map_or(0, |record| record.uses.waiting)).unwrap_or(usize::MAX);
-        let waiters = self.waiters.range((start_after(after), Bound::Unbounded));
+        let waiters = self.lessor.waiters().range((start_after(after), Bound::Unbounded));
         let waiters =
             waiters.filter(|(_, waiter)| waiter.tenant == *tenant).take(own).filter(|(_, waiter)| {
                 scope.is_none_or(|scope| waiter.entries().any(|entry| entry.scope.overlaps(scope)))
             });
         let queued = waiters.take(limit).filter_map(|(id, waiter)| {
-            let mut all = self.all_blockers_of(waiter.as_request());
-            let blockers = all.by_ref().take(MAX_BLOCKERS).filter_map(|one| self.conflict(one)).collect();
+            let mut all = self.lessor.all_blockers_of(waiter.as_request());
+            let blockers = all
+                .by_ref()
+                .take(MAX_BLOCKERS)
+                .filter_map(|one| self.lessor.conflict(one, self.log_ms))
+                .collect();
             Some(QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some()))
         });
         Ok(queued.collect())
@@ -197,7 +201,7 @@ impl State {
 fn scopes_from<'a>(record: &'a TenantRecord, from: &str) -> impl Iterator<Item = &'a Scope> + use<'a> {
     let range = (Bound::Included(from), Bound::Unbounded);
     let mut held = record.index.held().nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
-    let mut awaited = record.lines.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
+    let mut awaited = record.queues.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
     from_fn(move || {
         let next = *held.peek().into_iter().chain(awaited.peek()).min()?;
         held.next_if_eq(&next);
@@ -209,7 +213,7 @@ fn scopes_from<'a>(record: &'a TenantRecord, from: &str) -> impl Iterator<Item =
 fn group(record: &TenantRecord, path: String) -> ScopeEntry {
     let parent = path.trim_end_matches('/');
     let holders = record.index.held().below(parent).flat_map(|(_, holders)| holders.iter());
-    let waiters = record.lines.below(parent).flat_map(|(_, queue)| queue.iter());
+    let waiters = record.queues.below(parent).flat_map(|(_, queue)| queue.iter());
     let (held, waiting) = (holders.take(MAX_SCOPE_COUNT).count(), waiters.take(MAX_SCOPE_COUNT).count());
     let (held, waiting) = (held as u64, waiting as u64);
     ScopeEntry { path, group: true, held, waiting, holders: Vec::new(), waiters: Vec::new() }

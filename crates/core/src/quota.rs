@@ -7,14 +7,11 @@
 use crate::{
     auth::RequestContext,
     command::LeaseRequest,
+    lessor::records::TenantUsage,
     limits,
     outcome::Refusal,
     permission::Permission,
-    state::{
-        State,
-        digest::KeyId,
-        records::{RequestRecord, TenantRecord, TenantUsage},
-    },
+    state::{State, digest::KeyId, records::RequestRecord},
 };
 use ringfence_protocol::{Tenant, refusal::Limit};
 
@@ -51,12 +48,12 @@ impl State {
         let archived = if self.level < crate::level::ARCHIVE { self.tables.archive.len() } else { 0 };
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
-            ("leases", self.live_leases, limits::MAX_LIVE_LEASES),
-            ("lease_entries", self.live_entries, limits::MAX_LIVE_ENTRIES),
+            ("leases", self.lessor.live_leases(), limits::MAX_LIVE_LEASES),
+            ("lease_entries", self.lessor.live_entries(), limits::MAX_LIVE_ENTRIES),
             ("operation_bytes", self.tables.bytes, limits::MAX_OPERATION_BYTES),
             ("job_history_bytes", self.jobs.unfinished_bytes, limits::MAX_HISTORY_BYTES),
             counted("paused_and_stuck_jobs", self.job_index.kept_len(), limits::MAX_KEPT_JOBS),
-            counted("waiters", self.waiters.len(), limits::MAX_WAITERS),
+            counted("waiters", self.lessor.waiters().len(), limits::MAX_WAITERS),
             counted("idempotency_keys", self.key_count(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),
             counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
@@ -65,16 +62,16 @@ impl State {
     }
 
     fn usage(&self, tenant: &Tenant) -> TenantUsage {
-        self.tenants.get(tenant).map(|record| record.uses).unwrap_or_default()
+        self.lessor.tenant(tenant).map(|record| record.uses).unwrap_or_default()
     }
 
     /// Checks the tenant's lease quotas. Break-glass requests skip this check.
     pub(crate) fn check_lease_quota(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
         let leases = SharedCapacity {
             bound: limits::MAX_LIVE_LEASES,
-            used: self.live_leases + self.waiters.len() as u64,
+            used: self.lessor.live_leases() + self.lessor.waiters().len() as u64,
         };
-        let entries = SharedCapacity { bound: limits::MAX_LIVE_ENTRIES, used: self.live_entries };
+        let entries = SharedCapacity { bound: limits::MAX_LIVE_ENTRIES, used: self.lessor.live_entries() };
         if leases.allows_any_tenant(1) && entries.allows_any_tenant(request.entry_count()) {
             return Ok(());
         }
@@ -91,7 +88,7 @@ impl State {
     /// Checks the tenant's waiter quota.
     pub(crate) fn check_waiter_quota(&self, tenant: &Tenant) -> Result<(), Refusal> {
         let (own, bound) = (self.usage(tenant).waiting, limits::MAX_WAITERS as u64);
-        if (SharedCapacity { bound, used: self.waiters.len() as u64 }).allows(own, 1) {
+        if (SharedCapacity { bound, used: self.lessor.waiters().len() as u64 }).allows(own, 1) {
             return Ok(());
         }
         Err(Limit::WaiterShare(bound, own).into())
@@ -126,30 +123,16 @@ impl State {
         let tenant = record.tenant.clone();
         let is_new = self.keys.insert(id, record).is_none();
         if let Some(tenant) = tenant.filter(|_| is_new) {
-            self.tenant(&tenant).uses.keys += 1;
+            self.lessor.count_key(&tenant);
         }
     }
 
     /// Removes an idempotency record and updates the tenant's usage.
     pub(crate) fn drop_key(&mut self, id: KeyId) {
         let dropped = self.keys.remove(&id).and_then(|record| record.tenant);
-        if let Some(tenant) = dropped.and_then(|tenant| self.tenants.get_mut(&tenant)) {
-            tenant.uses.keys -= 1;
+        if let Some(tenant) = dropped {
+            self.lessor.discount_keys(&tenant, 1);
         }
-    }
-}
-
-impl TenantRecord {
-    /// Adds a held or waiting lease to the usage counters.
-    pub(crate) const fn count_lease(&mut self, entries: usize) {
-        self.uses.leases += 1;
-        self.uses.entries += entries as u64;
-    }
-
-    /// Subtracts a lease from the usage counters.
-    pub(crate) const fn discount_lease(&mut self, entries: usize) {
-        self.uses.leases -= 1;
-        self.uses.entries -= entries as u64;
     }
 }
 
@@ -177,8 +160,10 @@ mod tests {
         let mut state = State::default();
         let loud: Tenant = "loud".parse().unwrap();
         let max = u64::MAX / 2;
-        state.tenant(&loud).uses = TenantUsage { leases: max, entries: max, waiting: max, keys: max };
-        state.live_leases = limits::MAX_LIVE_LEASES / 10 * 9;
+        let tables = state.lessor.tables_mut();
+        tables.tenants.get_or_default(&loud).uses =
+            TenantUsage { leases: max, entries: max, waiting: max, keys: max };
+        *tables.live_leases = limits::MAX_LIVE_LEASES / 10 * 9;
         let ask = |tenant: &str, role| {
             let caller = Caller::Role(role);
             let (tenant, principal) = (tenant.parse().ok(), "orchestrator:one".parse().ok());

@@ -5,10 +5,11 @@
 use crate::{
     auth::Subject,
     collections::OrdSet,
+    lessor::{index::wait_queue::QueueEntry, records::TenantRecord},
     limits,
     outcome::{ObjectKind, Refusal},
     permission::Permission,
-    state::{Now, State, records::TenantRecord, wait_queue::QueueEntry},
+    state::{Now, State},
 };
 use alloc::{boxed::Box, format, vec::Vec};
 use core::ops::Bound;
@@ -65,7 +66,7 @@ impl State {
     ) -> Result<(&'a Tenant, Option<&'a TenantRecord>), Refusal> {
         subject.require_permission(permission)?;
         let tenant = subject.tenant()?;
-        Ok((tenant, self.tenants.get(tenant)))
+        Ok((tenant, self.lessor.tenant(tenant)))
     }
 
     /// Returns a run with its held leases. A very long lease list is truncated.
@@ -74,7 +75,7 @@ impl State {
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_run(&self, subject: &Subject, run: RunId, now: Now) -> Result<Run, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        let record = self.runs.get(&run).filter(|record| record.tenant == *tenant);
+        let record = self.lessor.run(run).filter(|record| record.tenant == *tenant);
         let record = record.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let mut view = self.run_view(run, now.log_ms).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let mut entries = 0;
@@ -106,7 +107,7 @@ impl State {
         };
         let name = query.name.as_deref().map(str::to_lowercase);
         let wanted = |run: &&RunId| {
-            self.runs.get(*run).is_some_and(|run| {
+            self.lessor.runs().get(*run).is_some_and(|run| {
                 query.state.is_none_or(|state| run.state == state)
                     && name.as_ref().is_none_or(|name| run.name.as_str().to_lowercase().contains(name))
             })
@@ -128,43 +129,43 @@ impl State {
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_lease(&self, subject: &Subject, lease: LeaseId, now: Now) -> Result<Lease, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        let ours = self.tenant_of_lease(lease).is_some_and(|owner| owner == tenant);
+        let ours = self.lessor.owner_of(lease).is_some_and(|(owner, _)| owner == tenant);
         self.read_view(lease, now).filter(|_| ours).ok_or(Refusal::NotFound(ObjectKind::Lease))
     }
 
     /// Returns whether a lease is in the wait queue.
     #[must_use]
     pub fn is_waiting(&self, lease: LeaseId) -> bool {
-        self.waiters.contains_key(&lease)
+        self.lessor.is_waiting(lease)
     }
 
     /// Returns whether a lease was granted or its wait has ended. A lease that this state does not know has done neither.
     #[must_use]
     pub fn has_left_queue(&self, lease: LeaseId) -> bool {
-        self.leases.contains_key(&lease) || self.ended_waits.contains_key(&lease)
+        self.lessor.leases().contains_key(&lease) || self.lessor.ended_wait(lease).is_some()
     }
 
     /// Returns whether a waiter's client counts as disconnected.
     #[must_use]
     pub fn is_absent(&self, lease: LeaseId) -> bool {
-        self.waiters.get(&lease).is_some_and(|waiter| waiter.is_absent)
+        self.lessor.waiter(lease).is_some_and(|waiter| waiter.is_absent)
     }
 
     /// Returns whether a held or waiting lease belongs to the subject or a run it created. Polling by such a
     /// subject keeps a waiter queued.
     #[must_use]
     pub fn owns_lease(&self, subject: &Subject, lease: LeaseId) -> bool {
-        let waits = self.waiters.get(&lease).map(|waiter| waiter.run);
-        let held = || self.leases.get(&lease).filter(|record| record.is_held()).map(|record| record.run);
+        let waits = self.lessor.waiter(lease).map(|waiter| waiter.run);
+        let held = || self.lessor.lease(lease).filter(|record| record.is_held()).map(|record| record.run);
         waits.or_else(held).is_some_and(|run| self.owned_run(subject, run).is_ok())
     }
 
     /// Returns whether a lease has ended because its run reached the end of its lifetime.
     #[must_use]
     pub fn has_ended_with_lifetime(&self, lease: LeaseId) -> bool {
-        let record = self.leases.get(&lease).filter(|record| record.end_reason == Some(EndReason::RunEnded));
+        let record = self.lessor.lease(lease).filter(|record| record.end_reason == Some(EndReason::RunEnded));
         record.is_some_and(|record| {
-            let run = self.runs.get(&record.run);
+            let run = self.lessor.run(record.run);
             run.is_some_and(|run| run.state == RunState::Expired && run.deadline_ms == record.deadline_ms)
         })
     }
@@ -173,14 +174,6 @@ impl State {
     #[must_use]
     pub fn view(&self, lease: LeaseId, now: Now) -> Option<Lease> {
         self.lease_view(lease, now.log_ms, now.wall)
-    }
-
-    /// Returns the tenant of a lease in any state.
-    fn tenant_of_lease(&self, lease: LeaseId) -> Option<&Tenant> {
-        let held = self.leases.get(&lease).map(|record| &record.tenant);
-        let waits = || self.waiters.get(&lease).map(|waiter| &waiter.tenant);
-        let waited = || self.ended_waits.get(&lease).map(|wait| &wait.waiter.tenant);
-        held.or_else(waits).or_else(waited)
     }
 
     /// Lists the tenant's leases with IDs above `after`, in ID order.
@@ -219,7 +212,7 @@ impl State {
         let mut found = OrdSet::default();
         if let Some(run) = filter.run {
             // Runs of other tenants are not visible.
-            if let Some(run) = self.runs.get(&run).filter(|_| record.runs.contains(&run)) {
+            if let Some(run) = self.lessor.run(run).filter(|_| record.runs.contains(&run)) {
                 found.extend(run.leases.iter().copied().filter(|_| held));
                 found.extend(run.waiting.iter().copied().filter(|_| waiting));
                 found.extend(run.ended.iter().copied().filter(|_| ended));
@@ -233,23 +226,23 @@ impl State {
         for (_, past) in record.index.history().overlapping(scope).filter(|_| ended) {
             found.extend(past.ended());
         }
-        for (_, line) in record.lines.overlapping(scope).filter(|_| waiting) {
-            found.extend(line.iter().map(|(_, _, place)| place.lease));
+        for (_, queue) in record.queues.overlapping(scope).filter(|_| waiting) {
+            found.extend(queue.iter().map(|(_, _, queued)| queued.lease));
         }
-        for (_, queue) in self.pool_waiters.overlapping(tenant, scope).filter(|_| waiting) {
+        for (_, queue) in self.lessor.pool_waiters().overlapping(tenant, scope).filter(|_| waiting) {
             found.extend(queue.values().copied());
         }
         Some(found)
     }
 
     fn matches(&self, lease: LeaseId, filter: &LeaseFilter) -> bool {
-        let (run, state, write_set) = match (self.leases.get(&lease), self.waiters.get(&lease)) {
+        let (run, state, write_set) = match (self.lessor.lease(lease), self.lessor.waiter(lease)) {
             (Some(held), _) if held.is_held() => (held.run, LeaseState::Held, &held.write_set),
             (Some(ended), _) => (ended.run, LeaseState::Ended, &ended.write_set),
             (None, Some(waiter)) => (waiter.run, LeaseState::Waiting, &waiter.write_set),
             (None, None) => return false,
         };
-        let pool = self.waiters.get(&lease).map_or(&[][..], |waiter| &waiter.attributes.pool);
+        let pool = self.lessor.waiter(lease).map_or(&[][..], |waiter| &waiter.attributes.pool);
         filter.run.is_none_or(|wanted| wanted == run)
             && filter.state.is_none_or(|wanted| wanted == state)
             && filter
@@ -292,7 +285,7 @@ impl State {
     }
 
     pub(crate) fn holder(&self, scope: &Scope, lease: LeaseId, now: Now) -> Option<Holder> {
-        let record = self.leases.get(&lease)?;
+        let record = self.lessor.lease(lease)?;
         let entry = record.write_set.iter().find(|entry| entry.scope == *scope)?;
         Some(Holder {
             lease,
@@ -346,7 +339,7 @@ impl State {
         let (tenant, _) = self.record_of(subject, Permission::Verify)?;
         let lease = question.lease;
         let record =
-            self.leases.get(&lease).filter(|record| record.tenant == *tenant && question.tenant == *tenant);
+            self.lessor.lease(lease).filter(|record| record.tenant == *tenant && question.tenant == *tenant);
         let record = record.ok_or(Refusal::NotFound(ObjectKind::Lease))?;
         if let Some(end) = record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
@@ -361,7 +354,7 @@ impl State {
         }
         let entry = record.write_set.iter().find(|entry| entry.scope.covers(&question.resource));
         let entry = entry.ok_or_else(|| Refusal::OutOfScope(question.resource.clone()))?;
-        let authority = self.runs.get(&record.run).map(|run| run.authority);
+        let authority = self.lessor.run(record.run).map(|run| run.authority);
         let writes = authority == Some(ringfence_protocol::api::Authority::Write);
         if !(writes && entry.mode.may_write() && entry.actions.allows(&question.action)) {
             return Err(Refusal::ActionNotPermitted {
@@ -375,19 +368,19 @@ impl State {
 
 /// Returns the waiters whose scopes cover a resource, in arrival order.
 fn waiting_for(record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
-    let lines = record.lines.overlapping(resource);
-    let mut places: Vec<_> = lines
-        .flat_map(|(scope, line)| line.iter().map(move |(seq, mode, place)| (seq, scope, mode, place)))
+    let queues = record.queues.overlapping(resource);
+    let mut entries: Vec<_> = queues
+        .flat_map(|(scope, queue)| queue.iter().map(move |(seq, mode, queued)| (seq, scope, mode, queued)))
         .collect();
-    places.sort_unstable_by_key(|(seq, ..)| *seq);
-    let waiter = |(at, (_, scope, mode, place)): (usize, (u64, &Scope, Mode, QueueEntry))| Waiter {
-        lease: place.lease,
-        run: place.run,
+    entries.sort_unstable_by_key(|(seq, ..)| *seq);
+    let waiter = |(at, (_, scope, mode, queued)): (usize, (u64, &Scope, Mode, QueueEntry))| Waiter {
+        lease: queued.lease,
+        run: queued.run,
         scope: scope.clone(),
         mode,
         position: at as u64 + 1,
     };
-    places.into_iter().enumerate().map(waiter).collect()
+    entries.into_iter().enumerate().map(waiter).collect()
 }
 
 pub(crate) fn start_after<T>(after: Option<T>) -> Bound<T> {

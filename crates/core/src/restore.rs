@@ -10,13 +10,14 @@
 use crate::{
     collections::OrdSet,
     limits,
-    state::{ApplyContext, State, records::Timer},
+    state::{ApplyContext, State},
     stored::text,
+    time::Timer,
 };
 use alloc::vec::Vec;
 use core::fmt;
 use ringfence_protocol::{
-    Fence, LeaseId, Reason, RunId, Timestamp, TokenId, api::RunState, id::Incarnation, problem::EndReason,
+    LeaseId, Reason, RunId, Timestamp, TokenId, api::RunState, id::Incarnation, problem::EndReason,
 };
 
 /// The fence counter increment if the clock is not set. It exceeds the number of fences issued between two
@@ -100,11 +101,11 @@ impl State {
     pub fn restored(mut self, restore: &Restore) -> Result<Self, RestoreError> {
         let first = self.starting_fence(restore)?;
         self.genesis.as_mut().ok_or(RestoreError::NothingThere)?.incarnation = restore.incarnation;
-        let most = Fence::MAX - limits::RESERVED_FENCES - self.live_leases;
+        let most = self.lessor.max_restored_fence();
         if first > most {
             return Err(RestoreError::NoFencesLeft { first, most });
         }
-        self.last_fence = first;
+        self.lessor.restore_counter(first);
         self.invalidate_gateway_versions();
         self.retired = OrdSet::default();
         // A session may have ended after the backup, and the new incarnation starts a new audit journal.
@@ -121,16 +122,14 @@ impl State {
         self.raise_level(crate::level::RECOVERY);
         // The clock covers the case in which the lost tail itself held a skip.
         let by_clock = wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000;
-        let next = self.last_fence.saturating_add(MIN_SKIP).max(by_clock);
-        self.last_fence = self.last_fence.max(next.min(Fence::MAX - limits::RESERVED_FENCES));
-        self.fence_skips += 1;
+        self.lessor.skip_fences(self.lessor.last_fence().saturating_add(MIN_SKIP).max(by_clock));
         self.invalidate_gateway_versions();
     }
 
     /// A lost entry may have started a write to any resource.
     fn invalidate_gateway_versions(&mut self) {
         if self.level >= crate::level::GATEWAY {
-            self.versions.invalidate(MIN_SKIP, self.last_fence);
+            self.versions.invalidate(MIN_SKIP, self.lessor.last_fence());
             self.changes.invalidate(MIN_SKIP);
         }
     }
@@ -146,13 +145,13 @@ impl State {
         // Log time never runs faster than real time.
         let earliest = genesis.founded_at().plus_ms(self.log_ms).max(genesis.began_at());
         match [restore.taken, earliest].into_iter().filter(|taken| *taken <= restore.wall).max() {
-            Some(taken) => Ok(first_fence(self.last_fence, taken, restore)),
+            Some(taken) => Ok(first_fence(self.lessor.last_fence(), taken, restore)),
             None if restore.fence_above == 0 => {
                 Err(RestoreError::ClockBehind { now: restore.wall, taken: restore.taken })
             }
             None => Ok(restore
                 .fence_above
-                .max(self.last_fence)
+                .max(self.lessor.last_fence())
                 .max(fence_of(restore.taken))
                 .saturating_add(FENCE_JUMP)),
         }
@@ -161,7 +160,7 @@ impl State {
     /// Freezes the gateway calls of every tenant of a restored state. An existing freeze keeps its reason.
     pub fn freeze_all(&mut self, reason: &Reason) {
         let of_tokens = self.tokens.values().map(|token| &token.tenant);
-        for tenant in self.tenants.iter().map(|(tenant, _)| tenant).chain(of_tokens) {
+        for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
             if self.level >= crate::level::GATEWAY && self.freezes.get(tenant).is_none() {
                 self.freezes.insert(tenant.clone(), reason.clone());
             }
@@ -172,14 +171,14 @@ impl State {
     /// granted, because all waiters end with their runs.
     fn end_everything(&mut self, wall: Timestamp) {
         let mut apply = ApplyContext::at(wall);
-        let live = self.leases.iter().filter(|(_, record)| record.is_held());
+        let live = self.lessor.leases().iter().filter(|(_, record)| record.is_held());
         let leases: Vec<LeaseId> = live.map(|(id, _)| *id).collect();
         for lease in leases {
             self.end_lease(lease, EndReason::Restored, None, &mut apply);
             apply.events.clear();
-            apply.freed.clear();
+            apply.rechecks.discard_freed();
         }
-        let active = self.runs.iter().filter(|(_, record)| record.state == RunState::Active);
+        let active = self.lessor.runs().iter().filter(|(_, record)| record.state == RunState::Active);
         let runs: Vec<RunId> = active.map(|(id, _)| *id).collect();
         let reason: Reason =
             text::RESTORED.parse().expect("the reason is short and has no control characters");

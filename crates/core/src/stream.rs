@@ -1,9 +1,10 @@
 //! Events for the watch and fence streams, and the fence stream's initial snapshot.
 use crate::{
     auth::Subject,
+    lessor::records::LeaseRecord,
     outcome::{Event, Refusal, WaitEnd},
     permission::Permission,
-    state::{State, private_scopes::requested_entries, records::LeaseRecord},
+    state::{State, private_scopes::requested_entries},
 };
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -173,14 +174,14 @@ impl State {
         limit: usize,
     ) -> Result<FencePage, Refusal> {
         subject.require_permission(Permission::FollowFences)?;
-        let Some(record) = self.tenants.get(subject.tenant()?) else {
+        let Some(record) = self.lessor.tenant(subject.tenant()?) else {
             return Ok(FencePage::default());
         };
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut leases = record.leases.range((from, Bound::Unbounded));
         let page: Vec<_> = leases.by_ref().take(limit).copied().collect();
         let next = page.last().copied().filter(|_| leases.next().is_some());
-        let known = page.iter().filter_map(|lease| fence_of(*lease, self.leases.get(lease)?));
+        let known = page.iter().filter_map(|lease| fence_of(*lease, self.lessor.lease(*lease)?));
         Ok(FencePage { fences: known.collect(), next })
     }
 }

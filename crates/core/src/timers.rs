@@ -7,11 +7,11 @@ use crate::{
     level, limits,
     state::{
         ApplyContext, State,
-        digest::KeyId,
-        ended_leases::EvictionClass,
         finished_keys::FinishedLease,
-        records::{RecordedResult, RequestRecord, Timer},
+        records::{RecordedResult, RequestRecord},
     },
+    stored::digest::KeyId,
+    time::Timer,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -33,15 +33,17 @@ impl State {
             left -= 1;
             match due {
                 Timer::EndRun(run) | Timer::EndIdleRun(run) => {
-                    let leases = self.runs.get(&run).map_or(0, |run| run.leases.len() + run.waiting.len());
+                    let leases = self.lessor.run(run).map_or(0, |run| run.leases.len() + run.waiting.len());
                     left = left.saturating_sub(leases);
                     self.terminate_run(run, RunState::Expired, None, apply);
                 }
-                Timer::EndLease(lease) => self.end_lease(lease, self.expiry_reason(lease), None, apply),
-                Timer::EndDelay(lease) => self.end_delay(lease, apply),
+                Timer::EndLease(lease) => {
+                    self.end_lease(lease, self.lessor.expiry_reason(lease), None, apply);
+                }
+                Timer::EndDelay(lease) => self.lessor.end_delay(lease, &mut apply.rechecks),
                 Timer::EndWait(lease) => self.expire_wait(lease, apply),
                 Timer::ForgetToken(token) => self.evict_token(token),
-                Timer::ForgetKey(key) => self.evict_key(key),
+                Timer::ForgetKey(key) => self.drop_key(key),
                 Timer::EndTicket(ticket) => self.expire_ticket(ticket, apply),
                 Timer::Settle(operation) => self.settle(operation, apply),
                 Timer::EndReporter(reporter) => self.expire_reporter(reporter, apply),
@@ -51,29 +53,22 @@ impl State {
         self.evict_ended();
         self.archive_jobs(apply);
         while let Some(expired) = self.finished_keys.pop_expired(self.log_ms) {
-            expired.iter().for_each(|(tenant, keys)| self.tenant(tenant).uses.keys -= keys);
+            expired.iter().for_each(|(tenant, keys)| self.lessor.discount_keys(tenant, *keys));
         }
         self.advance_operations(apply);
     }
 
     /// Evicts ended waits, leases and runs that exceed their retention or the limits. Waits and runs go
-    /// oldest first, and leases by [priority](crate::state::ended_leases).
+    /// oldest first, and leases by [priority](crate::lessor::index::ended_leases).
     ///
     /// This runs only before a request is evaluated, so no record disappears while the request is using it.
     fn evict_ended(&mut self) {
         let mut left = limits::MAX_EXPIRATIONS_PER_ENTRY;
-        while left > 0
-            && (self.ended_waits_by_time.first().is_some_and(|(at, _)| *at <= self.log_ms)
-                || self.ended_waits_by_time.len() > limits::MAX_ENDED_WAITS
-                || self.ended_wait_entries > limits::MAX_ENDED_ENTRIES)
-            && let Some((_, lease)) = self.ended_waits_by_time.pop_first()
-        {
+        while left > 0 && self.lessor.evict_due_wait(self.log_ms) {
             left -= 1;
-            self.evict_wait(lease);
         }
         while left > 0
-            && self.exceeds_ended_lease_limits()
-            && let Some((until_ms, lease)) = self.ended_leases.pop_lowest_priority()
+            && let Some((until_ms, lease)) = self.lessor.pop_excess_lease()
         {
             left -= 1;
             if let Some(key) = self.evict_lease(lease) {
@@ -81,21 +76,17 @@ impl State {
             }
         }
         while left > 0
-            && let Some(lease) = self.ended_leases.pop_due(self.log_ms)
+            && let Some(lease) = self.lessor.pop_due_lease(self.log_ms)
         {
             left -= 1;
             if self.is_in_doubt(lease) {
-                // Retain the lease, because the scope's next holder must learn of the unknown outcome.
-                let until_ms = self.log_ms.saturating_add(limits::LEASE_RETENTION_MS);
-                self.ended_leases.insert(until_ms, lease, EvictionClass::InDoubt);
+                self.lessor.retain_again(lease, self.log_ms);
             } else {
                 self.evict_lease(lease);
             }
         }
         while left > 0
-            && (self.ended_runs.first().is_some_and(|(at, _)| *at <= self.log_ms)
-                || self.ended_runs.len() > limits::MAX_ENDED_RUNS)
-            && let Some((_, run)) = self.ended_runs.pop_first()
+            && let Some(run) = self.lessor.pop_due_run(self.log_ms)
         {
             left -= 1;
             self.evict_run(run);
@@ -107,10 +98,6 @@ impl State {
             left = left.saturating_sub(1 + self.jobs.history(run).map_or(0, |history| history.entries.len()));
             self.evict_run(run);
         }
-    }
-
-    fn exceeds_ended_lease_limits(&self) -> bool {
-        self.ended_leases.len() > limits::MAX_ENDED_LEASES || self.ended_entries > limits::MAX_ENDED_ENTRIES
     }
 
     /// Applies the grace period after a leader change.
@@ -128,7 +115,7 @@ impl State {
         if planted::has(Bug::ForgottenRequestRecords) {
             self.keys = OrdMap::default();
         }
-        let grace_ms = self.genesis.as_ref().map_or(0, |genesis| genesis.grace_ms);
+        let grace_ms = self.grace_ms();
         let until = self.log_ms.saturating_add(grace_ms);
         let attended = until.saturating_add(limits::KEEPALIVE_SLACK_MS);
         let reported = until.saturating_add(limits::PRESENCE_SLACK_MS);
@@ -136,7 +123,9 @@ impl State {
             self.deadlines.iter().take_while(|(at, _)| *at < reported).copied().collect();
         for (at, due) in soon {
             match due {
-                Timer::EndLease(lease) if at < until => self.apply_grace(lease, grace_ms),
+                Timer::EndLease(lease) if at < until => {
+                    self.lessor.apply_grace(lease, grace_ms, self.log_ms, &mut self.deadlines);
+                }
                 Timer::EndWait(lease) if at < attended => self.keep_waiter_alive(lease, self.log_ms),
                 Timer::EndTicket(ticket) if at < attended => self.keep_ticket_alive(ticket, self.log_ms),
                 Timer::EndReporter(reporter) => self.keep_reporter_alive(reporter, self.log_ms),
@@ -153,37 +142,13 @@ impl State {
         }
     }
 
-    fn apply_grace(&mut self, lease: LeaseId, grace_ms: u64) {
-        self.extend_stall_deadline(lease, grace_ms);
-        if let Some(ttl_ms) = self.leases.get(&lease).map(|record| record.ttl_ms) {
-            self.extend_lease(lease, u64::from(ttl_ms).min(grace_ms));
-        }
-    }
-
-    fn evict_wait(&mut self, lease: LeaseId) {
-        if let Some(ended) = self.ended_waits.remove(&lease) {
-            self.ended_wait_entries -= ended.waiter.entry_count() as u64;
-        }
-    }
-
     /// Returns the lease's idempotency key, if that outlasts it.
     fn evict_lease(&mut self, lease: LeaseId) -> Option<KeyId> {
-        let record = self.leases.remove(&lease)?;
-        if let Some(tenant) = self.tenants.get_mut(&record.tenant) {
-            tenant.leases.remove(&lease);
-            for entry in &*record.write_set {
-                tenant.index.evict(&entry.scope, lease);
-            }
-        }
-        if let Some(run) = self.runs.get_mut(&record.run) {
-            run.ended.remove(&lease);
-        }
-        self.ended_entries -= record.write_set.len() as u64;
-        let (key, end) = record.key.zip(record.end())?;
+        let (key, reason) = self.lessor.evict_lease(lease)?;
         // A key evicted before its lease may have been reused for another lease.
         let request =
             self.keys.get_mut(&key).filter(|request| request.made == RecordedResult::Lease(lease))?;
-        request.made = RecordedResult::LeaseOver(lease, end.reason);
+        request.made = RecordedResult::LeaseOver(lease, reason);
         Some(key)
     }
 
@@ -207,23 +172,13 @@ impl State {
     pub(crate) fn evict_run(&mut self, run: RunId) {
         self.assignments.evict(run);
         self.jobs.remove(run);
-        if let Some(record) = self.runs.remove(&run)
-            && let Some(tenant) = self.tenants.get_mut(&record.tenant)
-        {
-            tenant.runs.remove(&run);
-        }
+        self.lessor.evict_run(run);
     }
 
     fn evict_token(&mut self, token: TokenId) {
         if let Some(record) = self.tokens.remove(&token) {
             self.secrets.remove(&record.secret_hash);
-            if let Some(tenant) = self.tenants.get_mut(&record.tenant) {
-                tenant.tokens.remove(&token);
-            }
+            self.lessor.tokens_mut(&record.tenant).remove(&token);
         }
-    }
-
-    fn evict_key(&mut self, key: KeyId) {
-        self.drop_key(key);
     }
 }

@@ -36,6 +36,6 @@ impl State {
     /// Returns a run's name without checking access.
     #[must_use]
     pub fn run_name(&self, id: RunId) -> Option<Reason> {
-        self.runs.get(&id).map(|run| run.name.clone())
+        self.lessor.run(id).map(|run| run.name.clone())
     }
 }

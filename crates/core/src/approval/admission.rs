@@ -121,7 +121,7 @@ impl State {
         if state == OperationState::Queued {
             self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
             self.end_operation(operation, OperationState::Succeeded, None, apply);
-        } else if self.runs.get(&run).is_some_and(|run| run.state == RunState::Active) {
+        } else if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
             // The run stores the text, so it must not differ from what older members store.
             let reason = if self.level >= level::FIDELITY {
                 operation.detail
@@ -140,12 +140,12 @@ impl State {
     }
 
     fn awaits_admission(&self, run: RunId) -> bool {
-        self.runs.get(&run).is_some_and(|run| run.awaits_admission)
+        self.lessor.run(run).is_some_and(|run| run.awaits_admission)
     }
 
     fn take_admission(&mut self, run: RunId) -> Option<Operation> {
         self.awaits_admission(run).then_some(())?;
-        self.runs.get_mut(&run)?.awaits_admission = false;
+        self.lessor.admit_run(run);
         self.tables.operation(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
     }
 }

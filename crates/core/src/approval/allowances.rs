@@ -51,7 +51,7 @@ impl State {
             })
         };
         request.scopes.iter().filter(|scope| !is_of_rule(scope)).try_for_each(check_min_segments)?;
-        let run = self.runs.get(&request.run).filter(|run| run.tenant == *tenant);
+        let run = self.lessor.run(request.run).filter(|run| run.tenant == *tenant);
         let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let by = check_approver(context, &run.created_by)?;
         if run.state != RunState::Active {

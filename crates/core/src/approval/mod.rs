@@ -266,7 +266,7 @@ impl State {
     }
 
     pub(crate) fn has_valid_token(&self, tenant: &Tenant, principal: &Principal) -> bool {
-        let tokens = self.tenants.get(tenant).map(|tenant| &tenant.tokens);
+        let tokens = self.lessor.tenant(tenant).map(|tenant| &tenant.tokens);
         tokens
             .into_iter()
             .flatten()

@@ -59,7 +59,7 @@ impl State {
             }
             _ => return None,
         };
-        let is_active = |run| self.runs.get(&run).is_some_and(|run| run.state == RunState::Active);
+        let is_active = |run| self.lessor.run(run).is_some_and(|run| run.state == RunState::Active);
         (run.is_none_or(is_active) && reader.is_none_or(|reader| run == Some(reader)))
             .then(|| Signable { run, operation: Arc::clone(operation) })
     }

@@ -6,6 +6,7 @@
 use super::{Strictness, job_digest};
 use crate::{
     command::{ClientRequest, RequestKind, assignment::AssignmentRequest},
+    lessor::records::RunRecord,
     level, limits,
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{
@@ -14,7 +15,6 @@ use crate::{
         digest::{Digest, KeyId},
         empty_reply,
         jobs::JobRecord,
-        records::RunRecord,
     },
     stored::archive_entry::{ArchiveEntry, JobPart, JobSummary, LookupKey},
 };
@@ -163,7 +163,7 @@ impl State {
         let stored = StoredJob {
             id,
             incarnation: self.genesis.as_ref().map(|genesis| genesis.incarnation),
-            run: self.runs.get(&id)?.clone(),
+            run: self.lessor.run(id)?.clone(),
             assignment: self.assignments.records.get(&id)?.clone(),
             record,
         };
@@ -204,7 +204,7 @@ impl State {
     /// The run of an earlier assignment can stay in memory for longer than its job.
     fn may_be_archived(&self, id: RunId) -> bool {
         let has_left = || self.assignments.records.contains_key(&id) && self.assignments.of_run(id).is_none();
-        !self.runs.contains_key(&id) || (self.level >= level::JOB_IDENTITY && has_left())
+        !self.lessor.runs().contains_key(&id) || (self.level >= level::JOB_IDENTITY && has_left())
     }
 
     /// Returns the key of the job that a request names, unless that job is in memory.
@@ -347,13 +347,13 @@ impl State {
     /// Returns the key of the next archived job that a read of an assignment needs: its own, and then its job's latest.
     #[must_use]
     pub fn missing_job_key(&self, id: RunId) -> Option<LookupKey> {
-        let key =
-            match self.assignments.records.get(&id) {
-                Some(record) => (!self.assignments.by_job.contains_key(&record.job))
-                    .then(|| key_of_job(record.job).into()),
-                None => (!self.runs.contains_key(&id) && !self.earlier_job_ids.contains_key(&id))
-                    .then(|| id.into()),
-            };
+        let key = match self.assignments.records.get(&id) {
+            Some(record) => {
+                (!self.assignments.by_job.contains_key(&record.job)).then(|| key_of_job(record.job).into())
+            }
+            None => (!self.lessor.runs().contains_key(&id) && !self.earlier_job_ids.contains_key(&id))
+                .then(|| id.into()),
+        };
         key.filter(|_| self.has_archived_jobs())
     }
 
@@ -363,17 +363,11 @@ impl State {
     /// # Errors
     /// [`Refusal::NotFound`] if the bytes are not a whole job.
     pub fn insert_archived_job(&mut self, key: LookupKey, bytes: &[u8]) -> Result<RunId, Refusal> {
-        let StoredJob { id, incarnation, mut run, assignment, record } =
+        let StoredJob { id, incarnation, run, assignment, record } =
             postcard::from_bytes(bytes).map_err(|_| Refusal::NotFound(ObjectKind::Run))?;
         let job = assignment.job;
 
-        let evicted: Vec<_> =
-            run.ended.iter().filter(|lease| !self.leases.contains_key(lease)).copied().collect();
-        for lease in evicted {
-            run.ended.remove(&lease);
-        }
-        self.tenant(&run.tenant).runs.insert(id);
-        self.runs.insert(id, run);
+        self.lessor.reinsert_run(id, run);
         self.assignments.records.insert(id, assignment);
         self.assignments.jobs.insert(id, job);
         if key != key_of_job(job).into() {

@@ -25,13 +25,13 @@ impl History {
 impl State {
     pub(crate) fn is_paused(&self, id: RunId) -> bool {
         self.assignments.records.get(&id).is_some_and(|record| matches!(record.phase, Phase::Paused { .. }))
-            && self.runs.get(&id).is_some_and(|run| run.state == RunState::Expired)
+            && self.lessor.run(id).is_some_and(|run| run.state == RunState::Expired)
     }
 
     pub(crate) fn index_open_jobs(&mut self) {
         let ids = self.assignments.records.iter().map(|(id, _)| *id);
         let open: Vec<_> =
-            ids.filter(|id| self.runs.get(id).is_some_and(|run| run.state == RunState::Active)).collect();
+            ids.filter(|id| self.lessor.run(*id).is_some_and(|run| run.state == RunState::Active)).collect();
         self.job_index.open.extend(open);
     }
 
@@ -55,7 +55,7 @@ impl State {
     }
 
     pub(super) fn emit_job_change(&self, assignment: RunId, change: JobChange, apply: &mut ApplyContext) {
-        if let Some(run) = self.runs.get(&assignment).filter(|_| self.level >= level::JOBS) {
+        if let Some(run) = self.lessor.run(assignment).filter(|_| self.level >= level::JOBS) {
             apply.events.push(Event::Job { tenant: run.tenant.clone(), assignment, change });
         }
     }
@@ -99,7 +99,7 @@ impl State {
         if self.level < level::JOBS || !self.assignments.records.contains_key(&id) {
             return;
         }
-        let Some(state) = self.runs.get(&id).and_then(|run| self.job_state(&run.tenant, id)) else { return };
+        let Some(state) = self.lessor.run(id).and_then(|run| self.job_state(&run.tenant, id)) else { return };
 
         let change = if self.is_paused(id) { JobChange::Paused } else { JobChange::Ended(state) };
         if state != JobState::Expired {

@@ -59,7 +59,7 @@ impl State {
     pub(super) fn awaits_continuation(&self, id: RunId) -> bool {
         // A job that is archived with a wait has paused or expired.
         self.job_waits.contains_key(&id)
-            && self.runs.get(&id).is_none_or(|run| run.state == RunState::Expired)
+            && self.lessor.run(id).is_none_or(|run| run.state == RunState::Expired)
     }
 
     pub(super) fn is_ready(&self, tenant: &Tenant, id: RunId) -> bool {
@@ -76,7 +76,7 @@ impl State {
     #[must_use]
     pub fn ready_jobs(&self) -> Vec<ApprovalId> {
         let tenant_of = |id: RunId| {
-            self.runs.get(&id).map(|run| &run.tenant).or_else(|| self.job_index.paused.tenant_of(id))
+            self.lessor.run(id).map(|run| &run.tenant).or_else(|| self.job_index.paused.tenant_of(id))
         };
         let is_ready = |id: RunId| tenant_of(id).is_some_and(|tenant| self.is_ready(tenant, id));
         self.job_waits
@@ -117,7 +117,7 @@ impl State {
     fn assigner_of(&self, caller: &Subject, id: RunId) -> Result<Subject, Refusal> {
         let (tenant, principal) =
             (caller.tenant()?, caller.principal.as_ref().ok_or(Refusal::Unauthenticated)?);
-        let run = self.runs.get(&id).ok_or(Refusal::Assignment(id, AssignmentRefusal::Unknown))?;
+        let run = self.lessor.run(id).ok_or(Refusal::Assignment(id, AssignmentRefusal::Unknown))?;
         if run.created_by == *principal {
             return Ok(caller.clone());
         }
@@ -137,7 +137,7 @@ impl State {
     fn next_assignment(&self, latest: RunId, continuation: Continuation) -> Result<NewAssignment, Refusal> {
         let options = self.jobs.history(latest).and_then(|history| history.options.as_ref());
         let (Some(options), Some(record), Some(run)) =
-            (options, self.assignments.records.get(&latest), self.runs.get(&latest))
+            (options, self.assignments.records.get(&latest), self.lessor.run(latest))
         else {
             let detail = format!(
                 "{latest} has no stored write set, because it was redone, is not strict, or was assigned below feature \

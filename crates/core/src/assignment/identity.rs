@@ -54,7 +54,7 @@ impl State {
     pub fn job_runs(&self, tenant: &Tenant, id: RunId) -> Result<Option<JobRuns>, Refusal> {
         let id = self.latest_id(tenant, id);
         if !self.assignments.records.contains_key(&id)
-            || self.runs.get(&id).is_none_or(|run| run.tenant != *tenant)
+            || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant)
         {
             return Ok(None);
         }
@@ -100,7 +100,7 @@ impl State {
     pub(crate) fn link_earlier_assignments(&mut self) {
         for (earlier, _) in &self.assignments.records.clone() {
             if let Some(latest) = self.assignments.of_run(*earlier).filter(|latest| latest != earlier) {
-                let is_redo = self.runs.get(earlier).is_none_or(|run| run.state != RunState::Expired);
+                let is_redo = self.lessor.run(*earlier).is_none_or(|run| run.state != RunState::Expired);
                 self.continue_job(*earlier, latest, is_redo);
             }
         }

@@ -54,7 +54,7 @@ impl State {
         if self.level < level::JOBS || !self.assignments.jobs.contains_key(&run) {
             return false;
         }
-        let mut labels = self.runs.get(&run).into_iter().flat_map(|record| record.labels.keys());
+        let mut labels = self.lessor.run(run).into_iter().flat_map(|record| record.labels.keys());
         labels.any(|label| label.as_str() == text::STRICT_ATTEMPT_LABEL)
             || self.assignments.of_run(run).is_some_and(|id| self.jobs.history(id).is_some())
     }
@@ -100,7 +100,7 @@ impl State {
         else {
             return;
         };
-        let Some(lease) = self.leases.get(&lease) else { return };
+        let Some(lease) = self.lessor.lease(lease) else { return };
         let mut attempt =
             JobAttempt::new(self.next_attempt(id), run, worker.clone(), lease.fence, apply.wall);
         let tenant = lease.tenant.clone();
@@ -134,7 +134,7 @@ impl State {
     pub(crate) fn end_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
         let Some((worker, _)) = self.job_of(run) else { return };
         let (id, attempt) = (worker.assignment, worker.attempt);
-        let Some(lease) = self.leases.get(&worker.lease) else { return };
+        let Some(lease) = self.lessor.lease(worker.lease) else { return };
         let quiet_at_ms = self.log_ms + u64::from(lease.ttl_ms) + limits::GRANT_SLACK_MS;
         let bases = self.bases.remove_run(&lease.tenant, run).unwrap_or_default();
 
@@ -148,7 +148,7 @@ impl State {
 
         self.settle_approvals(id, apply);
 
-        let is_open = self.runs.get(&id).is_some_and(|own| own.state == RunState::Active);
+        let is_open = self.lessor.run(id).is_some_and(|own| own.state == RunState::Active);
         if let Some(step) = unsettled.flatten().filter(|_| is_open) {
             self.raise_attention(id, AttentionCause::UnknownWrite, Some(step), apply);
         }
@@ -192,9 +192,8 @@ impl State {
     /// Cancels a paused or expired job, which an orchestrator would otherwise continue from an outdated history.
     pub(super) fn cancel_restored_job(&mut self, id: RunId) {
         if self.jobs.history(id).is_some()
-            && let Some(run) = self.runs.get_mut(&id).filter(|run| run.state == RunState::Expired)
+            && self.lessor.close_expired_run(id, RunState::Ended, Reason::shortened(text::RESTORED))
         {
-            (run.state, run.reason) = (RunState::Ended, Some(Reason::shortened(text::RESTORED)));
             self.clear_attention(id, |_| true);
             self.close_job(id);
             self.index_job(id, None);

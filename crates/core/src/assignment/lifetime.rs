@@ -3,8 +3,9 @@
 //! While the reservation waits, the job's run lasts for the whole wait and the lifetime. The grant then subtracts the
 //! part of the wait that was not used. That keeps any extension, and needs no further field.
 use crate::{
+    lessor::records::WaiterRecord,
     level,
-    state::{State, assignments::Phase, records::WaiterRecord},
+    state::{State, assignments::Phase},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{LeaseId, RunId, Tenant};
@@ -13,25 +14,33 @@ impl State {
     /// Returns the waiting reservation of the assignment with this ID.
     fn waiting_reservation(&self, id: RunId) -> Option<&WaiterRecord> {
         let Phase::Reserved(lease) = self.assignments.records.get(&id)?.phase else { return None };
-        self.waiters.get(&lease)
+        self.lessor.waiter(lease)
     }
 
     /// Restores the time that a job has spent waiting for its admission.
     pub(super) fn restart_job_lifetime(&mut self, id: RunId, lifetime_ms: u64) {
-        if let Some(run) = self.runs.get(&id) {
-            self.set_run_deadline(id, run.deadline_ms.max(self.log_ms.saturating_add(lifetime_ms)));
+        if let Some(run) = self.lessor.run(id) {
+            self.lessor.set_run_deadline(
+                id,
+                run.deadline_ms.max(self.log_ms.saturating_add(lifetime_ms)),
+                &mut self.deadlines,
+            );
         }
     }
 
     /// Adds the longest wait of a job's reservation to its run, if the reservation waits.
     pub(super) fn defer_job_lifetime(&mut self, id: RunId) {
-        if let Some((waiter, run)) = self.waiting_reservation(id).zip(self.runs.get(&id)) {
-            self.set_run_deadline(id, run.deadline_ms.saturating_add(waiter.terms.wait_ms));
+        if let Some((waiter, run)) = self.waiting_reservation(id).zip(self.lessor.run(id)) {
+            self.lessor.set_run_deadline(
+                id,
+                run.deadline_ms.saturating_add(waiter.terms.wait_ms),
+                &mut self.deadlines,
+            );
         }
     }
 
     pub(crate) fn defer_lifetimes_of_waiting_jobs(&mut self) {
-        for id in self.waiters.values().map(|waiter| waiter.run).collect::<Vec<_>>() {
+        for id in self.lessor.waiters().values().map(|waiter| waiter.run).collect::<Vec<_>>() {
             self.defer_job_lifetime(id);
         }
     }
@@ -50,10 +59,14 @@ impl State {
             .is_some_and(|record| record.phase == Phase::Reserved(lease));
         if self.level >= level::QUEUE
             && is_reservation
-            && let Some(run) = self.runs.get(&waiter.run)
+            && let Some(run) = self.lessor.run(waiter.run)
         {
             let unused_ms = waiter.wait_until_ms.saturating_sub(self.log_ms);
-            self.set_run_deadline(waiter.run, run.deadline_ms.saturating_sub(unused_ms));
+            self.lessor.set_run_deadline(
+                waiter.run,
+                run.deadline_ms.saturating_sub(unused_ms),
+                &mut self.deadlines,
+            );
         }
     }
 

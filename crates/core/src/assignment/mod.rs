@@ -22,8 +22,8 @@ use crate::{
         assignment::{AssignmentRequest, NewAssignment, Unapplied},
         validation::invalid,
     },
+    lessor::{blockers::LeaseRequestRef, pools::Availability},
     outcome::{Refusal, Reply, Success},
-    queue::{blockers::LeaseRequestRef, pools::Availability},
     state::{
         ApplyContext, State,
         assignments::{AssignmentRecord, Phase},
@@ -228,7 +228,7 @@ impl State {
         let mut run = self.run_view(id, self.log_ms).expect("an open assignment has a run");
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = phase {
             self.keep_waiter_alive(lease, self.log_ms);
-            self.mark_reconnected(&[lease], apply);
+            self.lessor.mark_reconnected(lease, &mut apply.rechecks);
             if let Some(reply) = self.waiting_reply(lease, apply.wall) {
                 return Ok(Success { reply, replayed });
             }
@@ -266,14 +266,14 @@ impl State {
 
     /// Makes the checks of `acquire` beforehand, so that a rejected request leaves no run behind.
     fn check_reservation(&self, tenant: &Tenant, id: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
-        self.may_grant(request)?;
+        self.lessor.may_grant(request)?;
         self.check_lease_quota(tenant, request)?;
         self.check_lease_policy(tenant, request)?;
         let arriving = LeaseRequestRef::arriving(tenant, id, request);
-        match self.availability(arriving) {
+        match self.lessor.availability(arriving) {
             Availability::Free | Availability::FreeWith(_) => Ok(()),
             Availability::Blocked if request.terms.wait_ms > 0 => self.may_wait(arriving),
-            Availability::Blocked => Err(self.conflicts_of(arriving, None)),
+            Availability::Blocked => Err(self.lessor.conflicts_of(arriving, None, self.log_ms)),
         }
     }
 
@@ -305,7 +305,7 @@ impl State {
     }
 
     fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, AssignmentRefusal> {
-        let run = self.runs.get(&id).filter(|run| run.tenant == *tenant);
+        let run = self.lessor.run(id).filter(|run| run.tenant == *tenant);
         let (run, record) =
             run.zip(self.assignments.records.get(&id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
         match run.state {
@@ -391,7 +391,7 @@ impl State {
     }
 
     fn end_if_active(&mut self, run: RunId, state: RunState, reason: &str, apply: &mut ApplyContext) {
-        if self.runs.get(&run).is_some_and(|run| run.state == RunState::Active) {
+        if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
             self.terminate_run(run, state, Some(&Reason::shortened(reason)), apply);
         }
     }

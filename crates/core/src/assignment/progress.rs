@@ -35,7 +35,7 @@ impl State {
         };
         let id = worker.assignment;
         let is_canceled =
-            self.runs.get(&id).is_none_or(|own| matches!(own.state, RunState::Ended | RunState::Revoked));
+            self.lessor.run(id).is_none_or(|own| matches!(own.state, RunState::Ended | RunState::Revoked));
         if is_canceled {
             return;
         }

@@ -52,7 +52,7 @@ impl State {
         for record in index.open.iter().filter_map(|id| self.assignments.records.get(id)) {
             match record.phase {
                 Phase::Taken { .. } => counts.taken += 1,
-                Phase::Reserved(lease) if !self.waiters.contains_key(&lease) => counts.reserved += 1,
+                Phase::Reserved(lease) if !self.lessor.is_waiting(lease) => counts.reserved += 1,
                 Phase::Reserved(_) | Phase::Created => counts.waiting += 1,
                 Phase::Finished { .. } | Phase::Paused { .. } => {}
             }
@@ -72,7 +72,7 @@ impl State {
             JobFilter::State(_) | _ => return None,
         };
         let may_match = |id: &RunId| filter != JobFilter::Ready || self.is_ready(tenant, *id);
-        Some(set.of(tenant).filter(|id| !self.runs.contains_key(id) && may_match(id)).collect())
+        Some(set.of(tenant).filter(|id| !self.lessor.runs().contains_key(id) && may_match(id)).collect())
     }
 
     /// Returns an assignment with its history.
@@ -85,7 +85,7 @@ impl State {
         let (requested, id) = (id, self.latest_id(tenant, id));
         let mut job = self.job_view(tenant, id).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         // Programs find the latest ID in `continued_by`, for as long as the earlier assignment has its own record.
-        if requested != id && self.runs.contains_key(&requested) {
+        if requested != id && self.lessor.runs().contains_key(&requested) {
             (job.id, job.continued_by) = (requested, Some(id));
         }
 
@@ -138,7 +138,7 @@ impl State {
         };
 
         let is_wanted = |&id: &RunId| {
-            query.job.as_ref().is_none_or(|name| self.runs.get(&id).is_some_and(|run| run.name == *name))
+            query.job.as_ref().is_none_or(|name| self.lessor.run(id).is_some_and(|run| run.name == *name))
                 && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter))
                 && self.assignments.of_run(id) == Some(id)
         };
@@ -160,7 +160,7 @@ impl State {
     pub(super) fn job_state(&self, tenant: &Tenant, id: RunId) -> Option<JobState> {
         Some(match self.open_assignment(tenant, id).map(|record| record.phase) {
             Ok(Phase::Taken { .. }) => JobState::Taken,
-            Ok(Phase::Reserved(lease)) if self.leases.contains_key(&lease) => JobState::Reserved,
+            Ok(Phase::Reserved(lease)) if self.lessor.leases().contains_key(&lease) => JobState::Reserved,
             Ok(_) => JobState::Waiting,
             Err(AssignmentRefusal::Finished) => JobState::Finished,
             Err(AssignmentRefusal::Canceled) => JobState::Canceled,
@@ -182,7 +182,7 @@ impl State {
         job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
 
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = self.assignments.records.get(&id)?.phase
-            && let Some(lease) = self.leases.get(&lease).filter(|lease| lease.is_held())
+            && let Some(lease) = self.lessor.lease(lease).filter(|lease| lease.is_held())
         {
             job.write_set = requested_entries(&lease.write_set).to_vec();
         }
@@ -190,7 +190,7 @@ impl State {
         job.attempts = self.jobs.get(id).map(|record| record.attempts.clone()).unwrap_or_default();
         for attempt in &mut job.attempts {
             attempt.reason =
-                self.runs.get(&attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());
+                self.lessor.run(attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());
         }
         Some(self.with_readiness(tenant, job))
     }

@@ -3,12 +3,13 @@ use super::reservation;
 use crate::{
     auth::{RequestContext, Subject, done, owner_of, runs::RunRequest},
     command::{LeaseAttributes, LeaseRequest, Terms, assignment::Takeover},
+    lessor::records::{LeaseRecord, RunRecord},
     outcome::{Refusal, Success},
     state::{
         ApplyContext, State,
         assignments::Phase,
         private_scopes::{needs_private_scope, requested_entries},
-        records::{LeaseRecord, RecordedResult, RunRecord},
+        records::RecordedResult,
     },
     stored::text,
 };
@@ -37,7 +38,7 @@ impl State {
     pub(crate) fn assigned_run(&self, subject: &Subject, id: RunId) -> Option<&RunRecord> {
         let is_worker = subject.run.is_none()
             && is_listed(&self.assignments.records.get(&id)?.workers, subject.principal.as_ref()?);
-        self.runs.get(&id).filter(|run| is_worker && subject.tenant.as_ref() == Some(&run.tenant))
+        self.lessor.run(id).filter(|run| is_worker && subject.tenant.as_ref() == Some(&run.tenant))
     }
 
     pub(super) fn take_assignment(
@@ -70,7 +71,7 @@ impl State {
         let (Phase::Reserved(earlier) | Phase::Taken { lease: earlier, .. }) = phase else {
             return Err(reject(AssignmentRefusal::NotReserved));
         };
-        let held = self.leases.get(&earlier).ok_or(reject(AssignmentRefusal::NotReserved))?.clone();
+        let held = self.lessor.lease(earlier).ok_or(reject(AssignmentRefusal::NotReserved))?.clone();
         let member = self.chosen_member(id, &held);
         let mut request = LeaseRequest {
             id: lease,
@@ -79,7 +80,7 @@ impl State {
             attributes: LeaseAttributes { purpose: None, pool: Vec::from_iter(member.clone()).into() },
         };
         self.check_lease_policy(tenant, &request)?;
-        self.may_grant(&request)?;
+        self.lessor.may_grant(&request)?;
         self.may_create_run(tenant, run)?;
         if is_strict && self.level >= crate::level::JOB_IDENTITY && needs_private_scope(&request.write_set) {
             let scope = self.private_scopes.get_or_default(tenant).take(job, self.log_ms);
@@ -111,10 +112,8 @@ impl State {
         self.grant(run, request, key, apply);
         self.record_attempt(id, worker, queue_attempt, apply);
         // The clean end of the reservation must not hide the unclean end before it.
-        if let Some(extras) = held.rare.filter(|extras| held.run == id && !extras.previous.is_empty())
-            && let Some(granted) = self.leases.get_mut(&lease)
-        {
-            granted.rare.get_or_insert_default().previous = extras.previous;
+        if let Some(extras) = held.extras.filter(|extras| held.run == id && !extras.previous.is_empty()) {
+            self.lessor.set_previous_holders(lease, extras.previous);
         }
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
     }
@@ -180,12 +179,12 @@ impl State {
     }
 
     fn recover_assignment(&mut self, id: RunId, apply: &mut ApplyContext) {
-        let Some((record, own)) = self.assignments.records.get(&id).zip(self.runs.get(&id)) else { return };
+        let Some((record, own)) = self.assignments.records.get(&id).zip(self.lessor.run(id)) else { return };
         let (phase, terms) = (record.phase, Terms::ttl(record.expires_in_ms));
         let (Phase::Reserved(lease) | Phase::Taken { lease, .. }) = phase else { return };
         let is_open = own.state == RunState::Active && self.log_ms < own.deadline_ms;
-        let lost = self.leases.get(&lease);
-        if is_open && (self.waiters.contains_key(&lease) || lost.is_some_and(LeaseRecord::is_held)) {
+        let lost = self.lessor.lease(lease);
+        if is_open && (self.lessor.is_waiting(lease) || lost.is_some_and(LeaseRecord::is_held)) {
             return;
         }
         // A person who takes the lease away means to free the resources.
@@ -196,7 +195,9 @@ impl State {
                 .map(|lost| reservation(next_reservation, requested_entries(&lost.write_set).into(), terms));
             let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::ASSIGNMENT_ENDED };
             self.end_if_active(run, RunState::Ended, reason, apply);
-            if let Some(next) = next.filter(|next| is_open && !is_revoked && self.may_grant(next).is_ok()) {
+            if let Some(next) =
+                next.filter(|next| is_open && !is_revoked && self.lessor.may_grant(next).is_ok())
+            {
                 self.assignments.set_phase(id, Phase::Reserved(next_reservation));
                 return self.grant(id, next, None, apply);
             }

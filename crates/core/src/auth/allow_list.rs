@@ -19,7 +19,7 @@ impl State {
     /// Returns the caller's `allow` list, if the caller is a run that has one.
     #[must_use]
     pub fn allow_list(&self, subject: &Subject) -> Option<&[Scope]> {
-        self.runs.get(&subject.run?)?.allow.as_deref()
+        self.lessor.run(subject.run?)?.allow.as_deref()
     }
 
     /// Checks that the caller's `allow` list covers all resources of an operation.

@@ -33,7 +33,7 @@ impl State {
     /// [`Refusal::Forbidden`]
     pub fn export_audit(&self, subject: &Subject, is_open: bool) -> Result<Option<Tenant>, Refusal> {
         let own = self.read_audit(subject)?;
-        let is_shared = self.tenants.iter().any(|(tenant, _)| *tenant != own);
+        let is_shared = self.lessor.tenants().iter().any(|(tenant, _)| *tenant != own);
         if is_open && is_shared {
             let detail = "cannot export an unencrypted journal that contains other tenants' records; \
                  audit.key_file must be set when the cluster is created";

@@ -6,11 +6,11 @@ use crate::{
     outcome::{Refusal, Success},
     state::{
         State,
-        records::{Owner, RecordedResult, Timer},
+        records::{Owner, RecordedResult},
     },
 };
 use alloc::{format, vec::Vec};
-use ringfence_protocol::{RunId, Timestamp, api::RunState};
+use ringfence_protocol::{RunId, api::RunState};
 
 impl State {
     /// Adds to the lifetime of an active run. For a job, that covers its own run and its worker's.
@@ -51,30 +51,19 @@ impl State {
 
     /// Moves the end of an active run, and of the leases that it has cut short.
     fn postpone_end(&mut self, run: RunId, by_ms: u64) {
-        let Some(record) = self.runs.get(&run) else { return };
-        let leases = record.leases.iter().filter_map(|lease| Some((*lease, self.leases.get(lease)?)));
+        let Some(record) = self.lessor.run(run) else { return };
+        let leases = record.leases.iter().filter_map(|lease| Some((*lease, self.lessor.lease(*lease)?)));
         let cut_short: Vec<_> = leases
             .filter(|(_, lease)| lease.deadline_ms == record.deadline_ms)
             .map(|(id, lease)| (id, u64::from(lease.ttl_ms)))
             .collect();
-        self.set_run_deadline(run, record.deadline_ms.saturating_add(by_ms));
+        self.lessor.set_run_deadline(run, record.deadline_ms.saturating_add(by_ms), &mut self.deadlines);
 
         for (lease, ttl_ms) in cut_short {
             // An automatic lease must last until its write releases it.
             let longest_write_ms = limits::GATEWAY_ATTEMPT_MS.end() + limits::SETTLE_MS.end();
-            self.extend_lease(lease, if self.is_automatic(lease) { longest_write_ms } else { ttl_ms });
+            let ms = if self.lessor.is_automatic(lease) { longest_write_ms } else { ttl_ms };
+            self.lessor.extend_lease(lease, ms, self.log_ms, &mut self.deadlines);
         }
-    }
-
-    /// Sets the log time at which an active run expires, and moves its wall time by as much.
-    pub(crate) fn set_run_deadline(&mut self, run: RunId, deadline_ms: u64) {
-        let Some(record) = self.runs.get_mut(&run).filter(|record| record.state == RunState::Active) else {
-            return;
-        };
-        self.deadlines.remove(&(record.deadline_ms, Timer::EndRun(run)));
-        let expires_at_ms =
-            record.expires_at.unix_ms().saturating_add(deadline_ms).saturating_sub(record.deadline_ms);
-        (record.deadline_ms, record.expires_at) = (deadline_ms, Timestamp::from_unix_ms(expires_at_ms));
-        self.deadlines.insert((deadline_ms, Timer::EndRun(run)));
     }
 }

@@ -26,7 +26,7 @@ impl State {
                 principal: token.principal(),
                 run: None,
             }),
-            Actor::Run(id) => self.runs.get(id).map(|run| Identity {
+            Actor::Run(id) => self.lessor.run(*id).map(|run| Identity {
                 tenant: run.tenant.clone(),
                 principal: run.created_by.clone(),
                 run: Some(*id),

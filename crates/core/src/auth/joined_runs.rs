@@ -3,7 +3,8 @@ use super::{RequestContext, done, runs::RunRequest};
 use crate::{
     limits,
     outcome::{Refusal, Success},
-    state::{ApplyContext, State, digest::Digest, records::Timer},
+    state::{ApplyContext, State, digest::Digest},
+    time::Timer,
 };
 use alloc::{collections::BTreeMap, format};
 use ringfence_protocol::{
@@ -31,14 +32,14 @@ impl State {
         let key = Digest::of(&(context.subject.tenant()?, principal, &name));
         let run = if let Some(&(run, _)) = self.joined_runs.get(&key) {
             // A new run has seen nothing, so it would let the agent's stale write pass.
-            if self.runs.get(&run).is_none_or(|record| record.state != RunState::Active) {
+            if self.lessor.run(run).is_none_or(|record| record.state != RunState::Active) {
                 self.joined_runs.remove(&key);
                 let detail = format!(
                     "a restore has ended the shared run {run}; the next command starts one that has seen nothing, so read again before you write"
                 );
                 return Err(Refusal::Forbidden(detail.into()));
             }
-            let own = self.runs.get(&run).and_then(|record| record.allow.as_ref());
+            let own = self.lessor.run(run).and_then(|record| record.allow.as_ref());
             let is_wider = |scope: &&Scope| own.is_some_and(|own| own.iter().all(|it| !it.contains(scope)));
             if let Some(scope) = allow.iter().flatten().find(is_wider) {
                 let detail = format!(
@@ -80,7 +81,7 @@ impl State {
 
     /// Frees the name of a run that has ended.
     pub(super) fn release_run_name(&mut self, run: RunId) {
-        let Some(record) = self.runs.get(&run).filter(|_| !self.joined_runs.is_empty()) else { return };
+        let Some(record) = self.lessor.run(run).filter(|_| !self.joined_runs.is_empty()) else { return };
         for key in [Digest::of(&(&record.tenant, &record.created_by, &record.name)), Digest::of(&run)] {
             if let Some(&(_, idle_at_ms)) = self.joined_runs.get(&key).filter(|(own, _)| *own == run) {
                 self.joined_runs.remove(&key);

@@ -10,14 +10,16 @@ pub(crate) mod tokens;
 
 use crate::{
     command::{Actor, RequestKey, RequestKind},
+    lessor::records::RunRecord,
     limits,
     outcome::{ObjectKind, Refusal, Reply, Success},
     permission::{Caller, Permission},
     state::{
         State,
         digest::{Digest, KeyId},
-        records::{Owner, RecordedResult, RequestRecord, RunRecord, Timer},
+        records::{Owner, RecordedResult, RequestRecord},
     },
+    time::Timer,
 };
 use alloc::{format, string::ToString};
 use core::cell::OnceCell;
@@ -135,7 +137,7 @@ impl State {
                 })
             }
             Actor::Run(id) => {
-                let run = self.runs.get(id).ok_or(Refusal::Unauthenticated)?;
+                let run = self.lessor.run(*id).ok_or(Refusal::Unauthenticated)?;
                 match run.state {
                     RunState::Active => Ok(Subject {
                         caller: Caller::Run,
@@ -155,7 +157,7 @@ impl State {
     /// run of the tenant. Runs of other tenants are reported as not found.
     pub(crate) fn accessible_run(&self, subject: &Subject, run: RunId) -> Result<&RunRecord, Refusal> {
         let tenant = subject.tenant()?;
-        let record = self.runs.get(&run).filter(|record| record.tenant == *tenant);
+        let record = self.lessor.run(run).filter(|record| record.tenant == *tenant);
         let record = record.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let may = match subject.caller {
             Caller::Run => subject.run == Some(run),
@@ -214,12 +216,12 @@ impl State {
         let reply = match made {
             RecordedResult::Run(run) => self.run_reply(run).ok_or(Refusal::NotFound(ObjectKind::Run))?,
             RecordedResult::Canceled => return Err(Refusal::Canceled),
-            RecordedResult::Lease(lease) if self.waiters.contains_key(&lease) => {
+            RecordedResult::Lease(lease) if self.lessor.is_waiting(lease) => {
                 self.keep_waiter_alive(lease, self.log_ms);
                 self.waiting_reply(lease, context.wall).ok_or(Refusal::NotFound(ObjectKind::Lease))?
             }
             RecordedResult::Lease(lease) => {
-                let record = self.leases.get(&lease).ok_or(Refusal::NotFound(ObjectKind::Lease))?;
+                let record = self.lessor.lease(lease).ok_or(Refusal::NotFound(ObjectKind::Lease))?;
                 if let Some(end) = record.end() {
                     return Err(Refusal::LeaseEnded { lease, reason: end.reason });
                 }

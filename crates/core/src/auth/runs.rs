@@ -2,11 +2,12 @@
 use super::{RequestContext, done, owner_of};
 use crate::{
     collections::OrdSet,
+    lessor::records::RunRecord,
     limits,
     outcome::{Event, Refusal, Reply, Success, WaitEnd},
     state::{
         ApplyContext, State,
-        records::{Owner, RecordedResult, RunRecord, Timer},
+        records::{Owner, RecordedResult},
     },
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
@@ -60,10 +61,11 @@ impl State {
     }
 
     pub(crate) fn may_create_run(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
-        if self.runs.contains_key(&id) {
+        if self.lessor.runs().contains_key(&id) {
             return Err(Refusal::IdTaken);
         }
-        if self.tenants.get(tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT) {
+        if self.lessor.tenant(tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT)
+        {
             return Err(Refusal::LimitExceeded(
                 format!("{} active runs per tenant; end unused runs", limits::MAX_RUNS_PER_TENANT).into(),
             ));
@@ -79,30 +81,24 @@ impl State {
         wall: Timestamp,
     ) {
         let deadline_ms = self.log_ms.saturating_add(request.lifetime_ms);
-        let record = self.tenant(&tenant);
-        record.active_runs += 1;
-        record.runs.insert(request.id);
-        self.deadlines.insert((deadline_ms, Timer::EndRun(request.id)));
-        self.runs.insert(
-            request.id,
-            RunRecord {
-                tenant,
-                name: request.name,
-                labels: request.labels,
-                allow: request.allow.map(Vec::into_boxed_slice),
-                authority: request.authority,
-                created_by,
-                created_at: wall,
-                expires_at: wall.plus_ms(request.lifetime_ms),
-                deadline_ms,
-                state: RunState::Active,
-                reason: None,
-                leases: OrdSet::default(),
-                waiting: OrdSet::default(),
-                ended: OrdSet::default(),
-                awaits_admission,
-            },
-        );
+        let record = RunRecord {
+            tenant,
+            name: request.name,
+            labels: request.labels,
+            allow: request.allow.map(Vec::into_boxed_slice),
+            authority: request.authority,
+            created_by,
+            created_at: wall,
+            expires_at: wall.plus_ms(request.lifetime_ms),
+            deadline_ms,
+            state: RunState::Active,
+            reason: None,
+            leases: OrdSet::default(),
+            waiting: OrdSet::default(),
+            ended: OrdSet::default(),
+            awaits_admission,
+        };
+        self.lessor.start_run(request.id, record, &mut self.deadlines);
     }
 
     /// Ends or revokes a run. Repeating the request succeeds, but changing a run's final state is rejected.
@@ -129,10 +125,9 @@ impl State {
         } else if (revoke || self.is_paused(run))
             && before == RunState::Expired
             && self.jobs.history(run).is_some()
-            && let Some(record) = self.runs.get_mut(&run)
         {
             // Its orchestrator would otherwise assign the expired job again.
-            (record.state, record.reason) = (wanted, Some(reason.clone()));
+            self.lessor.close_expired_run(run, wanted, reason.clone());
             self.note_job_end(run, apply);
         } else if before != wanted {
             return Err(Refusal::InvalidTransition(
@@ -155,25 +150,20 @@ impl State {
         reason: Option<&Reason>,
         apply: &mut ApplyContext,
     ) {
-        let Some(record) = self.runs.get_mut(&run) else {
+        let Some(ended) = self.lessor.end_run(run, state, reason, &mut self.deadlines) else {
             return;
         };
-        self.deadlines.remove(&(record.deadline_ms, Timer::EndRun(run)));
-        record.state = state;
-        record.reason = reason.cloned();
-        let tenant = record.tenant.clone();
-        let (waiting, leases) = (record.waiting.clone(), record.leases.clone());
-        self.tenant(&tenant).active_runs -= 1;
+        let tenant = ended.tenant;
         if !self.retain_job(&tenant, run) {
             self.schedule_run_eviction(run);
         }
         self.count_attempt(run, apply);
         self.end_attempt(run, apply);
         self.note_job_end(run, apply);
-        for &lease in &waiting {
+        for &lease in &ended.waiting {
             self.leave_queue(lease, WaitEnd::RunEnded, apply);
         }
-        for &lease in &leases {
+        for &lease in &ended.held {
             self.end_lease(lease, EndReason::RunEnded, None, apply);
         }
         self.cancel_admission(run, apply);
@@ -186,13 +176,16 @@ impl State {
     }
 
     pub(crate) fn schedule_run_eviction(&mut self, run: RunId) {
-        let queue =
-            if self.is_strict_job_run(run) { &mut self.job_index.ended_runs } else { &mut self.ended_runs };
-        queue.insert((self.log_ms.saturating_add(limits::RECORD_RETENTION_MS), run));
+        let at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+        if self.is_strict_job_run(run) {
+            self.job_index.ended_runs.insert((at_ms, run));
+        } else {
+            self.lessor.schedule_run_eviction(run, at_ms);
+        }
     }
 
     pub(crate) fn run_view(&self, run: RunId, log_ms: u64) -> Option<Run> {
-        let record = self.runs.get(&run)?;
+        let record = self.lessor.run(run)?;
         let active = record.state == RunState::Active;
         let (tenant, name) = (record.tenant.clone(), record.name.clone());
         let mut view = Run::new(run, tenant, name, record.created_by.clone(), record.created_at);

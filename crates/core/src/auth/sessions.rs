@@ -70,7 +70,7 @@ impl State {
     /// Returns the unrevoked token that was created for a person with [`person_token_hash`].
     #[must_use]
     pub fn person_token(&self, tenant: &Tenant, role: Role, name: &Name) -> Option<TokenId> {
-        self.tenants.get(tenant)?.tokens.iter().copied().find(|id| {
+        self.lessor.tenant(tenant)?.tokens.iter().copied().find(|id| {
             self.tokens.get(id).is_some_and(|token| {
                 (token.role.principal_role(), &token.name, token.revoked) == (role, name, false)
                     && token.secret_hash.starts_with(&NO_SECRET)

@@ -5,8 +5,9 @@ use crate::{
     outcome::{ObjectKind, Refusal, Reply, Success},
     state::{
         ApplyContext, State, empty_reply,
-        records::{RecordedResult, Timer, TokenRecord},
+        records::{RecordedResult, TokenRecord},
     },
+    time::Timer,
 };
 use alloc::{boxed::Box, format, string::ToString};
 use ringfence_protocol::{
@@ -38,7 +39,7 @@ impl State {
         if self.tokens.contains_key(&request.id) || self.secrets.contains_key(&request.secret_hash) {
             return Err(Refusal::IdTaken);
         }
-        let tokens = &mut self.tenant(&tenant).tokens;
+        let tokens = self.lessor.tokens_mut(&tenant);
         if tokens.len() >= limits::MAX_TOKENS_PER_TENANT {
             return Err(Refusal::LimitExceeded(
                 format!(

@@ -185,7 +185,7 @@ impl State {
             decode(EXTENDED_STATE_VERSION, bytes)?
         };
         if planted::has(Bug::SnapshotForgetsCounter) {
-            state.last_fence = state.greatest_held_fence();
+            state.lessor.derive_counter_from_leases();
         }
         let (found, known) = (state.level(), level::supported());
         if found > known {

@@ -1,16 +1,25 @@
-//! The layout of the state: the tables of 0.1.0 in the order of [`State`], and then the tagged tables.
+//! The layout of the state: the tables of 0.1.0 in their order, and then the tagged tables.
 use super::{DecodeError, v0_1_1};
 use crate::{
     State,
     command::{LeaseAttributes, assignment::NewAssignment},
+    lessor::records::LeaseRecord,
     state::{
         gateway_calls::CallRecord,
         jobs::{Entry, History, JobRecord},
-        records::LeaseRecord,
     },
     stored::archive_entry::ArchiveEntry,
 };
-use ringfence_protocol::{format::record::TaggedFields, record_layout};
+use core::fmt;
+use ringfence_protocol::{
+    format::record::{TaggedFields, is_set},
+    record_layout,
+};
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, SeqAccess, Visitor},
+    ser::SerializeTuple,
+};
 
 // Commands, waiters and leases store the attributes where 0.1.0 stored `purpose`.
 record_layout!(binary LeaseAttributes {
@@ -30,7 +39,7 @@ record_layout!(binary JobRecord {
 
 record_layout!(binary LeaseRecord {
     released {
-        tenant, run, fence, write_set, deadline_ms, granted_at, attributes, ttl_ms, end_reason, end_fence, [key], rare
+        tenant, run, fence, write_set, deadline_ms, granted_at, attributes, ttl_ms, end_reason, end_fence, [key], extras
     }
     tagged {}
 });
@@ -89,29 +98,137 @@ record_layout!(binary History {
     }
 });
 
+/// Borrows a table of the state. Those of the lessor are private, and lent.
+macro_rules! table {
+    ($state:ident.lessor.$table:ident) => {
+        $state.lessor.tables().$table
+    };
+    ($state:ident.$($path:ident).+) => {
+        &$state.$($path).+
+    };
+}
+
+macro_rules! set_table {
+    ($state:ident.lessor.$table:ident, $value:expr) => {
+        *$state.lessor.tables_mut().$table = $value
+    };
+    ($state:ident.$($path:ident).+, $value:expr) => {
+        $state.$($path).+ = $value
+    };
+}
+
+/// Encodes and decodes the tables of 0.1.0 as a tuple, which in postcard has the bytes of a struct.
+macro_rules! released_tables {
+    ($($($path:ident).+,)*) => {
+        const RELEASED_TABLES: &[&str] = &[$(stringify!($($path).+),)*];
+
+        impl Serialize for State {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let state = self;
+                let mut tuple = serializer.serialize_tuple(RELEASED_TABLES.len())?;
+                $(tuple.serialize_element(table!(state.$($path).+))?;)*
+                tuple.end()
+            }
+        }
+
+        fn read_released_tables<'de, A: SeqAccess<'de>>(mut tables: A) -> Result<State, A::Error> {
+            let mut state = State::new();
+            $(set_table!(state.$($path).+, next_table(&mut tables, stringify!($($path).+))?);)*
+            Ok(state)
+        }
+    };
+}
+
+released_tables! {
+    genesis,
+    log_ms,
+    term,
+    lessor.last_fence,
+    lessor.live_leases,
+    lessor.live_entries,
+    lessor.tenants,
+    lessor.runs,
+    lessor.leases,
+    lessor.waiters,
+    lessor.next_seq,
+    lessor.ended_waits,
+    lessor.ended_waits_by_time,
+    lessor.ended_wait_entries,
+    lessor.delays,
+    tokens,
+    secrets,
+    keys,
+    deadlines,
+    lessor.ended_leases,
+    lessor.ended_runs,
+    lessor.ended_entries,
+    retired,
+    level,
+    tables,
+}
+
+fn next_table<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
+    tables: &mut A,
+    name: &'static str,
+) -> Result<T, A::Error> {
+    tables.next_element()?.ok_or_else(|| de::Error::missing_field(name))
+}
+
+struct StateVisitor;
+
+impl<'de> Visitor<'de> for StateVisitor {
+    type Value = State;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the tables of a state")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, tables: A) -> Result<State, A::Error> {
+        let mut state = read_released_tables(tables)?;
+        state.pass_level_to_lessor();
+        Ok(state)
+    }
+}
+
+impl<'de> Deserialize<'de> for State {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_tuple(RELEASED_TABLES.len(), StateVisitor)
+    }
+}
+
+/// The tag under which the lessor's automatic leases and the gateway's queued writes are stored together.
+const WRITES_TAG: u32 = 16;
+
 macro_rules! tagged_tables {
-    ($($tag:literal => $table:ident,)*) => {
+    ($($tag:literal => $($path:ident).+,)*) => {
         /// Encodes the tagged tables that are not empty.
         pub(super) fn tagged_tables(state: &State) -> TaggedFields {
             let mut fields = TaggedFields::default();
-            $(if ringfence_protocol::format::record::is_set(&state.$table) {
-                fields.put_encoded($tag, super::encode_large(&[], &state.$table, 0));
+            $(if is_set(table!(state.$($path).+)) {
+                fields.put_encoded($tag, super::encode_large(&[], table!(state.$($path).+), 0));
             })*
+            let writes = (state.lessor.tables().automatic, &state.writes);
+            if is_set(writes.0) || is_set(writes.1) {
+                fields.put_encoded(WRITES_TAG, super::encode_large(&[], &writes, 0));
+            }
             v0_1_1::write_side_tables(state, &mut fields);
             fields
         }
 
         pub(super) fn restore_tables(state: &mut State, mut fields: TaggedFields) -> Result<(), DecodeError> {
-            $(state.$table = fields.take($tag).map_err(DecodeError::Malformed)?;)*
+            $(set_table!(state.$($path).+, fields.take($tag).map_err(DecodeError::Malformed)?);)*
+            let (automatic, writes) = fields.take(WRITES_TAG).map_err(DecodeError::Malformed)?;
+            *state.lessor.tables_mut().automatic = automatic;
+            state.writes = writes;
             v0_1_1::read_side_tables(state, &mut fields).map_err(DecodeError::Malformed)?;
             fields.first_tag().map_or(Ok(()), |tag| Err(DecodeError::UnknownField(tag)))
         }
     };
 }
 
-// The tags 2, 5, 9 and 12 are the side tables in `v0_1_1`.
+// The tags 2, 5, 9 and 12 are the side tables in `v0_1_1`, and 16 is `WRITES_TAG`.
 tagged_tables! {
-    1 => fence_skips,
+    1 => lessor.fence_skips,
     3 => withdrawals,
     4 => withdrawal_deadlines,
     6 => calls,
@@ -122,7 +239,6 @@ tagged_tables! {
     13 => retention_bounds,
     14 => sessions,
     15 => webhook_cursors,
-    16 => writes,
     17 => changes,
     18 => run_histories,
     19 => bases,
@@ -143,6 +259,6 @@ tagged_tables! {
     34 => job_waits,
     35 => read_positions,
     36 => runs_without_positions,
-    37 => pool_waiters,
-    38 => presence,
+    37 => lessor.pool_waiters,
+    38 => lessor.presence,
 }

@@ -96,7 +96,7 @@ fn an_unknown_table_or_a_dangling_side_table_is_rejected() {
     let with_table = |tag: u32, table: Vec<u8>| {
         State::from_bytes(&encode(EXTENDED_STATE_VERSION, &(State::new(), vec![(tag, table)])))
     };
-    assert_eq!(with_table(1, vec![3]).map(|state| state.fence_skips), Ok(3));
+    assert_eq!(with_table(1, vec![3]).map(|state| state.lessor.fence_skips()), Ok(3));
     assert_eq!(with_table(999, vec![1]), Err(DecodeError::UnknownField(999)));
     let tokens = postcard::to_allocvec(&vec![TokenId::from_bits(1)]).unwrap();
     assert!(matches!(with_table(5, tokens), Err(DecodeError::Malformed(_))));

@@ -203,7 +203,7 @@ pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
     fields.put(RETENTIONS, &days.collect::<Vec<_>>());
     let tokens = state.tokens.iter().filter(|(_, token)| token.role == TokenRole::Gateway);
     fields.put(GATEWAY_TOKENS, &tokens.map(|(id, _)| *id).collect::<Vec<_>>());
-    let runs = state.runs.iter().filter(|(_, run)| run.awaits_admission);
+    let runs = state.lessor.runs().iter().filter(|(_, run)| run.awaits_admission);
     fields.put(UNADMITTED_RUNS, &runs.map(|(id, _)| *id).collect::<Vec<_>>());
 }
 
@@ -226,7 +226,13 @@ pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> 
         state.tokens.get_mut(&id).ok_or_else(dangling::<postcard::Error>)?.role = TokenRole::Gateway;
     }
     for id in fields.take::<Vec<RunId>, postcard::Error>(UNADMITTED_RUNS)? {
-        state.runs.get_mut(&id).ok_or_else(dangling::<postcard::Error>)?.awaits_admission = true;
+        state
+            .lessor
+            .tables_mut()
+            .runs
+            .get_mut(&id)
+            .ok_or_else(dangling::<postcard::Error>)?
+            .awaits_admission = true;
     }
     Ok(())
 }

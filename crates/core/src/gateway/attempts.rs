@@ -36,7 +36,7 @@ impl State {
         let status = self.status_of(id, wall);
         let executor =
             status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
-        let lease = executor.and_then(|executor| self.leases.get(&executor.lease));
+        let lease = executor.and_then(|executor| self.lessor.lease(executor.lease));
         let read_positions = lease.and_then(|_| self.captured_positions(id));
         let guard = lease.and_then(|_| self.guarded_attempt(id));
         GatewayStatus { fence: lease.map(|lease| lease.fence), read_positions, guard, ..status }

@@ -175,7 +175,7 @@ impl State {
             return Ok(());
         };
         let is_active =
-            first.run.and_then(|run| self.runs.get(&run)).is_some_and(|run| run.state == RunState::Active);
+            first.run.and_then(|run| self.lessor.run(run)).is_some_and(|run| run.state == RunState::Active);
         // The gateway executes an identical operation under either key.
         let is_identical = first.fingerprint == claim.fingerprint
             && first.expected_version == claim.spec.expected_version
@@ -204,11 +204,11 @@ impl State {
         needs_subtree: bool,
     ) -> Result<(LeaseId, Mode), Refusal> {
         let scope = resource.scope();
-        let may_write = self.runs.get(&run).is_some_and(|run| run.authority == Authority::Write);
+        let may_write = self.lessor.run(run).is_some_and(|run| run.authority == Authority::Write);
         let mut refusal = Refusal::OutOfScope(resource.clone());
-        let held = self.index(tenant).into_iter().flat_map(|index| index.held().overlapping(&scope));
-        for id in held.flat_map(|(_, holders)| holders.of(run)).filter(|id| !self.is_automatic(*id)) {
-            let lease = self.leases.get(&id);
+        let held = self.lessor.index(tenant).into_iter().flat_map(|index| index.held().overlapping(&scope));
+        for id in held.flat_map(|(_, holders)| holders.of(run)).filter(|id| !self.lessor.is_automatic(*id)) {
+            let lease = self.lessor.lease(id);
             let Some(entry) =
                 lease.and_then(|lease| lease.write_set.iter().find(|entry| entry.scope.covers(resource)))
             else {

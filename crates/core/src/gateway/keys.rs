@@ -10,8 +10,9 @@ use crate::{
     state::{
         State,
         digest::{Digest, KeyId},
-        records::{RecordedResult, RequestRecord, Timer},
+        records::{RecordedResult, RequestRecord},
     },
+    time::Timer,
 };
 use ringfence_protocol::{
     OperationId, OperationState,

@@ -137,7 +137,7 @@ impl State {
             scope.resource().strip_prefix(resource.as_str()).is_some_and(|rest| rest.starts_with('/'))
         };
 
-        let authority = subject.run.and_then(|run| self.runs.get(&run)).map(|run| run.authority);
+        let authority = subject.run.and_then(|run| self.lessor.run(run)).map(|run| run.authority);
         if matches!(access, ReadAccess::Write | ReadAccess::WritePart) && authority != Some(Authority::Write)
         {
             return Err(Refusal::Forbidden(

@@ -52,7 +52,7 @@ impl State {
         let known = self.lock_of((tenant, run), &resource, &name).cloned();
         let lock = match change {
             LockChange::Take { lease, is_resumable, writes, approved } => {
-                let held = self.leases.get(&lease).filter(|record| record.run == run && record.is_held());
+                let held = self.lessor.lease(lease).filter(|record| record.run == run && record.is_held());
                 let held = held.ok_or(Refusal::NotFound(ObjectKind::Lease))?;
                 let approved = approved.and_then(|id| self.tables.operation(id)).filter(|operation| {
                     operation.state == OperationState::Succeeded
@@ -107,7 +107,7 @@ impl State {
         id: LeaseId,
         apply: &mut ApplyContext,
     ) -> Result<LeaseId, Refusal> {
-        if self.leases.get(&lock.lease).is_some_and(|record| record.is_held()) {
+        if self.lessor.lease(lock.lease).is_some_and(|record| record.is_held()) {
             return Ok(lock.lease);
         }
         let scope = resource.scope();
@@ -129,7 +129,7 @@ impl State {
         if self.locks.is_empty() {
             return;
         }
-        let Some(tenant) = self.runs.get(&run).map(|record| record.tenant.clone()) else { return };
+        let Some(tenant) = self.lessor.run(run).map(|record| record.tenant.clone()) else { return };
         let Some(locks) = self.locks.get(&tenant) else { return };
         let mut displaced = Vec::new();
         for WriteSetEntry { scope, .. } in write_set {
@@ -169,7 +169,7 @@ impl State {
         let (action, decision) = lock.approval.as_ref().filter(|_| lock.write == Some(operation.id))?;
         let is_covered = *action == operation.action
             && operation.other_resources.is_empty()
-            && self.leases.get(&lock.lease)?.is_held()
+            && self.lessor.lease(lock.lease)?.is_held()
             && self.has_valid_token(&operation.tenant, &decision.by);
         is_covered.then(|| GrantedApproval {
             decision: decision.clone(),

@@ -2,10 +2,10 @@
 use crate::{
     auth::{RequestContext, owner_of, runs::RunRequest},
     command::{BreakGlassRequest, LeaseRequest},
+    lessor::blockers::{BlockerKind, LeaseRequestRef},
     limits,
     outcome::{Refusal, Success},
     permission::Permission,
-    queue::blockers::{BlockerKind, LeaseRequestRef},
     state::{ApplyContext, State, records::Owner},
     stored::text,
 };
@@ -40,20 +40,20 @@ impl State {
                 run
             }
             None => {
-                self.may_grant(&request)?;
+                self.lessor.may_grant(&request)?;
                 self.make_emergency_run(context, new_run, &reason, apply)?
             }
         };
         let wanted = LeaseRequestRef::arriving(&tenant, run, &request);
-        self.check_self_overlap(wanted)?;
-        let held = self.blockers_of(wanted).filter(|blocker| blocker.kind == BlockerKind::Held);
-        let in_the_way: BTreeSet<LeaseId> = held.map(|blocker| blocker.lease).collect();
-        for lease in in_the_way {
+        self.lessor.check_self_overlap(wanted)?;
+        let held = self.lessor.blockers_of(wanted).filter(|blocker| blocker.kind == BlockerKind::Held);
+        let conflicting: BTreeSet<LeaseId> = held.map(|blocker| blocker.lease).collect();
+        for lease in conflicting {
             self.end_lease(lease, EndReason::BreakGlass, Some(reason.clone()), apply);
         }
         // The waiters that this overtakes now wait for the run, which may itself be waiting for one of them.
         if self.level >= crate::level::QUEUE {
-            apply.may_deadlock.push(run);
+            apply.rechecks.suspect(run);
         }
         Ok(self.grant_now(context, &owner, run, request, apply))
     }

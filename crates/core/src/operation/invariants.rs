@@ -69,7 +69,7 @@ impl State {
             if self.tables.keys.get(&key_of(operation)) != Some(id) {
                 return Err(format!("the key of {id} does not map to that operation"));
             }
-            let lease = operation.executor.and_then(|executor| self.leases.get(&executor.lease));
+            let lease = operation.executor.and_then(|executor| self.lessor.lease(executor.lease));
             let is_worked_on = lease.is_some_and(|lease| lease.is_held());
             if operation.state == OperationState::Running && !is_worked_on {
                 return Err(format!("{id} is running without a held lease"));

@@ -159,7 +159,7 @@ impl State {
     ) -> Result<RunId, Refusal> {
         let run = self.run_of_lease(context, lease)?;
         self.acts_for(context, lease, run)?;
-        let Some(record) = self.leases.get(&lease) else {
+        let Some(record) = self.lessor.lease(lease) else {
             return Err(Refusal::InvalidTransition(Violation::NotGranted(lease).into()));
         };
         if let Some(end) = record.end() {
@@ -169,7 +169,7 @@ impl State {
         if self.write_record(operation.id).is_some() && !operation.other_resources.is_empty() {
             return Ok(run);
         }
-        let writes = self.runs.get(&run).is_some_and(|run| run.authority == Authority::Write);
+        let writes = self.lessor.run(run).is_some_and(|run| run.authority == Authority::Write);
         for part in self.leased_parts(operation) {
             let entry = record.write_set.iter().find(|entry| entry.scope.covers(part.resource));
             let entry = entry.ok_or_else(|| Refusal::OutOfScope(part.resource.clone()))?;
@@ -337,7 +337,7 @@ impl State {
         context: &RequestContext,
         operation: &Operation,
     ) -> Result<(), Refusal> {
-        let run = context.subject.run.and_then(|run| self.runs.get(&run));
+        let run = context.subject.run.and_then(|run| self.lessor.run(run));
         if self.is_strict()
             && run.is_some_and(|run| run.authority != Authority::Write)
             && operation.run != context.subject.run

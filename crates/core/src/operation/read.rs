@@ -275,7 +275,7 @@ impl State {
 
     /// Returns the current holders of an operation's resources.
     fn holders_of(&self, operation: &Operation, now: Now) -> Vec<ringfence_protocol::api::Holder> {
-        let Some(index) = self.index(&operation.tenant) else { return Vec::new() };
+        let Some(index) = self.lessor.index(&operation.tenant) else { return Vec::new() };
         let scopes: Vec<_> = operation.resources().map(ResourceId::scope).collect();
         let held = scopes.iter().flat_map(|scope| index.held().overlapping(scope));
         let holders = held.flat_map(|(scope, holders)| holders.iter().map(move |(_, lease)| (scope, lease)));

@@ -53,7 +53,7 @@ impl State {
             return reject("an earlier attempt may still take effect; resume or resolve the operation");
         }
         // Only the executor knows that it sent nothing. A restore ends its run, and may hide later attempts.
-        let is_active = self.runs.get(&executor.run).is_some_and(|run| run.state == RunState::Active);
+        let is_active = self.lessor.run(executor.run).is_some_and(|run| run.state == RunState::Active);
         if !(is_active && (context.subject.run.is_some() || executor.by_creator)) {
             return Err(Refusal::Forbidden(format!(
                 "only the active run that started {id} can requeue it; check the target, then resolve the \
@@ -149,7 +149,7 @@ impl State {
             return reject("the operation is not queued; read it again and wait for its outcome");
         }
         self.check_lease_covers(context, lease, &operation)?;
-        let entries = self.leases.get(&lease).map_or(&[][..], |record| &record.write_set);
+        let entries = self.lessor.lease(lease).map_or(&[][..], |record| &record.write_set);
         let is_exclusive = |resource| {
             entries.iter().any(|entry| entry.mode == Mode::Exclusive && entry.scope.covers(resource))
         };

@@ -27,7 +27,7 @@ impl State {
         }
         let tenants: Vec<_> = self.tables.policies.iter().map(|(tenant, _)| tenant.clone()).collect();
         for tenant in tenants {
-            let first = self.last_fence;
+            let first = self.lessor.last_fence();
             if let Some(record) = self.tables.policies.get_mut(&tenant) {
                 record.version = first.max(record.version + 1);
             }

@@ -3,13 +3,9 @@ use crate::{
     command::retention::{DAY_MS, Retention},
     level, limits,
     outcome::{ArchiveRecord, ArchivedOperation, Success},
-    state::{
-        ApplyContext, State,
-        digest::KeyId,
-        empty_reply,
-        records::{RecordedResult, Timer},
-    },
+    state::{ApplyContext, State, digest::KeyId, empty_reply, records::RecordedResult},
     stored::archive_entry::{ArchiveEntry, ExpiredEntries},
+    time::Timer,
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{OperationId, Tenant, api::Operation};

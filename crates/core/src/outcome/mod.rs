@@ -153,6 +153,31 @@ pub enum WaitEnd {
     Deadlock,
 }
 
+impl WaitEnd {
+    /// Returns the name used in logs, metrics and the audit journal.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::TimedOut => "timed_out",
+            Self::Canceled => "canceled",
+            Self::Abandoned => "abandoned",
+            Self::RunEnded => "run_ended",
+            Self::Forbidden => "forbidden",
+            Self::Deadlock => "deadlock",
+        }
+    }
+
+    /// Returns the end reason reported for a lease that was never granted. After `expired`, a released client asks
+    /// again, and so gets the error of a rejected wait.
+    pub(crate) const fn as_reason(self) -> EndReason {
+        match self {
+            Self::TimedOut | Self::Abandoned | Self::Forbidden | Self::Deadlock => EndReason::Expired,
+            Self::Canceled => EndReason::Released,
+            Self::RunEnded => EndReason::RunEnded,
+        }
+    }
+}
+
 /// A state change, emitted in log order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {

@@ -1,9 +1,10 @@
 //! Conflict detection between jobs and held leases. This is the only part of planning that reads the state.
 use crate::{
     auth::Subject,
+    lessor::index::scopes::ScopeIndex,
     outcome::Refusal,
     permission::Permission,
-    state::{Now, State, scope_index::ScopeIndex},
+    state::{Now, State},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{Mode, Scope, api::Blocker};
@@ -60,7 +61,7 @@ impl State {
         live: &mut LiveBlockers,
     ) -> Result<(), Refusal> {
         subject.require_permission(Permission::Plan)?;
-        let index = self.index(subject.tenant()?);
+        let index = self.lessor.index(subject.tenant()?);
         for question in questions {
             let max = blocker_limit(live.total);
             let found = index.map(|index| self.find_blockers(index, question, max, now)).unwrap_or_default();
@@ -81,7 +82,7 @@ impl State {
             holders.incompatible(question.mode).map(move |(mode, (_, lease))| (scope, mode, lease))
         });
         let mut blockers = held.filter_map(|(scope, mode, lease)| {
-            let record = self.leases.get(&lease)?;
+            let record = self.lessor.lease(lease)?;
             let expires_in_ms = record.deadline_ms.saturating_sub(now.log_ms);
             Some(Blocker { lease, run: record.run, scope: scope.clone(), mode, expires_in_ms })
         });

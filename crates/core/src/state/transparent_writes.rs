@@ -1,8 +1,9 @@
-//! The automatic leases, queue positions and holds of writes in transparent mode.
-use super::{
-    bases::Basis, digest::Digest, operation_tables::Decision, run_history::LegacyBasis, wait_queue::Seq,
+//! The queue positions and holds of writes in transparent mode.
+use super::{bases::Basis, digest::Digest, operation_tables::Decision, run_history::LegacyBasis};
+use crate::{
+    collections::{OrdMap, OrdSet},
+    lessor::index::wait_queue::Seq,
 };
-use crate::collections::{OrdMap, OrdSet};
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{
     Action, LeaseId, OperationId, Reason, ResourceId, RunId, Tenant, Timestamp,
@@ -83,8 +84,6 @@ pub(crate) struct Hold {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransparentWrites {
-    /// The automatic leases that are waiting or held.
-    pub(crate) leases: OrdMap<LeaseId, OperationId>,
     pub(crate) tickets: OrdMap<LeaseId, Ticket>,
     pub(crate) holds: OrdMap<OperationId, Hold>,
     /// The keys of `holds`, by resource.

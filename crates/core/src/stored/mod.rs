@@ -2,4 +2,5 @@
 pub(crate) mod approval;
 pub(crate) mod archive_entry;
 pub(crate) mod digest;
+pub(crate) mod tables;
 pub(crate) mod text;

@@ -169,7 +169,7 @@ impl State {
             return;
         }
         if self.history_of(worker).entry(number).view.is_finished {
-            self.note_progress(worker.lease);
+            self.lessor.note_progress(worker.lease, self.log_ms, &mut self.deadlines);
         }
 
         self.settle_approval(worker.assignment, number, apply);

@@ -65,7 +65,7 @@ impl State {
         let phase = self.assignments.records.get(&id).map(|assignment| assignment.phase);
         let attempt = record.attempts.last().filter(|attempt| attempt.run == run);
         let (Some(Phase::Taken { lease, .. }), Some(attempt), Some(own)) =
-            (phase, attempt, self.runs.get(&id))
+            (phase, attempt, self.lessor.run(id))
         else {
             return Err(Refusal::RunEnded(run));
         };

@@ -123,7 +123,7 @@ impl State {
             return Ok(None);
         }
 
-        let write_set = self.leases.get(&worker.lease).map_or(&[][..], |lease| &lease.write_set);
+        let write_set = self.lessor.lease(worker.lease).map_or(&[][..], |lease| &lease.write_set);
         for resource in request.other_resources.iter().chain([&request.resource]) {
             if !write_set.iter().any(|entry| entry.mode.may_write() && entry.scope.covers(resource)) {
                 return Err(worker.reject(HistoryRefusal::OutsideWriteSet(resource.scope())));

@@ -165,7 +165,7 @@ impl State {
             return;
         };
         let is_expired =
-            self.runs.get(&id).is_some_and(|run| run.state == RunState::Expired) && !self.is_paused(id);
+            self.lessor.run(id).is_some_and(|run| run.state == RunState::Expired) && !self.is_paused(id);
         let remaining =
             history.blocker().or((is_expired && history.is_half_done())
                 .then(|| JobAttention::new(AttentionCause::Expired, None)));
@@ -181,8 +181,8 @@ impl State {
         self.check_job_loaded(tenant, id)?;
 
         let run = self
-            .runs
-            .get(&id)
+            .lessor
+            .run(id)
             .filter(|run| run.tenant == *tenant && self.assignments.records.contains_key(&id));
         let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         if subject.may_inspect(Some(&run.created_by)) || self.assigned_run(subject, id).is_some() {

@@ -29,7 +29,7 @@ impl State {
 
     /// Identifies the agent of a run. A default name is that of a program, and does not tell two agents apart.
     fn agent_of(&self, run: RunId) -> Option<Digest> {
-        let record = self.runs.get(&run)?;
+        let record = self.lessor.run(run)?;
         let principal = &record.created_by;
         let label = record
             .labels
@@ -50,7 +50,7 @@ impl State {
     /// Returns those of the commits that belong to a run's agent, or `None` if the tenant records no owners.
     #[must_use]
     pub fn own_commits(&self, run: RunId, commits: &[u64]) -> Option<Vec<u64>> {
-        let tenant = &self.runs.get(&run)?.tenant;
+        let tenant = &self.lessor.run(run)?.tenant;
         let (owners, agent) = (self.commit_owners.get(tenant), self.agent_of(run)?);
         let is_own = |commit: &u64| owners.is_some_and(|owners| owners.is_owner(*commit, agent));
         self.tracks_commits(tenant).then(|| commits.iter().copied().filter(is_own).collect())

@@ -85,7 +85,7 @@ impl State {
         let can_fence = !is_resend || record.can_fence;
 
         let needs_lookup = can_fence && (is_resend || (is_held && operation.approval.is_none()));
-        let lookup_fence = needs_lookup.then(|| self.take_fence());
+        let lookup_fence = needs_lookup.then(|| self.lessor.take_fence());
         self.update_guard(operation.id, |record| {
             (record.is_held, record.can_fence, record.lookup_fence) = (is_held, can_fence, lookup_fence);
         });

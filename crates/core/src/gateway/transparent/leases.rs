@@ -5,10 +5,10 @@ use crate::{
         LeaseAttributes, LeaseRequest, Terms,
         validation::{check_breadth, check_min_segments},
     },
+    lessor::blockers::{BlockerKind, LeaseRequestRef},
     limits,
     outcome::{Refusal, WaitEnd},
-    queue::blockers::{BlockerKind, LeaseRequestRef},
-    state::{ApplyContext, State, records::Timer, transparent_writes::WriteRecord},
+    state::{ApplyContext, State, transparent_writes::WriteRecord},
     stored::text,
 };
 use alloc::{format, vec::Vec};
@@ -42,13 +42,9 @@ fn add_entry(entries: &mut Vec<WriteSetEntry>, entry: WriteSetEntry) {
 }
 
 impl State {
-    pub(crate) fn is_automatic(&self, lease: LeaseId) -> bool {
-        self.writes.leases.contains_key(&lease)
-    }
-
     /// Returns a write's automatic lease, if it is waiting or held.
     pub(super) fn automatic_lease(&self, id: OperationId) -> Option<LeaseId> {
-        self.write_record(id)?.progress.lease.filter(|lease| self.is_automatic(*lease))
+        self.write_record(id)?.progress.lease.filter(|lease| self.lessor.is_automatic(*lease))
     }
 
     /// Returns a lease of the run that covers some of a write, and the resources that none covers.
@@ -93,12 +89,12 @@ impl State {
         }
         let write_set = self.automatic_write_set(step, operation, &uncovered)?;
         let current = self.automatic_lease(operation.id).filter(|lease| {
-            let held = self.leases.get(lease).map(|record| &record.write_set);
-            let entries = held.or_else(|| self.waiters.get(lease).map(|waiter| &waiter.write_set));
+            let held = self.lessor.lease(*lease).map(|record| &record.write_set);
+            let entries = held.or_else(|| self.lessor.waiter(*lease).map(|waiter| &waiter.write_set));
             entries.is_some_and(|entries| **entries == *write_set)
         });
         if let Some(lease) = current {
-            self.mark_reconnected(&[lease], apply);
+            self.lessor.mark_reconnected(lease, &mut apply.rechecks);
             self.grant_waiters(apply);
             return Ok(lease);
         }
@@ -112,16 +108,20 @@ impl State {
         self.may_lease(run, &request)?;
         self.check_lease_quota(tenant, &request)?;
         let arriving = LeaseRequestRef::fixed(tenant, run, &write_set);
-        let is_blocked = self.blockers_of(arriving).next().is_some();
+        let is_blocked = self.lessor.blockers_of(arriving).next().is_some();
         if is_blocked {
             self.may_wait(arriving)?;
         }
-        self.writes.leases.insert(id, operation.id);
+        self.lessor.mark_automatic(id, operation.id);
         self.update_write(operation.id, |record| record.progress.lease = Some(id));
         if is_blocked {
             self.add_waiter(tenant.clone(), run, request, None, apply);
-            if self.checks_objects() {
-                self.overtake_own_waiters(id, apply);
+            if self.checks_objects()
+                && self
+                    .lessor
+                    .overtake_own_waiters(id, &mut apply.for_lessor(self.log_ms, &mut self.deadlines))
+            {
+                self.grant_waiters(apply);
             }
         } else {
             self.grant(run, request, None, apply);
@@ -167,9 +167,9 @@ impl State {
         let request = request_for(step.new_lease, core::slice::from_ref(entry), POLICY_TERMS);
         // The lease would wait for the run's own.
         let is_held_by_run =
-            self.own_overlap(&operation.tenant, step.run, &entry.scope).is_some_and(|(lease, _)| {
+            self.lessor.own_overlap(&operation.tenant, step.run, &entry.scope).is_some_and(|(lease, _)| {
                 let write_set =
-                    self.leases.get(&lease).into_iter().flat_map(|record| record.write_set.iter());
+                    self.lessor.lease(lease).into_iter().flat_map(|record| record.write_set.iter());
                 write_set
                     .filter(|own| own.scope.overlaps(&entry.scope))
                     .any(|own| own.mode != Mode::Optimistic)
@@ -191,7 +191,7 @@ impl State {
         actions: &Actions,
     ) -> Result<WriteSetEntry, Refusal> {
         let (run, action) = (step.run, &operation.action);
-        if self.runs.get(&run).is_none_or(|run| run.authority != Authority::Write) {
+        if self.lessor.run(run).is_none_or(|run| run.authority != Authority::Write) {
             return Err(Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() });
         }
         check_min_segments(&resource.scope())?;
@@ -207,8 +207,9 @@ impl State {
             );
         }
         // The lease would wait for the run's own. `check_children` then protects the others.
-        let whole =
-            whole.filter(|scope| needs_subtree || self.own_overlap(&operation.tenant, run, scope).is_none());
+        let whole = whole.filter(|scope| {
+            needs_subtree || self.lessor.own_overlap(&operation.tenant, run, scope).is_none()
+        });
         let scopes: Vec<_> = whole.into_iter().chain((!needs_subtree).then(|| resource.scope())).collect();
         let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
         let modes = [(!creates).then_some(Mode::Exclusive), (!needs_subtree).then_some(Mode::Optimistic)];
@@ -236,10 +237,12 @@ impl State {
             let Some(scope) = subtree(resource) else { continue };
             let write_set = [WriteSetEntry { scope, mode: Mode::Optimistic, actions: Actions::ANY }];
             let request = LeaseRequestRef::fixed(&operation.tenant, run, &write_set);
-            let held = self
-                .blockers_of(request)
-                .filter(|blocker| blocker.kind != BlockerKind::Ahead && !self.is_automatic(blocker.lease));
-            if let Some(conflict) = held.filter_map(|it| self.conflict(it)).find(|it| it.run != run) {
+            let held = self.lessor.blockers_of(request).filter(|blocker| {
+                blocker.kind != BlockerKind::Ahead && !self.lessor.is_automatic(blocker.lease)
+            });
+            if let Some(conflict) =
+                held.filter_map(|it| self.lessor.conflict(it, self.log_ms)).find(|it| it.run != run)
+            {
                 return Err(self.lease_refusal(operation, conflict).into());
             }
         }
@@ -249,11 +252,7 @@ impl State {
     /// Makes a held automatic lease last until shortly after `until_ms`, or until its run ends.
     pub(super) fn keep_automatic_lease(&mut self, id: OperationId, until_ms: u64) {
         let Some(lease) = self.automatic_lease(id) else { return };
-        let Some(record) = self.leases.get_mut(&lease) else { return };
-        let run_ends_ms = self.runs.get(&record.run).map_or(record.deadline_ms, |run| run.deadline_ms);
-        self.deadlines.remove(&(record.deadline_ms, Timer::EndLease(lease)));
-        record.deadline_ms = until_ms.saturating_add(SLACK_MS).min(run_ends_ms);
-        self.deadlines.insert((record.deadline_ms, Timer::EndLease(lease)));
+        self.lessor.set_automatic_deadline(lease, until_ms.saturating_add(SLACK_MS), &mut self.deadlines);
     }
 
     pub(super) fn release_automatic_lease(&mut self, id: OperationId, apply: &mut ApplyContext) {

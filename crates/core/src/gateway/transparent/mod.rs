@@ -102,7 +102,7 @@ impl State {
 
     /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
     pub(super) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
-        self.runs.get(&run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
+        self.lessor.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
     }
 
     fn update_write(&mut self, id: OperationId, change: impl FnOnce(&mut WriteRecord)) {

@@ -50,7 +50,7 @@ impl State {
 
     /// Notes the runs that may have read before this level. Their first recorded position would be too new.
     pub(crate) fn exclude_runs_from_positions(&mut self) {
-        let active = self.runs.iter().filter(|(_, run)| run.state == RunState::Active);
+        let active = self.lessor.runs().iter().filter(|(_, run)| run.state == RunState::Active);
         self.runs_without_positions.extend(active.map(|(id, _)| *id));
     }
 

@@ -38,7 +38,7 @@ impl State {
 
     /// Schedules the writes that settled below feature level 10.
     pub(crate) fn schedule_earlier_retirements(&mut self) {
-        for tenant in self.tenants.iter().map(|(tenant, _)| tenant.clone()).collect::<Vec<_>>() {
+        for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant.clone()).collect::<Vec<_>>() {
             let unknown =
                 self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
             for id in unknown.filter(|it| it.is_settled).map(|it| it.id).collect::<Vec<_>>() {

@@ -6,9 +6,9 @@ use crate::{
     state::{
         ApplyContext, State,
         gateway_calls::CallRecord,
-        records::Timer,
         transparent_writes::{Hold, WriteRecord},
     },
+    time::Timer,
 };
 use alloc::sync::Arc;
 use ringfence_protocol::{

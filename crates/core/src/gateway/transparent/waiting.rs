@@ -5,10 +5,10 @@
 //! waits for one of the first, so the two queues cannot deadlock.
 use super::NotSent;
 use crate::{
+    lessor::index::wait_queue::Seq,
     limits,
-    state::{
-        ApplyContext, State, digest::Digest, records::Timer, transparent_writes::Ticket, wait_queue::Seq,
-    },
+    state::{ApplyContext, State, digest::Digest, transparent_writes::Ticket},
+    time::Timer,
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{
@@ -24,16 +24,19 @@ const RECONNECT_MS: u64 = 2000;
 impl State {
     /// Returns why a write cannot start now.
     pub(super) fn write_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
-        let Some(waiter) = self.automatic_lease(operation.id).and_then(|lease| self.waiters.get(&lease))
+        let Some(waiter) = self.automatic_lease(operation.id).and_then(|lease| self.lessor.waiter(lease))
         else {
             return self.order_blocker(operation);
         };
-        let conflict = self.blockers_of(waiter.as_request()).find_map(|blocker| self.conflict(blocker))?;
+        let conflict = self
+            .lessor
+            .blockers_of(waiter.as_request())
+            .find_map(|blocker| self.lessor.conflict(blocker, self.log_ms))?;
         Some(self.lease_refusal(operation, conflict))
     }
 
     pub(super) fn lease_refusal(&self, operation: &Operation, conflict: Conflict) -> WriteRefusal {
-        let name = self.runs.get(&conflict.run).map(|run| run.name.clone());
+        let name = self.lessor.run(conflict.run).map(|run| run.name.clone());
         let cause = WriteCause::Lease(Box::new(conflict), name);
         WriteRefusal { operation: Some(operation.id), resource: operation.resource.clone(), cause }
     }
@@ -41,7 +44,7 @@ impl State {
     /// Returns whether a blocker ends within the time limits of another write, or `None` if it needs a person.
     pub(super) fn is_bounded(&self, blocker: &WriteRefusal) -> Option<bool> {
         match &blocker.cause {
-            WriteCause::Lease(conflict, _) => Some(self.is_automatic(conflict.lease)),
+            WriteCause::Lease(conflict, _) => Some(self.lessor.is_automatic(conflict.lease)),
             // A write keeps its lease while its gateway may be about to resend it.
             WriteCause::Write(write) => (write.is_bounded
                 || write.state == OperationState::Running
@@ -59,7 +62,7 @@ impl State {
     /// Returns the state of a blocked write, or `None` if its next step can make progress.
     #[must_use]
     pub fn write_wait(&self, run: RunId, wait: &GatewayWait, log_ms: u64) -> Option<WriteWait> {
-        let (id, tenant) = (wait.operation?, &self.runs.get(&run)?.tenant);
+        let (id, tenant) = (wait.operation?, &self.lessor.run(run)?.tenant);
         let operation = self.tables.operation(id).filter(|operation| operation.tenant == *tenant);
         let record = operation.and_then(|_| self.write_record(id));
         let ticket = record.and_then(|record| record.progress.ticket);
@@ -87,17 +90,14 @@ impl State {
         let progress = self.write_record(id)?.progress;
         let has_lease = progress
             .lease
-            .is_none_or(|lease| !self.waiters.contains_key(&lease) && !self.ended_waits.contains_key(&lease));
+            .is_none_or(|lease| !self.lessor.is_waiting(lease) && self.lessor.ended_wait(lease).is_none());
         self.writes.tickets.get(&progress.ticket?).filter(|_| has_lease).map(|ticket| ticket.seq)
     }
 
     /// Queues a write, or keeps its position.
     pub(super) fn issue_ticket(&mut self, id: OperationId, unused: LeaseId) -> LeaseId {
         let lease = self.automatic_lease(id);
-        let (name, seq) = self.remove_ticket(id).unwrap_or_else(|| {
-            self.next_seq += 1;
-            (unused, self.next_seq - 1)
-        });
+        let (name, seq) = self.remove_ticket(id).unwrap_or_else(|| (unused, self.lessor.take_seq()));
         let name = lease.unwrap_or(name);
         self.writes.tickets.insert(name, Ticket { operation: id, seq, until_ms: 0 });
         self.update_write(id, |record| (record.progress.ticket, record.progress.lease) = (Some(name), lease));
@@ -121,7 +121,7 @@ impl State {
     pub(super) fn leave_write_queue(&mut self, id: OperationId, apply: &mut ApplyContext) {
         self.remove_ticket(id);
         let is_running = self.tables.operation(id).is_some_and(|it| it.state == OperationState::Running);
-        let is_waiting = self.automatic_lease(id).is_some_and(|lease| self.waiters.contains_key(&lease));
+        let is_waiting = self.automatic_lease(id).is_some_and(|lease| self.lessor.is_waiting(lease));
         if is_waiting || !(is_running || self.writes.holds.contains_key(&id)) {
             self.release_automatic_lease(id, apply);
         }

@@ -261,7 +261,7 @@ impl State {
 
         let accepted = bases.and_then(|bases| bases.acceptance(resource)).map_or(0, |basis| basis.version);
         let changes = self.changes_since(owner, resource, Extent::Object, accepted);
-        let began = self.runs.get(&run)?.created_at;
+        let began = self.lessor.run(run)?.created_at;
         match changes.first() {
             Some(last) if last.change.run != run && last.change.at > began && !is_fetched(&last.state) => {
                 Some(Conflict::of_run(last, fetched.and_then(|basis| basis.read_version)))

@@ -88,7 +88,7 @@ impl State {
         let mut guess = bases.evicted.clone();
         if let Some(guess) = &mut guess
             && guess.is_informed
-            && let Some(record) = self.runs.get(&run)
+            && let Some(record) = self.lessor.run(run)
         {
             // Whatever the run has read, it did so after it began.
             guess.state = StoredState::AsOf(record.created_at.unix_ms() / 1000);

@@ -168,7 +168,7 @@ impl State {
             change.run = Some(made.run);
             change.operation = Some(made.operation);
             change.at = Some(made.at);
-            change.run_name = self.runs.get(&made.run).map(|run| run.name.clone());
+            change.run_name = self.lessor.run(made.run).map(|run| run.name.clone());
 
             // If the other run wrote a parent or a child instead of the object, the description names that.
             let written =

@@ -44,8 +44,8 @@ impl WaitQueue {
         }
     }
 
-    pub(crate) fn join(&mut self, seq: Seq, mode: Mode, place: QueueEntry) {
-        self.of_mut(mode).insert(seq, place);
+    pub(crate) fn join(&mut self, seq: Seq, mode: Mode, entry: QueueEntry) {
+        self.of_mut(mode).insert(seq, entry);
     }
 
     pub(crate) fn leave(&mut self, seq: Seq, mode: Mode) {
@@ -57,13 +57,13 @@ impl WaitQueue {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Seq, Mode, QueueEntry)> + '_ {
-        MODES.iter().flat_map(|mode| self.of(*mode).iter().map(|(seq, place)| (*seq, *mode, *place)))
+        MODES.iter().flat_map(|mode| self.of(*mode).iter().map(|(seq, entry)| (*seq, *mode, *entry)))
     }
 
     /// Returns the waiters before `seq` that conflict with `mode`, in arrival order within each mode.
     pub(crate) fn ahead(&self, seq: Seq, mode: Mode) -> impl Iterator<Item = (Mode, QueueEntry)> + '_ {
         let others = MODES.iter().filter(move |other| !other.is_compatible(mode));
-        others.flat_map(move |other| self.of(*other).range(..seq).map(|(_, place)| (*other, *place)))
+        others.flat_map(move |other| self.of(*other).range(..seq).map(|(_, entry)| (*other, *entry)))
     }
 
     /// Like [`Self::ahead`], but only back to the latest exclusive waiter, which itself waits for all earlier
@@ -78,9 +78,9 @@ impl WaitQueue {
         let others =
             [Mode::Shared, Mode::Optimistic].into_iter().filter(move |other| !other.is_compatible(mode));
         let between = move |other: Mode| {
-            self.of(other).range((from, Bound::Excluded(seq))).map(move |(_, place)| (other, *place))
+            self.of(other).range((from, Bound::Excluded(seq))).map(move |(_, entry)| (other, *entry))
         };
-        last.map(|(_, place)| (Mode::Exclusive, *place)).into_iter().chain(others.flat_map(between))
+        last.map(|(_, entry)| (Mode::Exclusive, *entry)).into_iter().chain(others.flat_map(between))
     }
 
     /// Returns the waiters that no earlier waiter in this queue blocks.
@@ -93,7 +93,7 @@ impl WaitQueue {
                 self.of(*other).keys().nth(skip).copied()
             });
             let limit = first.min().unwrap_or(Seq::MAX);
-            self.of(*mode).range(..limit).map(|(seq, place)| (*seq, place.lease))
+            self.of(*mode).range(..limit).map(|(seq, entry)| (*seq, entry.lease))
         })
     }
 }
@@ -104,39 +104,39 @@ mod tests {
     use alloc::{collections::BTreeSet, vec::Vec};
     use proptest::prelude::*;
 
-    fn line(modes: &[usize]) -> (WaitQueue, Vec<(Seq, Mode)>) {
-        let mut line = WaitQueue::default();
+    fn queue(modes: &[usize]) -> (WaitQueue, Vec<(Seq, Mode)>) {
+        let mut queue = WaitQueue::default();
         let mut list = Vec::new();
         for (seq, mode) in modes.iter().enumerate() {
-            let place =
+            let entry =
                 QueueEntry { run: RunId::from_bits(seq as u128), lease: LeaseId::from_bits(seq as u128) };
-            line.join(seq as Seq, MODES[*mode], place);
+            queue.join(seq as Seq, MODES[*mode], entry);
             list.push((seq as Seq, MODES[*mode]));
         }
-        (line, list)
+        (queue, list)
     }
 
     proptest! {
         #[test]
         fn heads_have_no_earlier_conflicting_waiter(modes in prop::collection::vec(0..3_usize, 0..12)) {
-            let (line, list) = line(&modes);
+            let (queue, list) = queue(&modes);
             let blocked = |seq: Seq, mode: Mode| list.iter().any(|(other, m)| *other < seq && !m.is_compatible(mode));
             let expected: BTreeSet<_> =
                 list.iter().filter(|(seq, mode)| !blocked(*seq, *mode)).map(|(seq, _)| *seq).collect();
-            prop_assert_eq!(line.heads().map(|(seq, _)| seq).collect::<BTreeSet<_>>(), expected);
+            prop_assert_eq!(queue.heads().map(|(seq, _)| seq).collect::<BTreeSet<_>>(), expected);
         }
 
         #[test]
         fn immediate_predecessors_reach_all_earlier_conflicting_waiters(modes in prop::collection::vec(0..3_usize, 0..12)) {
-            let (line, list) = line(&modes);
+            let (queue, list) = queue(&modes);
             for (seq, mode) in &list {
-                let all: BTreeSet<_> = line.ahead(*seq, *mode).map(|(_, place)| place.lease).collect();
+                let all: BTreeSet<_> = queue.ahead(*seq, *mode).map(|(_, entry)| entry.lease).collect();
                 let mut reached = BTreeSet::new();
-                let mut open: Vec<_> = line.immediate_predecessors(*seq, *mode).map(|(mode, place)| (mode, place.lease)).collect();
+                let mut open: Vec<_> = queue.immediate_predecessors(*seq, *mode).map(|(mode, entry)| (mode, entry.lease)).collect();
                 while let Some((mode, lease)) = open.pop() {
                     if reached.insert(lease) {
                         let seq = lease.bits() as Seq;
-                        open.extend(line.immediate_predecessors(seq, mode).map(|(mode, place)| (mode, place.lease)));
+                        open.extend(queue.immediate_predecessors(seq, mode).map(|(mode, entry)| (mode, entry.lease)));
                     }
                 }
                 prop_assert!(all.is_subset(&reached));

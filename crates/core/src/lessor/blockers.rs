@@ -1,8 +1,12 @@
 //! Conflict detection: the holders, lock delays and earlier waiters that block a lease request.
+use super::{
+    Lessor,
+    index::wait_queue::Seq,
+    records::{TenantRecord, WaiterRecord},
+};
 use crate::{
-    command::{LeaseRequest, Request, RequestKind},
+    command::LeaseRequest,
     outcome::{MAX_CONFLICTS, Refusal},
-    state::{State, records::TenantRecord, wait_queue::Seq},
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Scope, Tenant,
@@ -19,7 +23,7 @@ pub(crate) struct LeaseRequestRef<'a> {
     pub(crate) write_set: &'a [WriteSetEntry],
     pub(crate) pool: &'a [WriteSetEntry],
     /// The arrival sequence number; `None` for a new request, which is behind all waiters.
-    pub(crate) place: Option<Seq>,
+    pub(crate) seq: Option<Seq>,
 }
 
 impl<'a> LeaseRequestRef<'a> {
@@ -29,12 +33,24 @@ impl<'a> LeaseRequestRef<'a> {
 
     /// Describes a new request without a pool.
     pub(crate) const fn fixed(tenant: &'a Tenant, run: RunId, write_set: &'a [WriteSetEntry]) -> Self {
-        Self { tenant, run, write_set, pool: &[], place: None }
+        Self { tenant, run, write_set, pool: &[], seq: None }
     }
 
     /// Describes the same request as if it asked only for one member of its pool.
     pub(super) const fn for_member(self, member: &'a WriteSetEntry) -> Self {
         Self { write_set: core::slice::from_ref(member), pool: &[], ..self }
+    }
+}
+
+impl WaiterRecord {
+    pub(crate) fn as_request(&self) -> LeaseRequestRef<'_> {
+        LeaseRequestRef {
+            tenant: &self.tenant,
+            run: self.run,
+            write_set: &self.write_set,
+            pool: &self.attributes.pool,
+            seq: Some(self.seq),
+        }
     }
 }
 
@@ -59,7 +75,7 @@ pub(crate) struct Blocker<'a> {
     pub(crate) lease: LeaseId,
 }
 
-impl State {
+impl Lessor {
     /// Returns the blockers of a request's fixed entries: holders first, then lock delays, then earlier waiters.
     pub(crate) fn blockers_of<'a>(
         &'a self,
@@ -73,29 +89,24 @@ impl State {
         holds.chain(delays).chain(ahead)
     }
 
-    /// Returns whether a request would queue behind other waiters, in which case briefly delaying its
-    /// proposal adds no latency.
-    #[must_use]
-    pub fn would_queue(&self, request: &Request) -> bool {
-        let Request::Client(client) = request else { return false };
-        let RequestKind::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
-            return false;
-        };
-        let has_waiter_ahead = || {
-            let who = self.identify(&client.actor)?;
-            let spec = LeaseRequestRef::fixed(&who.tenant, run.or(who.run)?, write_set);
-            ahead(self.tenants.get(&who.tenant)?, spec).next().map(drop)
-        };
-        terms.wait_ms > 0 && has_waiter_ahead().is_some()
+    /// Returns whether an earlier waiter conflicts with a request's fixed entries.
+    pub(crate) fn has_waiter_ahead(&self, request: LeaseRequestRef<'_>) -> bool {
+        self.tenants.get(request.tenant).is_some_and(|tenant| ahead(tenant, request).next().is_some())
+    }
+
+    /// Sets whether [no request may bypass a waiter](Self::may_bypass).
+    pub(crate) const fn set_strict_order(&mut self, is_strict: bool) {
+        self.has_strict_order = is_strict;
     }
 
     /// Returns whether a new request may bypass a waiter.
     ///
-    /// Only below [`FIDELITY`](crate::level::FIDELITY), because a holder that keeps expiring starves the waiter:
-    /// a run can then reacquire the scopes of its expired lease during its own lock delay. This does not apply to other scopes or other end reasons, or while the
-    /// run is itself waiting, which could create an undetected deadlock.
+    /// Only below feature level 9, whose logs must still replay in the same way. There, a run can reacquire the
+    /// scopes of its expired lease during its own lock delay, so a holder that keeps expiring starves the waiter. The
+    /// exception does not cover other scopes or end reasons, or a run that is itself waiting, which could create an
+    /// undetected deadlock.
     fn may_bypass(&self, request: LeaseRequestRef<'_>, blocker: &Blocker<'_>) -> bool {
-        if self.level >= crate::level::FIDELITY {
+        if self.has_strict_order {
             return false;
         }
         let Some(tenant) = self.tenants.get(request.tenant).filter(|tenant| !tenant.delays.is_empty()) else {
@@ -105,25 +116,25 @@ impl State {
             return false;
         };
         let waits = self.runs.get(&request.run).is_none_or(|run| !run.waiting.is_empty());
-        if request.place.is_some() || waits {
+        if request.seq.is_some() || waits {
             return false;
         }
         let of_run = |delayed: &LeaseId| {
             let delay = self.delays.get(delayed);
             delay.filter(|delay| delay.run == request.run && delay.reason == EndReason::Expired)
         };
-        let keeps_back = |entry: &WriteSetEntry| {
+        let is_delayed_by_run = |entry: &WriteSetEntry| {
             let nodes = tenant.delays.overlapping(&entry.scope);
             let mut delayed = nodes.flat_map(|(_, delayed)| delayed);
             delayed.any(|(lease, (_, mode))| !mode.is_compatible(entry.mode) && of_run(lease).is_some())
         };
-        let had = |scope: &Scope| {
+        let was_held = |scope: &Scope| {
             let nodes = tenant.delays.overlapping(scope);
             let delays = nodes.flat_map(|(_, delayed)| delayed.keys()).filter_map(of_run);
             let mut entries = delays.flat_map(|delay| &*delay.write_set);
             entries.any(|entry| entry.scope.contains(scope))
         };
-        had(&blocker.entry.scope) && waiter.write_set.iter().any(keeps_back)
+        was_held(&blocker.entry.scope) && waiter.write_set.iter().any(is_delayed_by_run)
     }
 
     /// Returns a lease that a run has acquired itself on an overlapping scope.
@@ -157,12 +168,12 @@ impl State {
         }
         // Most runs have no waiting leases, so the queue scan can be skipped.
         for entry in request.write_set.iter().filter(|_| !run.waiting.is_empty()) {
-            for (scope, line) in tenant.lines.overlapping(&entry.scope) {
-                if let Some((_, _, place)) = line
+            for (scope, queue) in tenant.queues.overlapping(&entry.scope) {
+                if let Some((_, _, queued)) = queue
                     .iter()
-                    .find(|(_, _, place)| place.run == request.run && !self.is_automatic(place.lease))
+                    .find(|(_, _, queued)| queued.run == request.run && !self.is_automatic(queued.lease))
                 {
-                    return Err(Refusal::AlreadyWaiting { lease: place.lease, scope: scope.clone() });
+                    return Err(Refusal::AlreadyWaiting { lease: queued.lease, scope: scope.clone() });
                 }
             }
         }
@@ -170,14 +181,20 @@ impl State {
     }
 
     /// Builds the conflict error that lists a request's blockers.
-    pub(crate) fn conflicts_of(&self, request: LeaseRequestRef<'_>, queue_position: Option<u64>) -> Refusal {
+    pub(crate) fn conflicts_of(
+        &self,
+        request: LeaseRequestRef<'_>,
+        queue_position: Option<u64>,
+        now_ms: u64,
+    ) -> Refusal {
         let mut blockers = self.all_blockers_of(request);
         let listed = blockers.by_ref().take(MAX_CONFLICTS);
-        let conflicts = listed.filter_map(|blocker| self.conflict(blocker)).collect();
+        let conflicts = listed.filter_map(|blocker| self.conflict(blocker, now_ms)).collect();
         Refusal::Conflict { conflicts, truncated: blockers.next().is_some(), queue_position }
     }
 
-    pub(crate) fn conflict(&self, blocker: Blocker<'_>) -> Option<Conflict> {
+    /// Describes a blocker for a client.
+    pub(crate) fn conflict(&self, blocker: Blocker<'_>, now_ms: u64) -> Option<Conflict> {
         let Blocker { entry, kind, scope, mode, lease } = blocker;
         let (state, run, fence, purpose, held_since, until_ms) = match kind {
             BlockerKind::Held => {
@@ -207,11 +224,12 @@ impl State {
             fence,
             purpose,
             held_since,
-            expires_in_ms: until_ms.saturating_sub(self.log_ms),
+            expires_in_ms: until_ms.saturating_sub(now_ms),
         })
     }
 }
 
+/// Returns the held leases that conflict with a request.
 fn holds<'a>(
     tenant: &'a TenantRecord,
     request: LeaseRequestRef<'a>,
@@ -229,6 +247,7 @@ fn holds<'a>(
     })
 }
 
+/// Returns the lock delays of other runs that conflict with a request.
 fn delays<'a>(
     tenant: &'a TenantRecord,
     request: LeaseRequestRef<'a>,
@@ -244,20 +263,21 @@ fn delays<'a>(
     })
 }
 
+/// Returns the earlier waiters that conflict with a request.
 pub(super) fn ahead<'a>(
     tenant: &'a TenantRecord,
     request: LeaseRequestRef<'a>,
 ) -> impl Iterator<Item = Blocker<'a>> + 'a {
-    let place = request.place.unwrap_or(Seq::MAX);
-    let entries = request.write_set.iter().filter(|_| !tenant.lines.is_empty());
+    let seq = request.seq.unwrap_or(Seq::MAX);
+    let entries = request.write_set.iter().filter(|_| !tenant.queues.is_empty());
     entries.flat_map(move |entry| {
-        tenant.lines.overlapping(&entry.scope).flat_map(move |(scope, line)| {
-            line.ahead(place, entry.mode).map(move |(mode, place)| Blocker {
+        tenant.queues.overlapping(&entry.scope).flat_map(move |(scope, queue)| {
+            queue.ahead(seq, entry.mode).map(move |(mode, queued)| Blocker {
                 entry,
                 kind: BlockerKind::Ahead,
                 scope,
                 mode,
-                lease: place.lease,
+                lease: queued.lease,
             })
         })
     })

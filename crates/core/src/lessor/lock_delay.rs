@@ -3,15 +3,19 @@
 //! This protects targets that cannot check fences, by letting the old holder's delayed writes arrive before a
 //! new holder starts (Burrows, "The Chubby lock service for loosely-coupled distributed systems", OSDI 2006,
 //! §2.4).
-use crate::state::{
-    ApplyContext, State,
-    records::{DelayRecord, Timer},
-};
+use super::{LeaseContext, Lessor, handoff::Rechecks, records::DelayRecord};
+use crate::time::Timer;
 use ringfence_protocol::{LeaseId, problem::EndReason};
 
-impl State {
+impl Lessor {
     /// Starts the lock delay of a lease that has just ended.
-    pub(crate) fn begin_delay(&mut self, lease: LeaseId, reason: EndReason, delay_ms: u64) {
+    pub(super) fn begin_delay(
+        &mut self,
+        lease: LeaseId,
+        reason: EndReason,
+        delay_ms: u64,
+        context: &mut LeaseContext<'_>,
+    ) {
         let Some(record) = self.leases.get(&lease) else {
             return;
         };
@@ -23,30 +27,30 @@ impl State {
             purpose: record.attributes.purpose.clone(),
             granted_at: record.granted_at,
             reason,
-            until_ms: self.log_ms.saturating_add(delay_ms),
+            until_ms: context.now.log_ms.saturating_add(delay_ms),
         };
-        let tenant = self.tenant(&delay.tenant);
+        let tenant = self.tenants.get_or_default(&delay.tenant);
         for entry in &*delay.write_set {
             tenant.delays.update(&entry.scope, |delayed| {
                 delayed.insert(lease, (delay.run, entry.mode));
             });
         }
-        self.deadlines.insert((delay.until_ms, Timer::EndDelay(lease)));
+        context.deadlines.insert((delay.until_ms, Timer::EndDelay(lease)));
         self.delays.insert(lease, delay);
     }
 
     /// Ends a lock delay and frees its scopes.
-    pub(crate) fn end_delay(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+    pub(crate) fn end_delay(&mut self, lease: LeaseId, rechecks: &mut Rechecks) {
         let Some(delay) = self.delays.remove(&lease) else {
             return;
         };
-        let tenant = self.tenant(&delay.tenant);
+        let tenant = self.tenants.get_or_default(&delay.tenant);
         for entry in &*delay.write_set {
             tenant.delays.change(&entry.scope, |delayed| {
                 delayed.remove(&lease);
                 delayed.is_empty()
             });
         }
-        apply.freed.push((delay.tenant, delay.write_set));
+        rechecks.free(delay.tenant, delay.write_set);
     }
 }

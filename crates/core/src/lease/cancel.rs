@@ -4,14 +4,16 @@
 //! request has arrived.
 use crate::{
     auth::{RequestContext, done, effective_run},
+    limits,
     outcome::{Refusal, Reply, Success, WaitEnd},
     state::{
         ApplyContext, State,
-        digest::KeyId,
-        records::{Owner, RecordedResult},
+        records::{Owner, RecordedResult, RequestRecord},
     },
+    stored::digest::{Digest, KeyId},
+    time::Timer,
 };
-use ringfence_protocol::{LeaseId, RunId, api::Cancellation, problem::EndReason};
+use ringfence_protocol::{LeaseId, RunId, Tenant, api::Cancellation, problem::EndReason};
 
 impl State {
     pub(crate) fn cancel(
@@ -52,11 +54,18 @@ impl State {
         Ok(done(Reply::Cancelled(found.0, found.1)))
     }
 
+    /// Stores a tombstone that rejects a later request with this key.
+    fn tombstone_key(&mut self, key: KeyId, tenant: Option<Tenant>) {
+        let evict_at_ms = self.log_ms.saturating_add(limits::LEASE_RETENTION_MS);
+        self.put_key(key, RequestRecord { tenant, meaning: Digest::NONE, made: RecordedResult::Canceled });
+        self.deadlines.insert((evict_at_ms, Timer::ForgetKey(key)));
+    }
+
     fn cancel_lease(&mut self, lease: LeaseId, apply: &mut ApplyContext) -> Cancellation {
-        if self.waiters.contains_key(&lease) {
+        if self.lessor.is_waiting(lease) {
             self.leave_queue(lease, WaitEnd::Canceled, apply);
             Cancellation::LeftQueue
-        } else if self.leases.get(&lease).is_some_and(|record| record.is_held()) {
+        } else if self.lessor.is_held(lease) {
             self.end_lease(lease, EndReason::Released, None, apply);
             Cancellation::Released
         } else {

@@ -1,21 +1,25 @@
-//! The one exception to the order of arrival: a run's gateway write does not wait for those who wait for that run.
-use super::blockers::{Blocker, BlockerKind};
-use crate::state::{ApplyContext, State};
+//! The one exception to the order of arrival: an automatic lease does not wait for the waiters that wait for its run.
+use super::{
+    LeaseContext, Lessor,
+    blockers::{Blocker, BlockerKind},
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::LeaseId;
 
-impl State {
+impl Lessor {
     /// Moves behind a new automatic lease every waiter that cannot be granted before its run releases another lease.
     ///
-    /// They keep their order, and any later waiter that conflicts with one of them moves too, so nothing else overtakes them.
-    pub(crate) fn overtake_own_waiters(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
-        let Some(new) = self.waiters.get(&lease).cloned() else { return };
-        let Some(held) = self.runs.get(&new.run).map(|run| &run.leases) else { return };
+    /// They keep their order. Any later waiter that conflicts with one of them moves too, so nothing else overtakes.
+    /// Returns whether the lease may now be unblocked, in which case the caller must run the handoff.
+    pub(crate) fn overtake_own_waiters(&mut self, lease: LeaseId, context: &mut LeaseContext<'_>) -> bool {
+        let Some(new) = self.waiters.get(&lease).cloned() else { return false };
+        let Some(held) = self.runs.get(&new.run).map(|run| &run.leases) else { return false };
         if held.iter().all(|own| self.is_automatic(*own))
             || self.blockers_of(new.as_request()).all(|it| it.kind != BlockerKind::Ahead)
         {
-            return;
+            return false;
         }
+
         let mut earlier: Vec<_> =
             self.waiters.iter().filter(|(id, it)| it.tenant == new.tenant && **id != lease).collect();
         earlier.sort_unstable_by_key(|(_, waiter)| waiter.seq);
@@ -29,18 +33,18 @@ impl State {
                 in_order.push(*id);
             }
         }
+
         for id in in_order {
-            let Some(mut waiter) = self.unlist(id) else { continue };
-            waiter.seq = self.next_seq;
-            self.next_seq += 1;
+            let Some(mut waiter) = self.remove_waiter(id, context.deadlines) else { continue };
+            waiter.seq = self.take_seq();
             let (run, has_pool) = (waiter.run, !waiter.attributes.pool.is_empty());
-            self.enqueue(id, waiter);
+            self.insert_waiter(id, waiter, context.deadlines);
             // Waiters for its members are now ahead of it.
             if has_pool {
-                self.note_pool_change(run, apply);
+                self.note_pool_change(run, context.rechecks);
             }
         }
-        apply.freed.push((new.tenant, new.write_set));
-        self.grant_waiters(apply);
+        context.rechecks.free(new.tenant, new.write_set);
+        true
     }
 }

@@ -3,8 +3,11 @@
 //! A waiter keeps later requests away from its fixed scopes, but not from the members. It may never need a given
 //! member, so reserving all of them would leave most idle. The order of arrival holds because the waiters
 //! [choose in that order](super::handoff) whenever a member becomes free.
-use super::blockers::{Blocker, LeaseRequestRef};
-use crate::state::{ApplyContext, State};
+use super::{
+    Lessor,
+    blockers::{Blocker, LeaseRequestRef},
+    handoff::Rechecks,
+};
 use ringfence_protocol::{
     RunId,
     api::WriteSetEntry,
@@ -20,7 +23,8 @@ pub(crate) enum Availability {
     FreeWith(WriteSetEntry),
 }
 
-impl State {
+impl Lessor {
+    /// Returns whether a request can be granted now, and with which member of its pool.
     pub(crate) fn availability(&self, request: LeaseRequestRef<'_>) -> Availability {
         if self.blockers_of(request).next().is_some() {
             return Availability::Blocked;
@@ -61,14 +65,13 @@ impl State {
     ///
     /// With fixed scopes alone, every edge of the wait-for graph exists from the moment that a request is queued. But a
     /// member can go to a later request, and a run can start to wait for a member that it held itself.
-    pub(crate) fn note_pool_change(&self, run: RunId, apply: &mut ApplyContext) {
+    pub(super) fn note_pool_change(&self, run: RunId, rechecks: &mut Rechecks) {
         if !self.pool_waiters.is_empty()
             && let Some(record) = self.runs.get(&run)
             && !record.waiting.is_empty()
             && self.pool_waiters.has_any(&record.tenant)
-            && !apply.may_deadlock.contains(&run)
         {
-            apply.may_deadlock.push(run);
+            rechecks.suspect_once(run);
         }
     }
 }

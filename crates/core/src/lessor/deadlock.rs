@@ -6,11 +6,7 @@
 //!
 //! A waiter counts as waiting for every member of its pool, although one would do. That can report a cycle that would
 //! have resolved itself, which is better than a hang.
-use super::blockers::LeaseRequestRef;
-use crate::{
-    outcome::WaitEnd,
-    state::{ApplyContext, State, records::WaiterRecord, wait_queue::Seq},
-};
+use super::{Lessor, blockers::LeaseRequestRef, index::wait_queue::Seq, records::WaiterRecord};
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     vec::Vec,
@@ -26,7 +22,7 @@ struct CycleSearch<'a> {
     visited_scopes: BTreeSet<&'a Scope>,
 }
 
-impl State {
+impl Lessor {
     /// Returns the wait-for cycle that queueing the request would create, starting and ending at the
     /// requesting run.
     pub(crate) fn find_cycle<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<Vec<WaitsFor>> {
@@ -55,15 +51,8 @@ impl State {
             .filter_map(|lease| Some((*lease, self.waiters.get(lease)?)))
     }
 
-    /// Rejects one waiter of a cycle through `run`, if there is one, and schedules the search for the next.
-    pub(super) fn break_cycle(&mut self, run: RunId, apply: &mut ApplyContext) {
-        if let Some(lease) = self.deadlocked_waiter(run) {
-            self.leave_queue(lease, WaitEnd::Deadlock, apply);
-            apply.may_deadlock.push(run);
-        }
-    }
-
-    fn deadlocked_waiter(&self, run: RunId) -> Option<LeaseId> {
+    /// Returns the waiter to reject in order to break a cycle through `run`, if there is one.
+    pub(crate) fn deadlocked_waiter(&self, run: RunId) -> Option<LeaseId> {
         // A run that has got every member of its waiter's pool would wait for itself.
         let has_no_member = |waiter: &WaiterRecord| {
             !waiter.attributes.pool.is_empty() && self.usable_members(waiter.as_request()).next().is_none()
@@ -84,7 +73,7 @@ impl State {
         let mut new = Vec::new();
         let Some(tenant) = self.tenants.get(request.tenant) else { return new };
         let CycleSearch { runs, visited_scopes: visited } = found;
-        let mut tell = |waits_for, lease, scope: &Scope| {
+        let mut add_edge = |waits_for, lease, scope: &Scope| {
             if self.is_automatic(lease) {
                 return;
             }
@@ -97,19 +86,20 @@ impl State {
             // All holders of a scope use the same mode, so either all of them conflict or none does.
             for (scope, holders) in tenant.index.held().overlapping(&entry.scope) {
                 if holders.conflicts_with(entry.mode) && visited.insert(scope) {
-                    holders.iter().for_each(|(run, lease)| tell(run, lease, scope));
+                    holders.iter().for_each(|(run, lease)| add_edge(run, lease, scope));
                 }
             }
             // All earlier conflicting waiters are reachable through the immediate predecessors, unless one is excluded.
-            for (scope, line) in tenant.lines.overlapping(&entry.scope) {
-                let (position, mut is_excluded) = (request.place.unwrap_or(Seq::MAX), false);
-                for (_, place) in line.immediate_predecessors(position, entry.mode) {
-                    is_excluded |= self.is_automatic(place.lease);
-                    tell(place.run, place.lease, scope);
+            for (scope, queue) in tenant.queues.overlapping(&entry.scope) {
+                let (position, mut is_excluded) = (request.seq.unwrap_or(Seq::MAX), false);
+                for (_, queued) in queue.immediate_predecessors(position, entry.mode) {
+                    is_excluded |= self.is_automatic(queued.lease);
+                    add_edge(queued.run, queued.lease, scope);
                 }
                 if is_excluded {
-                    line.ahead(position, entry.mode)
-                        .for_each(|(_, place)| tell(place.run, place.lease, scope));
+                    queue
+                        .ahead(position, entry.mode)
+                        .for_each(|(_, queued)| add_edge(queued.run, queued.lease, scope));
                 }
             }
         }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScopeIndex {
     held: ScopeMap<Holders>,
-    past: ScopeMap<ScopeHistory>,
-    left: ScopeMap<Predecessors>,
+    history: ScopeMap<ScopeHistory>,
+    predecessors: ScopeMap<Predecessors>,
 }
 
 /// The retained ended leases of a scope. The entry is also kept while the scope is held.
@@ -65,17 +65,17 @@ impl ScopeIndex {
 
     /// Returns the ended leases by scope.
     pub(crate) const fn history(&self) -> &ScopeMap<ScopeHistory> {
-        &self.past
+        &self.history
     }
 
     /// Returns the leases to report to each scope's next holder.
     pub(crate) const fn predecessors(&self) -> &ScopeMap<Predecessors> {
-        &self.left
+        &self.predecessors
     }
 
     pub(crate) fn hold(&mut self, scope: &Scope, mode: Mode, holder: Holder) {
         self.held.update(scope, |holders| holders.insert(mode, holder));
-        self.update_predecessors(scope, |left| left.last = None);
+        self.update_predecessors(scope, |earlier| earlier.last = None);
     }
 
     /// Records the end of a lease. `end_fence` is the fence issued for an unclean end.
@@ -84,45 +84,45 @@ impl ScopeIndex {
             holders.remove(holder);
             holders.is_empty()
         });
-        self.past.update(scope, |past| {
+        self.history.update(scope, |past| {
             past.ended.push_back(holder.1);
             past.highest = past.highest.max(end_fence.or(Some(fence)));
         });
         if end_fence.is_some() {
-            self.left.update(scope, |left| left.last = Some(holder.1));
+            self.predecessors.update(scope, |earlier| earlier.last = Some(holder.1));
         } else {
-            self.update_predecessors(scope, |left| left.last = None);
+            self.update_predecessors(scope, |earlier| earlier.last = None);
         }
     }
 
     /// Records that an ended lease has operations of unknown outcome.
     pub(crate) fn mark_in_doubt(&mut self, scope: &Scope, lease: LeaseId) {
-        self.left.update(scope, |left| {
-            left.in_doubt.insert(lease);
+        self.predecessors.update(scope, |earlier| {
+            earlier.in_doubt.insert(lease);
         });
     }
 
     /// Evicts an ended lease, and its scope if no other lease refers to it.
     pub(crate) fn evict(&mut self, scope: &Scope, lease: LeaseId) {
         let is_held = self.held.get(scope).is_some();
-        self.past.change(scope, |past| {
+        self.history.change(scope, |past| {
             // Leases are usually evicted oldest first, so this one is near the front.
             if let Some(at) = past.ended.iter().position(|ended| *ended == lease) {
                 past.ended.remove(at);
             }
             past.ended.is_empty() && !is_held
         });
-        self.update_predecessors(scope, |left| {
-            left.in_doubt.remove(&lease);
-            left.last = left.last.filter(|last| *last != lease);
+        self.update_predecessors(scope, |earlier| {
+            earlier.in_doubt.remove(&lease);
+            earlier.last = earlier.last.filter(|last| *last != lease);
         });
     }
 
     fn update_predecessors(&mut self, scope: &Scope, change: impl FnOnce(&mut Predecessors)) {
-        if !self.left.is_empty() {
-            self.left.change(scope, |left| {
-                change(left);
-                left.is_empty()
+        if !self.predecessors.is_empty() {
+            self.predecessors.change(scope, |earlier| {
+                change(earlier);
+                earlier.is_empty()
             });
         }
     }

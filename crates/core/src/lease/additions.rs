@@ -1,0 +1,227 @@
+//! The connection between the lessor and the features that are built on leases: operations, policies, jobs and the
+//! gateway.
+//!
+//! Each function makes one change in the lessor, and passes its result to the features that follow it. All grants and
+//! ends go through here, so that none of them misses one.
+use crate::{
+    command::{
+        LeaseRequest, RequestKind,
+        presence::{PresenceReport, ReporterId},
+        validation::invalid,
+    },
+    lessor::{handoff::Candidates, pools::Availability, records::WaiterRecord},
+    level, limits,
+    outcome::{ObjectKind, Refusal, Success, WaitEnd},
+    state::{
+        ApplyContext, State, empty_reply,
+        private_scopes::{is_private, requested_entries},
+    },
+    stored::digest::KeyId,
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    LeaseId, Reason, RunId, Tenant,
+    api::{RunState, WriteSetEntry},
+    problem::EndReason,
+    refusal::Limit,
+};
+
+impl State {
+    /// Makes all checks of a client's request that do not depend on other leases.
+    pub(super) fn may_acquire(
+        &self,
+        tenant: &Tenant,
+        run: RunId,
+        request: &LeaseRequest,
+    ) -> Result<(), Refusal> {
+        self.check_admitted(Some(run))?;
+        self.may_lease(run, request)?;
+        self.check_lease_quota(tenant, request)?;
+        self.check_lease_policy(tenant, request)
+    }
+
+    /// Checks that the run is active, and that the request is within its `allow` list, its job and the limits.
+    pub(crate) fn may_lease(&self, run: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
+        let record = self.lessor.run(run).ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        if record.state != RunState::Active {
+            return Err(Refusal::RunEnded(run));
+        }
+        if let Some(allow) = &record.allow {
+            let outside = |entry: &&WriteSetEntry| !allow.iter().any(|bound| bound.contains(&entry.scope));
+            if let Some(entry) = request.entries().find(outside) {
+                return Err(Refusal::OutsideAllowance(entry.scope.clone()));
+            }
+        }
+        self.check_job_lease(run, request.entries())?;
+
+        // Waiters count because they will become holders.
+        if record.leases.len() + record.waiting.len() >= limits::MAX_LEASES_PER_RUN {
+            return Err(Limit::LeasesPerRun(limits::MAX_LEASES_PER_RUN).into());
+        }
+        self.lessor.may_grant(request)
+    }
+
+    /// Rejects a request for the scopes that the cluster itself adds to the leases of jobs.
+    pub(crate) fn check_reserved_scopes(&self, request: &RequestKind) -> Result<(), Refusal> {
+        let mut entries = request.write_set().iter().chain(request.pool());
+        if self.level >= level::JOB_IDENTITY && entries.any(|entry| is_private(&entry.scope)) {
+            return Err(invalid(
+                "write_set",
+                "the scopes under `ringfence-job/` are reserved; use another name",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Grants a request that has no blockers.
+    pub(crate) fn grant(
+        &mut self,
+        run: RunId,
+        request: LeaseRequest,
+        key: Option<KeyId>,
+        apply: &mut ApplyContext,
+    ) {
+        // The run never sees an automatic lease. So that cannot inform it, and does not make up for a lost lease.
+        let mut previous = Vec::new();
+        if !self.lessor.is_automatic(request.id) {
+            let requested = requested_entries(&request.write_set);
+            previous = self.lessor.previous_holders(run, requested, |lease| self.is_in_doubt(lease));
+            request.write_set.iter().for_each(|entry| self.run_histories.record_grant(run, &entry.scope));
+        }
+        self.displace_locks(run, &request.write_set);
+
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        self.lessor.grant(run, request, key, previous, context);
+    }
+
+    /// Ends a lease, if it is held.
+    pub(crate) fn end_lease(
+        &mut self,
+        lease: LeaseId,
+        reason: EndReason,
+        note: Option<Reason>,
+        apply: &mut ApplyContext,
+    ) {
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        let Some(ended) = self.lessor.end(lease, reason, note, context) else { return };
+
+        // An active run that has lost a lease gets no automatic one there, or it could write as if nothing had happened.
+        let is_lost = !reason.is_clean() && reason != EndReason::RunEnded && !ended.was_automatic;
+        if is_lost && self.level >= level::FIDELITY {
+            for entry in &*ended.write_set {
+                self.run_histories.record_loss(ended.run, &entry.scope, lease, reason);
+            }
+        }
+        apply.interrupted.extend(self.assignments.of_run(ended.run));
+
+        let is_in_doubt = self.mark_unknown_under(lease, reason, apply);
+        self.lessor.retain(&ended, is_in_doubt);
+    }
+
+    /// Ends a wait without granting the lease, if it is waiting.
+    pub(crate) fn leave_queue(&mut self, lease: LeaseId, why: WaitEnd, apply: &mut ApplyContext) {
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        let Some(ended) = self.lessor.leave_queue(lease, why, context) else { return };
+
+        if let Some(key) = ended.key {
+            self.release_key(key, why);
+        }
+        apply.interrupted.extend(self.assignments.of_run(ended.run));
+    }
+
+    /// Grants the unblocked waiters on all freed scopes, in arrival order, and then breaks any new deadlock.
+    ///
+    /// A job whose worker has lost its lease reserves its scopes again first, so that no waiter gets between two
+    /// attempts.
+    pub(crate) fn grant_waiters(&mut self, apply: &mut ApplyContext) {
+        let mut candidates = Candidates::default();
+        loop {
+            self.recover_assignments(apply);
+
+            if let Some(lease) = self.lessor.next_candidate(&mut candidates, &mut apply.rechecks) {
+                self.grant_if_unblocked(lease, apply);
+            } else if let Some(run) = apply.rechecks.next_suspect() {
+                self.break_cycle(run, apply);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn grant_if_unblocked(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        let Some(waiter) = self.lessor.waiter(lease) else { return };
+        let member = match self.lessor.availability_for(waiter, self.log_ms) {
+            Availability::Blocked => return,
+            Availability::Free => None,
+            Availability::FreeWith(member) => Some(member),
+        };
+
+        // The policy can have changed during the wait. A gateway checks its own writes when it starts them.
+        if self.level >= level::QUEUE
+            && !self.lessor.is_automatic(lease)
+            && self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).is_err()
+        {
+            return self.leave_queue(lease, WaitEnd::Forbidden, apply);
+        }
+
+        let Some(waiter) = self.lessor.dequeue(lease, &mut self.deadlines) else { return };
+        self.start_job_lifetime(lease, &waiter);
+        let WaiterRecord { run, write_set, terms, attributes, key, .. } = waiter;
+        let mut request = LeaseRequest { id: lease, write_set, terms, attributes };
+        if let Some(member) = member {
+            request.choose(member);
+            // Later waiters for the member now wait for this run.
+            apply.rechecks.suspect(run);
+        }
+        self.grant(run, request, key, apply);
+    }
+
+    /// Rejects one waiter of a cycle through `run`, if there is one, and schedules the search for the next.
+    fn break_cycle(&mut self, run: RunId, apply: &mut ApplyContext) {
+        if let Some(lease) = self.lessor.deadlocked_waiter(run) {
+            self.leave_queue(lease, WaitEnd::Deadlock, apply);
+            apply.rechecks.suspect(run);
+        }
+    }
+
+    // A gateway's queued write has a ticket with a lease ID, so the messages about waiters' presence cover it too.
+
+    /// Records that clients are still waiting at `now_ms`. Called before time advances, so that a brief leader stall
+    /// does not drop waiters.
+    pub(crate) fn keep_waiters_alive(&mut self, leases: &[LeaseId], now_ms: u64) {
+        for lease in leases {
+            self.keep_waiter_alive(*lease, now_ms);
+            self.keep_ticket_alive(*lease, now_ms);
+        }
+    }
+
+    pub(crate) fn mark_disconnected(&mut self, leases: &[LeaseId]) {
+        for lease in leases {
+            self.lessor.mark_disconnected(*lease);
+            self.shorten_ticket(*lease);
+        }
+    }
+
+    pub(crate) fn apply_presence(
+        &mut self,
+        report: &PresenceReport,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let present_until_ms = self.present_until_ms(self.log_ms);
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        for lease in self.lessor.apply_report(report, present_until_ms, context)? {
+            self.shorten_ticket(lease);
+        }
+
+        // The report may be the node's first.
+        self.keep_reporter_alive(report.reporter, self.log_ms);
+        Ok(empty_reply())
+    }
+
+    pub(crate) fn expire_reporter(&mut self, id: ReporterId, apply: &mut ApplyContext) {
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        for lease in self.lessor.expire_reporter(id, context) {
+            self.shorten_ticket(lease);
+        }
+    }
+}

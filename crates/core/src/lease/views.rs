@@ -1,0 +1,196 @@
+//! Leases as clients see them: views, grants, queue positions and the outcomes of waits.
+use crate::{
+    auth::Subject,
+    lessor::{
+        blockers::LeaseRequestRef,
+        records::{LeaseRecord, WaitRecord, WaiterRecord},
+    },
+    outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd, WaitingLease, operation::OperationReply},
+    state::{State, private_scopes::requested_entries},
+    time::Now,
+};
+use alloc::{boxed::Box, vec::Vec};
+use ringfence_protocol::{
+    LeaseId, Mode, Timestamp,
+    api::{Lease, LeaseState, Previous, WaitBlocker},
+    problem::EndReason,
+};
+
+/// The state of a lease that a client polls.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WaitStatus {
+    /// The lease is in the queue.
+    Waiting,
+    /// The lease was granted.
+    Held,
+    /// The lease will not be held, for this reason.
+    Failed(Refusal),
+}
+
+impl State {
+    /// Builds the API view of a held, waiting or ended lease.
+    pub(crate) fn lease_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
+        let Some(record) = self.lessor.lease(lease) else {
+            return self.waiter_view(lease, log_ms, wall);
+        };
+        let expires_in_ms = if record.is_held() { record.deadline_ms.saturating_sub(log_ms) } else { 0 };
+        let state = if record.is_held() { LeaseState::Held } else { LeaseState::Ended };
+        let mut view = Lease::new(lease, record.run, state, wall.plus_ms(expires_in_ms));
+        view.reason = record.end_reason;
+        view.fence = Some(record.fence);
+        view.end_fence = record.end().and_then(|end| end.fence);
+        view.write_set = requested_entries(&record.write_set).to_vec();
+        view.ttl_ms = record.ttl_ms.into();
+        view.expires_in_ms = expires_in_ms;
+        view.granted_at = Some(record.granted_at);
+        view.previous = self.previous_of(record);
+        record.attributes.describe(&mut view);
+        Some(view)
+    }
+
+    /// Returns a lease's previous holders, with their operations that are still unknown.
+    fn previous_of(&self, record: &LeaseRecord) -> Vec<Previous> {
+        let previous = record.extras.iter().flat_map(|extras| &extras.previous);
+        previous
+            .map(|previous| Previous {
+                unknown_operations: self.unknown_under(previous.lease),
+                ..previous.clone()
+            })
+            .collect()
+    }
+
+    /// Returns a held or ended lease with the additional claims for its grant.
+    #[must_use]
+    pub fn granted(&self, lease: LeaseId, now: Now) -> Option<GrantedLease> {
+        let mut lease = self.lease_view(lease, now.log_ms, now.wall)?;
+        // Unlike a view, a grant has a job's private scope.
+        if lease.write_set.iter().all(|entry| entry.mode != Mode::Exclusive)
+            && let Some(record) = self.lessor.lease(lease.id)
+        {
+            lease.write_set.extend_from_slice(&record.write_set[lease.write_set.len()..]);
+        }
+        let run = self.lessor.run(lease.run)?;
+        Some(GrantedLease {
+            tenant: run.tenant.clone(),
+            principal: run.created_by.clone(),
+            authority: run.authority,
+            lease,
+        })
+    }
+
+    pub(crate) fn lease_reply(&self, lease: LeaseId, wall: Timestamp) -> Option<Reply> {
+        self.granted(lease, Now { log_ms: self.log_ms, wall }).map(|granted| self.grant_reply(granted))
+    }
+
+    /// Builds a lease response, including any actions that require approval.
+    fn grant_reply(&self, granted: GrantedLease) -> Reply {
+        let wanted = self.required_approvals(&granted);
+        if wanted.is_empty() {
+            return Reply::Lease(Box::new(granted));
+        }
+        Reply::Intent(Box::new(OperationReply::Lease(granted, wanted)))
+    }
+
+    /// Returns the size of the write set of a held or ended lease.
+    #[must_use]
+    pub fn entries_of(&self, lease: LeaseId) -> Option<usize> {
+        self.lessor.lease(lease).map(|record| record.write_set.len())
+    }
+
+    /// Returns one plus the number of earlier waiters that conflict with this one, or that can use one of its members.
+    #[must_use]
+    pub fn queue_position(&self, lease: LeaseId) -> u64 {
+        self.lessor.queue_position(lease).unwrap_or(0)
+    }
+
+    /// Returns the first lease that a waiter waits for.
+    #[must_use]
+    pub fn first_blocker(&self, lease: LeaseId) -> Option<WaitBlocker> {
+        let waiter = self.lessor.waiter(lease)?;
+        let blocker = self.lessor.all_blockers_of(waiter.as_request()).next()?;
+        let conflict = self.lessor.conflict(blocker, self.log_ms)?;
+        let name = self.run_name(conflict.run)?;
+        Some(WaitBlocker::new(conflict, name))
+    }
+
+    /// Returns the error for a wait that ended without a lease.
+    ///
+    /// The state stores no error, so that of a rejected wait is derived again. If its cause has disappeared meanwhile,
+    /// the client gets a conflict, after which it can ask again.
+    #[must_use]
+    pub fn wait_refusal(&self, lease: LeaseId) -> Option<Refusal> {
+        let WaitRecord { waiter, why, position } = self.lessor.ended_wait(lease)?;
+        let request = waiter.as_request();
+        let refusal = match why {
+            WaitEnd::TimedOut | WaitEnd::Abandoned => None,
+            WaitEnd::Canceled => Some(Refusal::Canceled),
+            WaitEnd::RunEnded => Some(Refusal::RunEnded(waiter.run)),
+            WaitEnd::Forbidden => self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).err(),
+            WaitEnd::Deadlock => self.lessor.check_self_overlap(request).err().or_else(|| {
+                self.lessor.find_cycle(LeaseRequestRef { seq: None, ..request }).map(Refusal::Deadlock)
+            }),
+        };
+        Some(refusal.unwrap_or_else(|| self.lessor.conflicts_of(request, Some(*position), self.log_ms)))
+    }
+
+    /// Returns the state of a lease that the subject waits for: its own, one of a run that it created, or the
+    /// reservation of a job that lists it as a worker.
+    #[must_use]
+    pub fn wait_status(&self, subject: &Subject, lease: LeaseId) -> WaitStatus {
+        let waiting = self.lessor.waiter(lease).map(|waiter| waiter.run);
+        let granted = || self.lessor.lease(lease).map(|record| record.run);
+        let ended = || self.lessor.ended_wait(lease).map(|wait| wait.waiter.run);
+        let Some(run) = waiting.or_else(granted).or_else(ended) else {
+            return WaitStatus::Failed(Refusal::NotFound(ObjectKind::Lease));
+        };
+        match self.owned_run(subject, run) {
+            Ok(_) => {}
+            Err(_) if self.assigned_run(subject, run).is_some() => {}
+            Err(Refusal::NotFound(_)) => return WaitStatus::Failed(Refusal::NotFound(ObjectKind::Lease)),
+            Err(refusal) => return WaitStatus::Failed(refusal),
+        }
+
+        if waiting.is_some() {
+            return WaitStatus::Waiting;
+        }
+        if let Some(refusal) = self.wait_refusal(lease) {
+            return WaitStatus::Failed(refusal);
+        }
+        match self.lessor.lease(lease).and_then(|record| record.end_reason) {
+            None => WaitStatus::Held,
+            // A worker can take a job before its assigner has learned of the reservation.
+            Some(EndReason::Released) if self.assignments.records.contains_key(&run) => WaitStatus::Held,
+            Some(reason) => WaitStatus::Failed(Refusal::LeaseEnded { lease, reason }),
+        }
+    }
+
+    /// Builds the API view of a lease that is waiting or was never granted.
+    pub(crate) fn waiter_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
+        if let Some(waiter) = self.lessor.waiter(lease) {
+            let mut view = view_of(lease, waiter, wall);
+            view.waited_ms = log_ms.saturating_sub(waiter.arrived_ms);
+            view.expires_in_ms = waiter.wait_until_ms.saturating_sub(log_ms);
+            view.expires_at = wall.plus_ms(view.expires_in_ms);
+            view.queue_position = Some(self.queue_position(lease));
+            return Some(view);
+        }
+        let ended = self.lessor.ended_wait(lease)?;
+        let mut view = view_of(lease, &ended.waiter, wall);
+        view.state = LeaseState::Ended;
+        view.reason = Some(ended.why.as_reason());
+        Some(view)
+    }
+
+    pub(crate) fn waiting_reply(&self, lease: LeaseId, wall: Timestamp) -> Option<Reply> {
+        let view = self.waiter_view(lease, self.log_ms, wall)?;
+        Some(Reply::Waiting(Box::new(WaitingLease { lease: view, log_ms: self.log_ms })))
+    }
+}
+
+fn view_of(lease: LeaseId, waiter: &WaiterRecord, wall: Timestamp) -> Lease {
+    let mut view = Lease::new(lease, waiter.run, LeaseState::Waiting, wall);
+    view.write_set = waiter.write_set.to_vec();
+    view.ttl_ms = waiter.terms.ttl_ms;
+    waiter.attributes.describe(&mut view);
+    view
+}

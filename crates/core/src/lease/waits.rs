@@ -1,0 +1,118 @@
+//! Requests that wait for a lease: joining the queue, keepalives, and the idempotency key of a failed wait.
+use crate::{
+    auth::{RequestContext, done},
+    command::{LeaseRequest, Request, RequestKind, presence::ReporterId},
+    lessor::blockers::LeaseRequestRef,
+    limits,
+    outcome::{Refusal, Success, WaitEnd},
+    state::{
+        ApplyContext, State,
+        records::{Owner, RecordedResult},
+    },
+    stored::digest::KeyId,
+    time::Timer,
+};
+use ringfence_protocol::{LeaseId, RunId, Tenant};
+
+impl State {
+    /// Queues a blocked request, unless that would cause a deadlock.
+    pub(super) fn join_queue(
+        &mut self,
+        context: &RequestContext,
+        run: RunId,
+        request: LeaseRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let tenant =
+            self.lessor.run(run).map(|record| record.tenant.clone()).ok_or(Refusal::RunEnded(run))?;
+        let arriving = LeaseRequestRef::arriving(&tenant, run, &request);
+        self.may_wait(arriving)?;
+        if let Some(cycle) = self.lessor.find_cycle(arriving) {
+            return Err(Refusal::Deadlock(cycle));
+        }
+
+        let id = request.id;
+        let key = self.record_key(context, &Owner::Run(run), RecordedResult::Lease(id));
+        self.add_waiter(tenant, run, request, key, apply);
+        Ok(done(self.waiting_reply(id, apply.wall).expect("the lease was just queued")))
+    }
+
+    /// Checks the limits on waiters, and the tenant's share of them.
+    pub(crate) fn may_wait(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
+        self.lessor.may_wait(request)?;
+        self.check_waiter_quota(request.tenant)
+    }
+
+    pub(crate) fn add_waiter(
+        &mut self,
+        tenant: Tenant,
+        run: RunId,
+        request: LeaseRequest,
+        key: Option<KeyId>,
+        apply: &mut ApplyContext,
+    ) {
+        let present_until_ms = self.present_until_ms(self.log_ms);
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        self.lessor.join_queue(tenant, run, request, key, present_until_ms, context);
+    }
+
+    /// Returns whether a request would queue behind other waiters, in which case briefly delaying its
+    /// proposal adds no latency.
+    #[must_use]
+    pub fn would_queue(&self, request: &Request) -> bool {
+        let Request::Client(client) = request else { return false };
+        let RequestKind::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
+            return false;
+        };
+        if terms.wait_ms == 0 {
+            return false;
+        }
+
+        let Some(caller) = self.identify(&client.actor) else { return false };
+        let Some(run) = run.or(caller.run) else { return false };
+        self.lessor.has_waiter_ahead(LeaseRequestRef::fixed(&caller.tenant, run, write_set))
+    }
+
+    /// Returns the time for which clients may be unable to reach a leader, in milliseconds.
+    pub(crate) fn grace_ms(&self) -> u64 {
+        self.genesis.as_ref().map_or(0, |genesis| genesis.grace_ms)
+    }
+
+    /// Returns the keepalive deadline of a waiter whose client was last heard of at `now_ms`.
+    pub(super) fn present_until_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_add(self.grace_ms()).saturating_add(limits::KEEPALIVE_SLACK_MS)
+    }
+
+    /// Records that a waiter's client is still waiting at `now_ms`.
+    pub(crate) fn keep_waiter_alive(&mut self, lease: LeaseId, now_ms: u64) {
+        let until_ms = self.present_until_ms(now_ms);
+        self.lessor.keep_waiter_alive(lease, until_ms, &mut self.deadlines);
+    }
+
+    /// Records that a node which reports waiters is still running at `now_ms`.
+    pub(crate) fn keep_reporter_alive(&mut self, id: ReporterId, now_ms: u64) {
+        let until_ms = now_ms.saturating_add(self.grace_ms()).saturating_add(limits::PRESENCE_SLACK_MS);
+        self.lessor.keep_reporter_alive(id, until_ms, &mut self.deadlines);
+    }
+
+    /// Removes a waiter whose wait timeout or keepalive deadline has passed.
+    pub(crate) fn expire_wait(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        if let Some(waiter) = self.lessor.waiter(lease) {
+            let timed_out = waiter.wait_until_ms <= waiter.present_until_ms;
+            self.leave_queue(lease, if timed_out { WaitEnd::TimedOut } else { WaitEnd::Abandoned }, apply);
+        }
+    }
+
+    /// Frees the idempotency key of a failed wait. A canceled key is retained so that a retry is rejected.
+    pub(super) fn release_key(&mut self, key: KeyId, why: WaitEnd) {
+        if why == WaitEnd::Canceled {
+            if let Some(request) = self.keys.get_mut(&key) {
+                request.made = RecordedResult::Canceled;
+            }
+            let evict_at_ms = self.log_ms.saturating_add(limits::LEASE_RETENTION_MS);
+            self.deadlines.insert((evict_at_ms, Timer::ForgetKey(key)));
+        } else {
+            self.drop_key(key);
+        }
+    }
+}

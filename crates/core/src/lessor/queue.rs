@@ -1,0 +1,184 @@
+//! The fair wait queue.
+//!
+//! A waiter never overtakes an earlier conflicting waiter, holds no part of its write set while waiting, and
+//! waits only for overlapping scopes. When a lease, wait or lock delay ends, the waiters that it unblocks are
+//! [granted](super::handoff) in the same command.
+use super::{
+    LeaseContext, Lessor,
+    blockers::ahead,
+    index::wait_queue::{QueueEntry, Seq},
+    records::{WaitRecord, WaiterRecord},
+};
+use crate::{
+    command::LeaseRequest,
+    limits,
+    outcome::{Event, WaitEnd},
+    stored::digest::KeyId,
+    time::{Deadlines, Timer},
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    LeaseId, RunId, Tenant,
+    planted::{self, Bug},
+};
+
+/// A wait that has just ended without a lease.
+pub(crate) struct EndedWait {
+    pub(crate) run: RunId,
+    /// The idempotency key of the request.
+    pub(crate) key: Option<KeyId>,
+}
+
+impl Lessor {
+    /// Returns the next arrival number.
+    pub(crate) const fn take_seq(&mut self) -> Seq {
+        self.next_seq += 1;
+        self.next_seq - 1
+    }
+
+    /// Queues a blocked request behind all waiters. It is dropped at `present_until_ms`, unless its client shows
+    /// that it is [still waiting](super::presence).
+    pub(crate) fn join_queue(
+        &mut self,
+        tenant: Tenant,
+        run: RunId,
+        request: LeaseRequest,
+        key: Option<KeyId>,
+        present_until_ms: u64,
+        context: &mut LeaseContext<'_>,
+    ) {
+        let LeaseRequest { id, write_set, terms, attributes } = request;
+        let (seq, now) = (self.take_seq(), context.now);
+        let waiter = WaiterRecord {
+            tenant,
+            run,
+            seq: if planted::has(Bug::QueueOvertaking) { Seq::MAX - seq } else { seq },
+            write_set,
+            terms,
+            attributes,
+            key,
+            arrived_ms: now.log_ms,
+            arrived_at: now.wall,
+            wait_until_ms: now.log_ms.saturating_add(terms.wait_ms),
+            present_until_ms,
+            is_absent: false,
+        };
+
+        context.events.push(Event::Queued {
+            tenant: waiter.tenant.clone(),
+            lease: id,
+            run,
+            write_set: waiter.write_set.clone(),
+        });
+        self.insert_waiter(id, waiter, context.deadlines);
+        self.note_pool_change(run, context.rechecks);
+    }
+
+    /// Ends a wait without granting the lease. Returns `None`, and changes nothing, if the lease is not waiting.
+    pub(crate) fn leave_queue(
+        &mut self,
+        lease: LeaseId,
+        why: WaitEnd,
+        context: &mut LeaseContext<'_>,
+    ) -> Option<EndedWait> {
+        let position = self.queue_position(lease)?;
+        let waiter = self.dequeue(lease, context.deadlines)?;
+        self.automatic.remove(&lease);
+
+        // A waiter holds nothing, but it blocks those behind it.
+        context.rechecks.free(waiter.tenant.clone(), waiter.write_set.clone());
+        self.note_pool_change(waiter.run, context.rechecks);
+        context.events.push(Event::LeftQueue {
+            tenant: waiter.tenant.clone(),
+            lease,
+            run: waiter.run,
+            write_set: waiter.write_set.clone(),
+            why,
+        });
+
+        // Leave eviction to the next entry even if over the limit, because the response still needs this record.
+        let ended = EndedWait { run: waiter.run, key: waiter.key };
+        let evict_at_ms = context.now.log_ms.saturating_add(limits::LEASE_RETENTION_MS);
+        self.ended_waits_by_time.insert((evict_at_ms, lease));
+        self.ended_wait_entries += waiter.entry_count() as u64;
+        self.ended_waits.insert(lease, WaitRecord { waiter, why, position });
+        Some(ended)
+    }
+
+    /// Takes a waiter out of the queue without an event, because the caller grants it next.
+    pub(crate) fn dequeue(&mut self, lease: LeaseId, deadlines: &mut Deadlines) -> Option<WaiterRecord> {
+        let waiter = self.remove_waiter(lease, deadlines)?;
+        self.presence.remove_waiter(lease);
+        Some(waiter)
+    }
+
+    /// Returns one plus the number of earlier waiters that conflict with this one, or that can use one of its members.
+    pub(crate) fn queue_position(&self, lease: LeaseId) -> Option<u64> {
+        let waiter = self.waiters.get(&lease)?;
+        let mut leases = Vec::new();
+        if let Some(tenant) = self.tenants.get(&waiter.tenant) {
+            let request = waiter.as_request();
+            ahead(tenant, request).for_each(|blocker| leases.push(blocker.lease));
+            for member in request.pool {
+                leases.extend(ahead(tenant, request.for_member(member)).map(|blocker| blocker.lease));
+                for (_, queue) in self.pool_waiters.overlapping(&waiter.tenant, &member.scope) {
+                    leases.extend(queue.range(..waiter.seq).map(|(_, lease)| *lease));
+                }
+            }
+        }
+
+        // A waiter can be ahead on several scopes.
+        leases.sort_unstable();
+        leases.dedup();
+        Some(leases.len() as u64 + 1)
+    }
+
+    /// Adds a waiter to the queue of each of its scopes, and to every other index.
+    pub(super) fn insert_waiter(&mut self, lease: LeaseId, waiter: WaiterRecord, deadlines: &mut Deadlines) {
+        let queued = QueueEntry { run: waiter.run, lease };
+        let tenant = self.tenants.get_or_default(&waiter.tenant);
+        for entry in &*waiter.write_set {
+            tenant.queues.update(&entry.scope, |queue| queue.join(waiter.seq, entry.mode, queued));
+        }
+        self.pool_waiters.join(&waiter.tenant, &waiter.attributes.pool, waiter.seq, lease);
+
+        tenant.leases.insert(lease);
+        tenant.count_lease(waiter.entry_count());
+        tenant.uses.waiting += 1;
+        self.live_entries += waiter.entry_count() as u64;
+
+        if let Some(run) = self.runs.get_mut(&waiter.run) {
+            run.waiting.insert(lease);
+        }
+        deadlines.insert((waiter.deadline_ms(), Timer::EndWait(lease)));
+        self.waiters.insert(lease, waiter);
+    }
+
+    /// Reverses [`Self::insert_waiter`].
+    pub(super) fn remove_waiter(
+        &mut self,
+        lease: LeaseId,
+        deadlines: &mut Deadlines,
+    ) -> Option<WaiterRecord> {
+        let waiter = self.waiters.remove(&lease)?;
+        let tenant = self.tenants.get_or_default(&waiter.tenant);
+        for entry in &*waiter.write_set {
+            tenant.queues.change(&entry.scope, |queue| {
+                queue.leave(waiter.seq, entry.mode);
+                queue.len() == 0
+            });
+        }
+        self.pool_waiters.leave(&waiter.tenant, &waiter.attributes.pool, waiter.seq);
+
+        tenant.leases.remove(&lease);
+        tenant.discount_lease(waiter.entry_count());
+        tenant.uses.waiting -= 1;
+        self.live_entries -= waiter.entry_count() as u64;
+
+        if let Some(run) = self.runs.get_mut(&waiter.run) {
+            run.waiting.remove(&lease);
+        }
+        deadlines.remove(&(waiter.deadline_ms(), Timer::EndWait(lease)));
+        Some(waiter)
+    }
+}

@@ -1,0 +1,85 @@
+//! Runs, which hold the leases. No lease outlasts its run.
+use super::{Lessor, records::RunRecord};
+use crate::{
+    collections::OrdSet,
+    time::{Deadlines, Timer},
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{LeaseId, Reason, RunId, Tenant, Timestamp, api::RunState};
+
+/// A run that has just ended, with the leases that the caller must now end.
+#[must_use]
+pub(crate) struct EndedRun {
+    pub(crate) tenant: Tenant,
+    pub(crate) waiting: OrdSet<LeaseId>,
+    pub(crate) held: OrdSet<LeaseId>,
+}
+
+impl Lessor {
+    /// Adds an active run without leases.
+    pub(crate) fn start_run(&mut self, run: RunId, record: RunRecord, deadlines: &mut Deadlines) {
+        let tenant = self.tenants.get_or_default(&record.tenant);
+        tenant.active_runs += 1;
+        tenant.runs.insert(run);
+        deadlines.insert((record.deadline_ms, Timer::EndRun(run)));
+        self.runs.insert(run, record);
+    }
+
+    /// Sets the log time at which an active run expires, and moves its wall time by as much.
+    pub(crate) fn set_run_deadline(&mut self, run: RunId, deadline_ms: u64, deadlines: &mut Deadlines) {
+        let Some(record) = self.runs.get_mut(&run).filter(|record| record.state == RunState::Active) else {
+            return;
+        };
+        deadlines.remove(&(record.deadline_ms, Timer::EndRun(run)));
+        let expires_at_ms =
+            record.expires_at.unix_ms().saturating_add(deadline_ms).saturating_sub(record.deadline_ms);
+        (record.deadline_ms, record.expires_at) = (deadline_ms, Timestamp::from_unix_ms(expires_at_ms));
+        deadlines.insert((deadline_ms, Timer::EndRun(run)));
+    }
+
+    /// Lets a run acquire leases that was created without that permission.
+    pub(crate) fn admit_run(&mut self, run: RunId) {
+        if let Some(record) = self.runs.get_mut(&run) {
+            record.awaits_admission = false;
+        }
+    }
+
+    /// Gives an active run its final state.
+    pub(crate) fn end_run(
+        &mut self,
+        run: RunId,
+        state: RunState,
+        reason: Option<&Reason>,
+        deadlines: &mut Deadlines,
+    ) -> Option<EndedRun> {
+        let record = self.runs.get_mut(&run)?;
+        deadlines.remove(&(record.deadline_ms, Timer::EndRun(run)));
+        (record.state, record.reason) = (state, reason.cloned());
+        self.tenants.get_or_default(&record.tenant).active_runs -= 1;
+        Some(EndedRun {
+            tenant: record.tenant.clone(),
+            waiting: record.waiting.clone(),
+            held: record.leases.clone(),
+        })
+    }
+
+    /// Replaces the final state of a run that has expired, and returns whether it had.
+    pub(crate) fn close_expired_run(&mut self, run: RunId, state: RunState, reason: Reason) -> bool {
+        let Some(record) = self.runs.get_mut(&run).filter(|record| record.state == RunState::Expired) else {
+            return false;
+        };
+        (record.state, record.reason) = (state, Some(reason));
+        true
+    }
+
+    /// Adds an ended run that had been evicted, without those of its leases that were evicted too.
+    pub(crate) fn reinsert_run(&mut self, run: RunId, mut record: RunRecord) {
+        let evicted: Vec<_> =
+            record.ended.iter().filter(|lease| !self.leases.contains_key(lease)).copied().collect();
+        for lease in evicted {
+            record.ended.remove(&lease);
+        }
+        self.tenants.get_or_default(&record.tenant).runs.insert(run);
+        self.runs.insert(run, record);
+    }
+}
