@@ -54,7 +54,7 @@ impl State {
             ("job_history_bytes", self.jobs.unfinished_bytes, limits::MAX_HISTORY_BYTES),
             counted("paused_and_stuck_jobs", self.job_index.kept_len(), limits::MAX_KEPT_JOBS),
             counted("waiters", self.lessor.waiters().len(), limits::MAX_WAITERS),
-            counted("idempotency_keys", self.key_count(), limits::MAX_REQUEST_RECORDS),
+            counted("idempotency_keys", self.access.key_count(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),
             counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
             counted("approvals", self.tables.approvals.len(), limits::MAX_APPROVALS),
@@ -97,8 +97,10 @@ impl State {
     /// Checks that there is capacity for another idempotency key. Callers with break-glass permission are
     /// exempt from the tenant's quota.
     pub(crate) fn check_key_capacity(&self, context: &RequestContext) -> Result<(), Refusal> {
-        let keys =
-            SharedCapacity { bound: limits::MAX_REQUEST_RECORDS as u64, used: self.key_count() as u64 };
+        let keys = SharedCapacity {
+            bound: limits::MAX_REQUEST_RECORDS as u64,
+            used: self.access.key_count() as u64,
+        };
         if keys.used >= keys.bound {
             return Err(Refusal::RequestRecordsFull);
         }
@@ -113,15 +115,10 @@ impl State {
         }
     }
 
-    /// Returns the number of retained idempotency keys, excluding those that identify operations.
-    pub(crate) const fn key_count(&self) -> usize {
-        self.keys.len() + self.finished_keys.len()
-    }
-
     /// Stores an idempotency record and updates the tenant's usage.
     pub(crate) fn put_key(&mut self, id: KeyId, record: RequestRecord) {
         let tenant = record.tenant.clone();
-        let is_new = self.keys.insert(id, record).is_none();
+        let is_new = self.access.insert_key(id, record);
         if let Some(tenant) = tenant.filter(|_| is_new) {
             self.lessor.count_key(&tenant);
         }
@@ -129,8 +126,7 @@ impl State {
 
     /// Removes an idempotency record and updates the tenant's usage.
     pub(crate) fn drop_key(&mut self, id: KeyId) {
-        let dropped = self.keys.remove(&id).and_then(|record| record.tenant);
-        if let Some(tenant) = dropped {
+        if let Some(tenant) = self.access.remove_key(id) {
             self.lessor.discount_keys(&tenant, 1);
         }
     }

@@ -12,7 +12,6 @@ use crate::{
     limits,
     state::{ApplyContext, State},
     stored::text,
-    time::Timer,
 };
 use alloc::vec::Vec;
 use core::fmt;
@@ -109,7 +108,7 @@ impl State {
         self.invalidate_gateway_versions();
         self.retired = OrdSet::default();
         // A session may have ended after the backup, and the new incarnation starts a new audit journal.
-        (self.sessions, self.webhook_cursors) = Default::default();
+        (self.access.sessions, self.webhook_cursors) = Default::default();
         self.keeping_run_names(|state| state.end_everything(restore.wall));
         if !restore.keep_tokens {
             self.revoke_all_tokens();
@@ -159,7 +158,7 @@ impl State {
 
     /// Freezes the gateway calls of every tenant of a restored state. An existing freeze keeps its reason.
     pub fn freeze_all(&mut self, reason: &Reason) {
-        let of_tokens = self.tokens.values().map(|token| &token.tenant);
+        let of_tokens = self.access.tokens().values().map(|token| &token.tenant);
         for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
             if self.level >= crate::level::GATEWAY && self.freezes.get(tenant).is_none() {
                 self.freezes.insert(tenant.clone(), reason.clone());
@@ -191,14 +190,11 @@ impl State {
     }
 
     fn revoke_all_tokens(&mut self) {
-        let forget_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
-        let good = self.tokens.iter().filter(|(_, record)| !record.revoked);
+        let evict_at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+        let good = self.access.tokens().iter().filter(|(_, record)| !record.revoked);
         let good: Vec<TokenId> = good.map(|(id, _)| *id).collect();
         for id in good {
-            if let Some(record) = self.tokens.get_mut(&id) {
-                record.revoked = true;
-                self.deadlines.insert((forget_ms, Timer::ForgetToken(id)));
-            }
+            self.access.revoke_token(id, evict_at_ms, &mut self.deadlines);
         }
     }
 }

@@ -3,13 +3,8 @@
 //! Deadlines are part of the state and are removed atomically with the expiry, so an expiry cannot be lost.
 //! (etcd once dequeued a lease before its revocation succeeded, and the lease never expired.)
 use crate::{
-    collections::OrdMap,
     level, limits,
-    state::{
-        ApplyContext, State,
-        finished_keys::FinishedLease,
-        records::{RecordedResult, RequestRecord},
-    },
+    state::{ApplyContext, State},
     stored::digest::KeyId,
     time::Timer,
 };
@@ -52,7 +47,7 @@ impl State {
         }
         self.evict_ended();
         self.archive_jobs(apply);
-        while let Some(expired) = self.finished_keys.pop_expired(self.log_ms) {
+        while let Some(expired) = self.access.evict_compacted_keys(self.log_ms) {
             expired.iter().for_each(|(tenant, keys)| self.lessor.discount_keys(tenant, *keys));
         }
         self.advance_operations(apply);
@@ -113,7 +108,7 @@ impl State {
         }
         self.term = term;
         if planted::has(Bug::ForgottenRequestRecords) {
-            self.keys = OrdMap::default();
+            self.access.lose_keys();
         }
         let grace_ms = self.grace_ms();
         let until = self.log_ms.saturating_add(grace_ms);
@@ -145,27 +140,15 @@ impl State {
     /// Returns the lease's idempotency key, if that outlasts it.
     fn evict_lease(&mut self, lease: LeaseId) -> Option<KeyId> {
         let (key, reason) = self.lessor.evict_lease(lease)?;
-        // A key evicted before its lease may have been reused for another lease.
-        let request =
-            self.keys.get_mut(&key).filter(|request| request.made == RecordedResult::Lease(lease))?;
-        request.made = RecordedResult::LeaseOver(lease, reason);
-        Some(key)
+        self.access.record_lease_end(key, lease, reason).then_some(key)
     }
 
     /// Moves the key of an evicted lease to a generation, unless it would make that generation last longer than usual.
     fn compact_key(&mut self, key: KeyId, until_ms: u64) {
         if self.level >= level::FIDELITY
             && (self.log_ms..=self.log_ms.saturating_add(limits::LEASE_RETENTION_MS)).contains(&until_ms)
-            && let Some(RequestRecord {
-                tenant: Some(tenant),
-                meaning,
-                made: RecordedResult::LeaseOver(lease, reason),
-            }) = self.keys.get(&key).cloned()
-            && self.deadlines.remove(&(until_ms, Timer::ForgetKey(key)))
         {
-            self.keys.remove(&key);
-            let finished = FinishedLease::new(meaning.to_bytes(), lease, reason, until_ms);
-            self.finished_keys.insert(key, finished, tenant, until_ms, self.log_ms);
+            self.access.compact_key(key, until_ms, self.log_ms, &mut self.deadlines);
         }
     }
 
@@ -176,9 +159,8 @@ impl State {
     }
 
     fn evict_token(&mut self, token: TokenId) {
-        if let Some(record) = self.tokens.remove(&token) {
-            self.secrets.remove(&record.secret_hash);
-            self.lessor.tokens_mut(&record.tenant).remove(&token);
+        if let Some(tenant) = self.access.evict_token(token) {
+            self.lessor.tokens_mut(&tenant).remove(&token);
         }
     }
 }

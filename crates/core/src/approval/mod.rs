@@ -270,7 +270,7 @@ impl State {
         tokens
             .into_iter()
             .flatten()
-            .filter_map(|id| self.tokens.get(id))
+            .filter_map(|id| self.access.token(*id))
             .any(|token| !token.revoked && token.principal() == *principal)
     }
 

@@ -21,7 +21,7 @@ impl State {
     pub fn identify(&self, actor: &Actor) -> Option<Identity> {
         match actor {
             Actor::Operator => None,
-            Actor::Token(id) => self.tokens.get(id).map(|token| Identity {
+            Actor::Token(id) => self.access.token(*id).map(|token| Identity {
                 tenant: token.tenant.clone(),
                 principal: token.principal(),
                 run: None,

@@ -30,10 +30,10 @@ impl State {
         }
         let principal = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
         let key = Digest::of(&(context.subject.tenant()?, principal, &name));
-        let run = if let Some(&(run, _)) = self.joined_runs.get(&key) {
+        let run = if let Some(&(run, _)) = self.access.joined_runs.get(&key) {
             // A new run has seen nothing, so it would let the agent's stale write pass.
             if self.lessor.run(run).is_none_or(|record| record.state != RunState::Active) {
-                self.joined_runs.remove(&key);
+                self.access.joined_runs.remove(&key);
                 let detail = format!(
                     "a restore has ended the shared run {run}; the next command starts one that has seen nothing, so read again before you write"
                 );
@@ -63,7 +63,7 @@ impl State {
 
     fn restart_idle_time(&mut self, key: Digest, run: RunId, idle_ms: u64) -> Success {
         let idle_at_ms = self.log_ms.saturating_add(idle_ms);
-        if let Some((_, earlier_ms)) = self.joined_runs.insert(key, (run, idle_at_ms)) {
+        if let Some((_, earlier_ms)) = self.access.joined_runs.insert(key, (run, idle_at_ms)) {
             self.deadlines.remove(&(earlier_ms, Timer::EndIdleRun(run)));
         }
         self.deadlines.insert((idle_at_ms, Timer::EndIdleRun(run)));
@@ -72,19 +72,21 @@ impl State {
 
     /// Ends runs by `end`, but keeps the shared names, so that the next command of each learns of it.
     pub(crate) fn keeping_run_names(&mut self, end: impl FnOnce(&mut Self)) {
-        let names = self.joined_runs.clone();
+        let names = self.access.joined_runs.clone();
         end(self);
         for (key, entry) in names.iter().filter(|(key, (run, _))| **key != Digest::of(run)) {
-            self.joined_runs.insert(*key, *entry);
+            self.access.joined_runs.insert(*key, *entry);
         }
     }
 
     /// Frees the name of a run that has ended.
     pub(super) fn release_run_name(&mut self, run: RunId) {
-        let Some(record) = self.lessor.run(run).filter(|_| !self.joined_runs.is_empty()) else { return };
+        let Some(record) = self.lessor.run(run).filter(|_| !self.access.joined_runs.is_empty()) else {
+            return;
+        };
         for key in [Digest::of(&(&record.tenant, &record.created_by, &record.name)), Digest::of(&run)] {
-            if let Some(&(_, idle_at_ms)) = self.joined_runs.get(&key).filter(|(own, _)| *own == run) {
-                self.joined_runs.remove(&key);
+            if let Some(&(_, idle_at_ms)) = self.access.joined_runs.get(&key).filter(|(own, _)| *own == run) {
+                self.access.joined_runs.remove(&key);
                 self.deadlines.remove(&(idle_at_ms, Timer::EndIdleRun(run)));
             }
         }

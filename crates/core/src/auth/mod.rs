@@ -121,7 +121,7 @@ impl State {
                 Ok(Subject { caller, tenant: None, principal: None, run: None })
             }
             Actor::Token(id) => {
-                let token = self.tokens.get(id).ok_or(Refusal::Unauthenticated)?;
+                let token = self.access.token(*id).ok_or(Refusal::Unauthenticated)?;
                 if token.revoked {
                     return Err(Refusal::CredentialRevoked);
                 }
@@ -197,7 +197,7 @@ impl State {
     ) -> Result<Option<Success>, Refusal> {
         let Some((id, key)) = context.key_of(owner) else { return Ok(None) };
         let Some((fingerprint, made)) = self.recorded_request(id) else {
-            if let Some(finished) = self.finished_keys.get(id, self.log_ms) {
+            if let Some(finished) = self.access.finished_lease(id, self.log_ms) {
                 return Err(if finished.has_fingerprint(&key.fingerprint) {
                     Refusal::LeaseEnded { lease: finished.lease(), reason: finished.reason }
                 } else {

@@ -46,13 +46,13 @@ impl State {
     /// [`Refusal::Unauthenticated`] if it is unknown, [`Refusal::CredentialExpired`], or
     /// [`Refusal::CredentialRevoked`] if any of its tokens was revoked.
     pub fn session(&self, hash: &SessionHash, wall: Timestamp) -> Result<ActiveSession, Refusal> {
-        let record = self.sessions.get(hash).ok_or(Refusal::Unauthenticated)?;
+        let record = self.access.sessions.get(hash).ok_or(Refusal::Unauthenticated)?;
         if record.expires_at <= wall {
             return Err(Refusal::CredentialExpired);
         }
         let (mut actors, mut roles, mut principals) = (Vec::new(), Vec::new(), Vec::new());
         for id in &record.tokens {
-            let token = self.tokens.get(id).filter(|token| !token.revoked);
+            let token = self.access.token(*id).filter(|token| !token.revoked);
             let token = token.ok_or(Refusal::CredentialRevoked)?;
             actors.push(Actor::Token(*id));
             roles.push(token.role.principal_role());
@@ -71,7 +71,7 @@ impl State {
     #[must_use]
     pub fn person_token(&self, tenant: &Tenant, role: Role, name: &Name) -> Option<TokenId> {
         self.lessor.tenant(tenant)?.tokens.iter().copied().find(|id| {
-            self.tokens.get(id).is_some_and(|token| {
+            self.access.token(*id).is_some_and(|token| {
                 (token.role.principal_role(), &token.name, token.revoked) == (role, name, false)
                     && token.secret_hash.starts_with(&NO_SECRET)
             })
@@ -86,7 +86,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         match request {
             SessionRequest::Create(session) => self.create_session(context, actor, &session)?,
-            SessionRequest::End(hash) => self.sessions.remove(&hash),
+            SessionRequest::End(hash) => self.access.sessions.remove(&hash),
         }
         Ok(empty_reply())
     }
@@ -97,13 +97,13 @@ impl State {
         actor: Actor,
         new: &NewSession,
     ) -> Result<(), Refusal> {
-        if self.sessions.get(&new.hash).is_some() {
+        if self.access.sessions.get(&new.hash).is_some() {
             return Err(Refusal::IdTaken);
         }
         let tokens = match &new.redeems {
             Some(code) => {
                 self.session(code, context.wall)?;
-                let code = self.sessions.get(code).filter(|record| record.is_code);
+                let code = self.access.sessions.get(code).filter(|record| record.is_code);
                 code.ok_or(Refusal::Unauthenticated)?.tokens.clone()
             }
             None => self.session_tokens(context, actor, &new.tokens)?,
@@ -117,9 +117,9 @@ impl State {
             expires_at: context.wall.plus_ms(ttl_ms),
         };
         for hash in self.displaced_sessions(&record, new.redeems)? {
-            self.sessions.remove(&hash);
+            self.access.sessions.remove(&hash);
         }
-        self.sessions.insert(new.hash, record);
+        self.access.sessions.insert(new.hash, record);
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl State {
         }
         let rank = |id: &TokenId| {
             PREFERENCE.iter().position(|role| {
-                self.tokens.get(id).is_some_and(|token| token.role.principal_role() == *role)
+                self.access.token(*id).is_some_and(|token| token.role.principal_role() == *role)
             })
         };
         tokens.sort_by_key(|id| (rank(id), *id));
@@ -161,10 +161,10 @@ impl State {
         let is_valid = |(hash, record): &(SessionHash, &SessionRecord)| {
             Some(*hash) != redeemed
                 && record.expires_at > new.created_at
-                && record.tokens.iter().all(|id| self.tokens.get(id).is_some_and(|token| !token.revoked))
+                && record.tokens.iter().all(|id| self.access.token(*id).is_some_and(|token| !token.revoked))
         };
         let (valid, mut displaced): (Vec<_>, Vec<_>) =
-            self.sessions.of_tenant(new.tenant.as_ref()).partition(is_valid);
+            self.access.sessions.of_tenant(new.tenant.as_ref()).partition(is_valid);
         let mut own = valid.iter().filter(|(_, record)| record.tokens.first() == new.tokens.first());
         if own.clone().count() >= limits::MAX_SESSIONS_PER_CREDENTIAL {
             displaced.extend(own.next().copied());

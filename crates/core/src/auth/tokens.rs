@@ -7,7 +7,6 @@ use crate::{
         ApplyContext, State, empty_reply,
         records::{RecordedResult, TokenRecord},
     },
-    time::Timer,
 };
 use alloc::{boxed::Box, format, string::ToString};
 use ringfence_protocol::{
@@ -36,7 +35,7 @@ impl State {
         }
         let tenant = token_tenant(context, request.tenant)?;
         // A duplicate secret would make the first token's holder authenticate as another principal.
-        if self.tokens.contains_key(&request.id) || self.secrets.contains_key(&request.secret_hash) {
+        if self.access.token(request.id).is_some() || self.token_by_hash(&request.secret_hash).is_some() {
             return Err(Refusal::IdTaken);
         }
         let tokens = self.lessor.tokens_mut(&tenant);
@@ -50,7 +49,6 @@ impl State {
             ));
         }
         tokens.insert(request.id);
-        self.secrets.insert(request.secret_hash, request.id);
         let record = TokenRecord {
             tenant,
             role: request.role,
@@ -59,7 +57,7 @@ impl State {
             secret_hash: request.secret_hash,
             revoked: false,
         };
-        self.tokens.insert(request.id, record);
+        self.access.insert_token(request.id, record);
         self.record_key(context, &owner, RecordedResult::Token(request.id));
         Ok(self.token_reply(request.id).map(done).expect("the token was just created"))
     }
@@ -71,16 +69,15 @@ impl State {
         id: TokenId,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let now = self.log_ms;
         let record = self
-            .tokens
-            .get_mut(&id)
+            .access
+            .token(id)
             .filter(|token| context.subject.tenant.as_ref().is_none_or(|tenant| token.tenant == *tenant));
         let record = record.ok_or(Refusal::NotFound(ObjectKind::Token))?;
         if !record.revoked {
-            record.revoked = true;
-            self.deadlines.insert((now.saturating_add(limits::RECORD_RETENTION_MS), Timer::ForgetToken(id)));
             let tenant = record.tenant.clone();
+            let evict_at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+            self.access.revoke_token(id, evict_at_ms, &mut self.deadlines);
             self.supersede_unbacked_approvals(&tenant, apply);
         }
         Ok(empty_reply())
@@ -89,11 +86,11 @@ impl State {
     /// Looks up a token, even a revoked one, by the hash of its secret.
     #[must_use]
     pub fn token_by_hash(&self, secret_hash: &[u8; 32]) -> Option<TokenId> {
-        self.secrets.get(secret_hash).copied()
+        self.access.token_by_hash(secret_hash)
     }
 
     pub(crate) fn token_view(&self, id: TokenId) -> Option<Token> {
-        let record = self.tokens.get(&id)?;
+        let record = self.access.token(id)?;
         Some(Token::of(id, record.tenant.clone(), record.role, record.name.clone(), record.created_at))
     }
 

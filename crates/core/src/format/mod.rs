@@ -144,14 +144,11 @@ impl State {
     /// Encodes the state as a snapshot. Equal states produce identical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let fields = state::tagged_tables(self);
-        if self.finished_keys.len() > 0 {
-            let bytes = encode_large(
-                &[FINISHED_KEYS_STATE_VERSION],
-                &(self, fields),
-                self.finished_keys.encoded_bytes(),
-            );
-            postcard::to_extend(&self.finished_keys, bytes).expect("encoding to memory cannot fail")
+        let (fields, finished_keys) = (state::tagged_tables(self), self.access.tables().finished_keys);
+        if finished_keys.len() > 0 {
+            let bytes =
+                encode_large(&[FINISHED_KEYS_STATE_VERSION], &(self, fields), finished_keys.encoded_bytes());
+            postcard::to_extend(finished_keys, bytes).expect("encoding to memory cannot fail")
         } else if fields.first_tag().is_none() {
             encode_large(&[STATE_VERSION], self, 0)
         } else {
@@ -161,9 +158,9 @@ impl State {
 
     /// Passes the bytes of [`Self::to_bytes`] to `consume` in order, without keeping them all in memory.
     pub fn encode_in_chunks(&self, consume: &mut dyn FnMut(&[u8])) {
-        let fields = state::tagged_tables(self);
-        if self.finished_keys.len() > 0 {
-            chunks::encode(&(FINISHED_KEYS_STATE_VERSION, self, fields, &self.finished_keys), consume);
+        let (fields, finished_keys) = (state::tagged_tables(self), self.access.tables().finished_keys);
+        if finished_keys.len() > 0 {
+            chunks::encode(&(FINISHED_KEYS_STATE_VERSION, self, fields, finished_keys), consume);
         } else if fields.first_tag().is_none() {
             chunks::encode(&(STATE_VERSION, self), consume);
         } else {
@@ -179,8 +176,10 @@ impl State {
         let (mut state, fields): (Self, TaggedFields) = if bytes.first() == Some(&STATE_VERSION) {
             (decode(STATE_VERSION, bytes)?, TaggedFields::default())
         } else if bytes.first() == Some(&FINISHED_KEYS_STATE_VERSION) {
-            let (state, fields, finished_keys) = decode(FINISHED_KEYS_STATE_VERSION, bytes)?;
-            (Self { finished_keys, ..state }, fields)
+            let (mut state, fields, finished_keys): (Self, _, _) =
+                decode(FINISHED_KEYS_STATE_VERSION, bytes)?;
+            *state.access.tables_mut().finished_keys = finished_keys;
+            (state, fields)
         } else {
             decode(EXTENDED_STATE_VERSION, bytes)?
         };

@@ -99,10 +99,13 @@ record_layout!(binary History {
     }
 });
 
-/// Borrows a table of the state. Those of the lessor are private, and lent.
+/// Borrows a table of the state. The parts with private fields lend theirs.
 macro_rules! table {
     ($state:ident.lessor.$table:ident) => {
         $state.lessor.tables().$table
+    };
+    ($state:ident.access.$table:ident) => {
+        $state.access.tables().$table
     };
     ($state:ident.$($path:ident).+) => {
         &$state.$($path).+
@@ -112,6 +115,9 @@ macro_rules! table {
 macro_rules! set_table {
     ($state:ident.lessor.$table:ident, $value:expr) => {
         *$state.lessor.tables_mut().$table = $value
+    };
+    ($state:ident.access.$table:ident, $value:expr) => {
+        *$state.access.tables_mut().$table = $value
     };
     ($state:ident.$($path:ident).+, $value:expr) => {
         $state.$($path).+ = $value
@@ -156,9 +162,9 @@ released_tables! {
     lessor.ended_waits_by_time,
     lessor.ended_wait_entries,
     lessor.delays,
-    tokens,
-    secrets,
-    keys,
+    access.tokens,
+    access.secrets,
+    access.keys,
     deadlines,
     lessor.ended_leases,
     lessor.ended_runs,
@@ -238,13 +244,13 @@ tagged_tables! {
     10 => archive_cache,
     11 => operation_requests,
     13 => retention_bounds,
-    14 => sessions,
+    14 => access.sessions,
     15 => webhook_cursors,
     17 => changes,
     18 => run_histories,
     19 => bases,
     20 => change_logs,
-    21 => joined_runs,
+    21 => access.joined_runs,
     22 => locks,
     23 => upstream_sessions,
     24 => assignments,

@@ -201,7 +201,7 @@ pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
     fields.put(AT_START, &at_start.filter(|(_, rules)| !rules.is_empty()).collect::<Vec<_>>());
     let days = policies().filter_map(|(tenant, policies)| Some((tenant, policies.operation_retention_days?)));
     fields.put(RETENTIONS, &days.collect::<Vec<_>>());
-    let tokens = state.tokens.iter().filter(|(_, token)| token.role == TokenRole::Gateway);
+    let tokens = state.access.tokens().iter().filter(|(_, token)| token.role == TokenRole::Gateway);
     fields.put(GATEWAY_TOKENS, &tokens.map(|(id, _)| *id).collect::<Vec<_>>());
     let runs = state.lessor.runs().iter().filter(|(_, run)| run.awaits_admission);
     fields.put(UNADMITTED_RUNS, &runs.map(|(id, _)| *id).collect::<Vec<_>>());
@@ -223,16 +223,12 @@ pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> 
         policies(state, &tenant)?.operation_retention_days = Some(days);
     }
     for id in fields.take::<Vec<TokenId>, postcard::Error>(GATEWAY_TOKENS)? {
-        state.tokens.get_mut(&id).ok_or_else(dangling::<postcard::Error>)?.role = TokenRole::Gateway;
+        let token = state.access.tables_mut().tokens.get_mut(&id);
+        token.ok_or_else(dangling::<postcard::Error>)?.role = TokenRole::Gateway;
     }
     for id in fields.take::<Vec<RunId>, postcard::Error>(UNADMITTED_RUNS)? {
-        state
-            .lessor
-            .tables_mut()
-            .runs
-            .get_mut(&id)
-            .ok_or_else(dangling::<postcard::Error>)?
-            .awaits_admission = true;
+        let run = state.lessor.tables_mut().runs.get_mut(&id);
+        run.ok_or_else(dangling::<postcard::Error>)?.awaits_admission = true;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! overlapping operation is running or unknown.
 mod attempts;
 mod claim;
+mod invariants;
 mod keys;
 mod ordering;
 mod results;
@@ -129,7 +130,7 @@ impl State {
     /// Returns the hashes of a tenant's valid gateway tokens.
     pub fn gateway_token_hashes(&self, tenant: &Tenant) -> impl Iterator<Item = &[u8; 32]> {
         let ids = self.lessor.tenant(tenant).into_iter().flat_map(|record| &record.tokens);
-        ids.filter_map(|id| self.tokens.get(id))
+        ids.filter_map(|id| self.access.token(*id))
             .filter(|token| token.role == TokenRole::Gateway && !token.revoked)
             .map(|token| &token.secret_hash)
     }

@@ -27,9 +27,11 @@ impl State {
         self.owned_run(&context.subject, run)?;
         let id = KeyId::new(&Owner::Run(run), key);
         let finished = || {
-            self.finished_keys.get(id, self.log_ms).map(|it| RecordedResult::LeaseOver(it.lease(), it.reason))
+            self.access
+                .finished_lease(id, self.log_ms)
+                .map(|it| RecordedResult::LeaseOver(it.lease(), it.reason))
         };
-        let found = match self.keys.get(&id).map(|request| request.made).or_else(finished) {
+        let found = match self.access.request(id).map(|request| request.made).or_else(finished) {
             None => {
                 self.check_key_capacity(context)?;
                 self.tombstone_key(id, context.subject.tenant.clone());

@@ -106,9 +106,7 @@ impl State {
     /// Frees the idempotency key of a failed wait. A canceled key is retained so that a retry is rejected.
     pub(super) fn release_key(&mut self, key: KeyId, why: WaitEnd) {
         if why == WaitEnd::Canceled {
-            if let Some(request) = self.keys.get_mut(&key) {
-                request.made = RecordedResult::Canceled;
-            }
+            self.access.cancel_key(key);
             let evict_at_ms = self.log_ms.saturating_add(limits::LEASE_RETENTION_MS);
             self.deadlines.insert((evict_at_ms, Timer::ForgetKey(key)));
         } else {

@@ -61,7 +61,7 @@ impl State {
 
     /// Returns the fingerprint and result of a keyed request, which may have been archived with its operation.
     pub(crate) fn recorded_request(&self, key: KeyId) -> Option<(Digest, RecordedResult)> {
-        self.keys.get(&key).map(|record| (record.meaning, record.made)).or_else(|| {
+        self.access.request(key).map(|record| (record.meaning, record.made)).or_else(|| {
             let entry = self.archive_entry(key)?;
             let (_, fingerprint, _) =
                 entry.requests.iter().find(|(own, _, until_ms)| *own == key && *until_ms > self.log_ms)?;

@@ -50,7 +50,7 @@ impl State {
         if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
             return Ok(done);
         }
-        if self.recorded_request(id).is_some() || self.finished_keys.get(id, self.log_ms).is_some() {
+        if self.recorded_request(id).is_some() || self.access.finished_lease(id, self.log_ms).is_some() {
             return Err(Refusal::FingerprintConflict);
         }
         if let Some(first) = self.find_by_business_key(&tenant, &claim.spec) {

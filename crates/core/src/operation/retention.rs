@@ -132,7 +132,7 @@ impl State {
         let made = RecordedResult::Operation(operation.id);
         let requests = requests.into_iter().filter_map(|(key, until_ms)| {
             let record =
-                self.keys.get(&key).filter(|record| record.made == made && until_ms > self.log_ms)?;
+                self.access.request(key).filter(|record| record.made == made && until_ms > self.log_ms)?;
             let fingerprint = record.meaning;
             self.drop_key(key);
             self.deadlines.remove(&(until_ms, Timer::ForgetKey(key)));

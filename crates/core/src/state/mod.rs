@@ -1,4 +1,5 @@
 //! The replicated state and command dispatch.
+pub(crate) mod access;
 pub(crate) mod archive;
 pub(crate) mod archive_cache;
 pub(crate) mod assignments;
@@ -30,19 +31,17 @@ use crate::{
     outcome::{ArchiveRecord, Event, Reply, Success},
     time::Deadlines,
 };
+use access::Access;
 use alloc::vec::Vec;
 use archive_cache::ArchiveCache;
 use bases::Bases;
 use change_log::ChangeLog;
 use changes::Changes;
 use digest::{Digest, KeyId};
-use finished_keys::FinishedKeys;
 use gateway_calls::Calls;
 use operation_tables::OperationTables;
-use records::{RequestRecord, TokenRecord};
-use ringfence_protocol::{ApprovalId, Name, OperationId, Reason, RunId, Tenant, Timestamp, TokenId};
+use ringfence_protocol::{ApprovalId, Name, OperationId, Reason, RunId, Tenant, Timestamp};
 use run_history::RunHistories;
-use sessions::Sessions;
 use transparent_writes::TransparentWrites;
 use versions::Versions;
 
@@ -53,9 +52,7 @@ pub struct State {
     pub(crate) log_ms: u64,
     pub(crate) term: u64,
     pub(crate) lessor: Lessor,
-    pub(crate) tokens: OrdMap<TokenId, TokenRecord>,
-    pub(crate) secrets: OrdMap<[u8; 32], TokenId>,
-    pub(crate) keys: OrdMap<KeyId, RequestRecord>,
+    pub(crate) access: Access,
     pub(crate) deadlines: Deadlines,
     /// IDs of removed nodes.
     pub(crate) retired: OrdSet<u64>,
@@ -78,8 +75,6 @@ pub struct State {
     pub(crate) operation_requests: OrdMap<OperationId, Vec<(KeyId, u64)>>,
     /// The shortest and longest retention that any policy sets.
     pub(crate) retention_bounds: Option<(Retention, Retention)>,
-    /// Sessions and one-time sign-in codes.
-    pub(crate) sessions: Sessions,
     /// For each webhook, the audit record up to which it has nothing left to deliver.
     pub(crate) webhook_cursors: OrdMap<Name, u64>,
     /// Queued writes and holds.
@@ -92,8 +87,6 @@ pub struct State {
     pub(crate) bases: Bases,
     /// The changes that can conflict with a basis.
     pub(crate) change_logs: OrdMap<Tenant, ChangeLog>,
-    /// Shared runs by tenant, principal and name, each with the log time at which it ends if it stays idle.
-    pub(crate) joined_runs: OrdMap<Digest, (RunId, u64)>,
     /// The Terraform locks of active runs.
     pub(crate) locks: OrdMap<Tenant, OrdMap<ringfence_protocol::ResourceId, transparent_writes::LockRecord>>,
     /// The sessions of each active run, by the name of the upstream.
@@ -125,8 +118,6 @@ pub struct State {
     pub(crate) origins: OrdMap<RunId, OrdMap<Digest, transparent_writes::Origin>>,
     /// The objects that each active run has written under each rule with `approval_after`.
     pub(crate) budgets: OrdMap<RunId, OrdMap<Digest, u64>>,
-    /// The keys of evicted leases, which follow the tagged tables.
-    pub(crate) finished_keys: FinishedKeys,
 
     /// The archive entries read from disk for the current request. Empty between requests.
     pub(crate) looked_up: Vec<crate::ArchiveEntry>,
@@ -223,7 +214,7 @@ impl State {
         ends.into_iter()
             .chain(self.lessor.next_eviction_ms())
             .chain(self.next_job_deadline_ms())
-            .chain(self.finished_keys.next_ms())
+            .chain(self.access.next_eviction_ms())
             .chain(self.calls.next_deadline().map(|(at, _)| at))
             .chain(self.tables.due.first().map(|(at, _)| *at))
             .chain(self.next_retention_ms())
@@ -238,8 +229,8 @@ impl State {
             ended_leases: self.lessor.ended_lease_count(),
             waiters: self.lessor.waiters().len(),
             active_runs: self.lessor.tenants().values().map(|tenant| tenant.active_runs).sum(),
-            tokens: self.tokens.len(),
-            request_records: self.key_count(),
+            tokens: self.access.tokens().len(),
+            request_records: self.access.key_count(),
             last_fence: self.lessor.last_fence(),
             fence_skips: self.lessor.fence_skips(),
         }

@@ -36,7 +36,7 @@ impl State {
             .iter()
             .find(|(key, _)| key.as_str() == AGENT_LABEL)
             .map(|(_, value)| value.as_str());
-        let joined = self.joined_runs.get(&Digest::of(&(&record.tenant, principal, &record.name)));
+        let joined = self.access.joined_runs.get(&Digest::of(&(&record.tenant, principal, &record.name)));
 
         if label == Some(AGENT_BY_NAME) || joined.is_some_and(|(own, _)| *own == run) {
             return Some(Digest::of(&(principal, AGENT_BY_NAME, &record.name)));
