@@ -101,7 +101,7 @@ pub use policy::retention_classes::RetentionClasses;
 pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
-pub use state::{Now, private_scopes::requested_entries};
+pub use state::{Now, jobs::private_scopes::requested_entries};
 pub use state::{State, Stats};
 pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRenewal, LookupKey};
 pub use stream::FencePage;

@@ -7,7 +7,7 @@ use crate::{
     read::start_after,
     state::{
         Now, State,
-        operation_tables::{ApprovalIndex, OperationIndex},
+        operations::tables::{ApprovalIndex, OperationIndex},
     },
 };
 use alloc::{
@@ -60,11 +60,14 @@ pub struct Backlog {
 impl State {
     /// Returns the backlog of each tenant that has operations or approvals.
     pub fn backlogs(&self) -> impl Iterator<Item = (&ringfence_protocol::Tenant, Backlog)> {
-        self.tables.bytes_of.keys().map(|tenant| {
-            let unknown =
-                self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        self.operations.tables.bytes_of.keys().map(|tenant| {
+            let unknown = self
+                .operations
+                .tables
+                .listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
             let pending = || {
-                self.tables
+                self.operations
+                    .tables
                     .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Pending), None)
                     .take(MAX_SUMMARY_COUNT)
             };
@@ -91,11 +94,13 @@ impl State {
     pub fn read_summary(&self, subject: &Subject) -> Result<TenantSummary, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let pending = ApprovalIndex::State(tenant.clone(), ApprovalState::Pending);
-        let pending = self.tables.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
+        let pending = self.operations.tables.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
         let (pending_approvals, newest_pending_approval) =
             pending.fold((0, None), |(count, _), (id, _)| (count + 1, Some(id)));
-        let unknown =
-            self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        let unknown = self
+            .operations
+            .tables
+            .listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
         let usage = record.map(|record| record.uses).unwrap_or_default();
         Ok(TenantSummary {
             pending_approvals,

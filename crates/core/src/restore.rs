@@ -128,8 +128,8 @@ impl State {
     /// A lost entry may have started a write to any resource.
     fn invalidate_gateway_versions(&mut self) {
         if self.level >= crate::level::GATEWAY {
-            self.versions.invalidate(MIN_SKIP, self.lessor.last_fence());
-            self.changes.invalidate(MIN_SKIP);
+            self.gateway.versions.invalidate(MIN_SKIP, self.lessor.last_fence());
+            self.gateway.changes.invalidate(MIN_SKIP);
         }
     }
 
@@ -160,8 +160,8 @@ impl State {
     pub fn freeze_all(&mut self, reason: &Reason) {
         let of_tokens = self.access.tokens().values().map(|token| &token.tenant);
         for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
-            if self.level >= crate::level::GATEWAY && self.freezes.get(tenant).is_none() {
-                self.freezes.insert(tenant.clone(), reason.clone());
+            if self.level >= crate::level::GATEWAY && self.gateway.freezes.get(tenant).is_none() {
+                self.gateway.freezes.insert(tenant.clone(), reason.clone());
             }
         }
     }

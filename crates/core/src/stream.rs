@@ -4,7 +4,7 @@ use crate::{
     lessor::records::LeaseRecord,
     outcome::{Event, Refusal, WaitEnd},
     permission::Permission,
-    state::{State, private_scopes::requested_entries},
+    state::{State, jobs::private_scopes::requested_entries},
 };
 use alloc::vec::Vec;
 use core::ops::Bound;

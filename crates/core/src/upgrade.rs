@@ -23,7 +23,7 @@ impl State {
             self.index_open_jobs();
         }
         if (self.level + 1..=to).contains(&level::JOB_IDENTITY) {
-            self.job_index.renew_all();
+            self.jobs.index.renew_all();
             self.link_earlier_assignments();
         }
         if (self.level + 1..=to).contains(&level::CONTINUATION) {

@@ -2,13 +2,12 @@
 //!
 //! The decision is an ordinary approval of the action `admit` on `ringfence/runs/CREATOR`. The operation and its
 //! approval reuse the bits of the run's ID.
-use crate::stored::digest::Sha256;
 use crate::{
     level, limits,
     outcome::{Refusal, operation::OperationRefusal},
     policy::Requirements,
-    state::{ApplyContext, State, operation_tables::key_of},
-    stored::text,
+    state::{ApplyContext, State, operations::tables::key_of},
+    stored::{digest::Sha256, text},
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
@@ -94,7 +93,7 @@ impl State {
             holds: Vec::new(),
             by_default: ApprovalRule::None,
         };
-        self.tables.keys.insert(key_of(&operation), operation.id);
+        self.operations.tables.keys.insert(key_of(&operation), operation.id);
         self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);
     }
 
@@ -146,6 +145,9 @@ impl State {
     fn take_admission(&mut self, run: RunId) -> Option<Operation> {
         self.awaits_admission(run).then_some(())?;
         self.lessor.admit_run(run);
-        self.tables.operation(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
+        self.operations
+            .tables
+            .operation(OperationId::from_bits(run.bits()))
+            .map(|operation| operation.as_ref().clone())
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     outcome::Event,
     state::{
         ApplyContext, State,
-        operation_tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
+        operations::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
     },
 };
 use alloc::{sync::Arc, vec::Vec};
@@ -30,10 +30,10 @@ impl State {
     /// Decides whether an approval can still be used, by the run `reader` if one is given.
     #[must_use]
     pub fn signable(&self, id: ApprovalId, reader: Option<RunId>, log_ms: u64) -> Option<Signable> {
-        let record = self.tables.approvals.get(&id)?;
+        let record = self.operations.tables.approvals.get(&id)?;
         let ApprovalSubject::Operation(operation, _) = record.about else { return None };
         let operation =
-            self.tables.operation(operation).filter(|operation| operation.approval == Some(id))?;
+            self.operations.tables.operation(operation).filter(|operation| operation.approval == Some(id))?;
         let run = match (record.state, operation.state) {
             (ApprovalState::Approved, OperationState::Queued) => {
                 let requirements = self.requirements_of(operation).ok()?;
@@ -66,20 +66,22 @@ impl State {
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
     pub(crate) fn withdraw(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
-        let Some(record) = self.tables.approvals.get(&id).filter(|_| self.is_strict()) else { return };
+        let Some(record) = self.operations.tables.approvals.get(&id).filter(|_| self.is_strict()) else {
+            return;
+        };
         let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
         let key = (record.tenant.clone(), id);
         if !was_given
             || matches!(record.about, ApprovalSubject::Run(_))
-            || self.withdrawals.contains_key(&key)
+            || self.operations.withdrawals.contains_key(&key)
         {
             return;
         }
         let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
         let withdrawal =
             Withdrawal::new(id, apply.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
-        self.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
-        self.withdrawal_deadlines.insert((self.log_ms.saturating_add(retention_ms), key));
+        self.operations.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
+        self.operations.withdrawal_deadlines.insert((self.log_ms.saturating_add(retention_ms), key));
         apply.events.push(Event::Withdrawn { tenant: record.tenant.clone(), withdrawal });
     }
 
@@ -90,14 +92,16 @@ impl State {
         }
         let unbacked = |record: &ApprovalRecord| {
             let ApprovalSubject::Operation(operation, _) = record.about else { return None };
-            let operation = self.tables.operation(operation)?;
+            let operation = self.operations.tables.operation(operation)?;
             let is_backed = self
                 .requirements_of(operation)
                 .is_ok_and(|requirements| self.still_approves(record, requirements.approval));
             (!is_backed).then(|| operation.clone())
         };
-        let approved =
-            self.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Approved), None);
+        let approved = self
+            .operations
+            .tables
+            .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Approved), None);
         for operation in approved.filter_map(|(_, record)| unbacked(record)).collect::<Vec<_>>() {
             self.require_reapproval(&operation, None, apply);
         }
@@ -105,11 +109,11 @@ impl State {
 
     pub(crate) fn evict_withdrawals(&mut self) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            if self.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
+            if self.operations.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
                 return;
             }
-            if let Some((_, key)) = self.withdrawal_deadlines.pop_first() {
-                self.withdrawals.remove(&key);
+            if let Some((_, key)) = self.operations.withdrawal_deadlines.pop_first() {
+                self.operations.withdrawals.remove(&key);
             }
         }
     }
@@ -121,6 +125,7 @@ impl State {
             .map_or(Bound::Included(ApprovalId::from_bits(0)), Bound::Excluded)
             .map(|id| (tenant.clone(), id));
         let page = self
+            .operations
             .withdrawals
             .range::<(Tenant, ApprovalId), _>((start, Bound::Unbounded))
             .take_while(|((owner, _), _)| owner == tenant);

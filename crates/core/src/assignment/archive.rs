@@ -11,10 +11,9 @@ use crate::{
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{
         ApplyContext, State,
-        assignments::AssignmentRecord,
         digest::{Digest, KeyId},
         empty_reply,
-        jobs::JobRecord,
+        jobs::{assignments::AssignmentRecord, records::JobRecord},
     },
     stored::archive_entry::{ArchiveEntry, JobPart, JobSummary, LookupKey},
 };
@@ -78,19 +77,24 @@ impl State {
     /// Whether the archive has ever received a job.
     #[must_use]
     pub const fn has_archived_jobs(&self) -> bool {
-        self.job_index.has_archived
+        self.jobs.index.has_archived
     }
 
     fn next_job_to_archive(&self) -> Option<(u64, RunId)> {
-        self.jobs.next_to_archive(self.log_ms).into_iter().chain(self.job_index.loaded.first().copied()).min()
+        self.jobs
+            .records
+            .next_to_archive(self.log_ms)
+            .into_iter()
+            .chain(self.jobs.index.loaded.first().copied())
+            .min()
     }
 
     pub(crate) fn next_job_deadline_ms(&self) -> Option<u64> {
         if self.level < level::JOBS {
-            return self.jobs.next_eviction().map(|(at, _)| at);
+            return self.jobs.records.next_eviction().map(|(at, _)| at);
         }
 
-        let index = &self.job_index;
+        let index = &self.jobs.index;
         let mut next = [self.next_job_to_archive(), index.ended_runs.first().copied(), None, None];
         if self.level < level::JOB_IDENTITY {
             (next[2], next[3]) = (index.paused.oldest(), index.stuck.oldest());
@@ -108,8 +112,8 @@ impl State {
             && let Some((at, id)) = self.next_job_to_archive().filter(|(at, _)| *at <= self.log_ms)
         {
             // A loaded job that was assigned again has left this ID.
-            self.job_index.loaded.remove(&(at, id));
-            if let Some(history) = self.jobs.history(id) {
+            self.jobs.index.loaded.remove(&(at, id));
+            if let Some(history) = self.jobs.records.history(id) {
                 bytes += history.bytes();
                 self.archive_job(id, apply).expect("a job has an assignment and a run");
             }
@@ -125,7 +129,7 @@ impl State {
     /// Evicts one record that is due, and returns whether there was one.
     fn evict_from_job_index(&mut self) -> bool {
         let (log_ms, cutoff_ms) = (self.log_ms, self.archive_cutoff_ms());
-        let (index, lists_expire) = (&mut self.job_index, self.level < level::JOB_IDENTITY);
+        let (index, lists_expire) = (&mut self.jobs.index, self.level < level::JOB_IDENTITY);
         let is_due = |(at, _): &(u64, RunId)| *at <= log_ms;
         let abandoned = index.loading.iter().find(|(_, it)| it.until_ms <= log_ms).map(|(job, _)| *job);
 
@@ -151,20 +155,23 @@ impl State {
     }
 
     fn archive_job(&mut self, id: RunId, apply: &mut ApplyContext) -> Option<()> {
-        let tenant = self.jobs.get(id)?.tenant.clone();
+        let tenant = self.jobs.records.get(id)?.tenant.clone();
         let view = self.job_view(&tenant, id)?;
         let until_ms = self.retention_of(&tenant).until_ms(self.log_ms);
         self.index_job(id, Some(if self.level < level::JOB_IDENTITY { until_ms } else { self.log_ms }));
         let earlier_ids = self.unindex_earlier_ids(id);
 
         // The view has the reasons from the workers' runs, which are evicted sooner.
-        let record =
-            JobRecord { attempts: view.attempts.clone(), retained_until_ms: None, ..self.jobs.remove(id)? };
+        let record = JobRecord {
+            attempts: view.attempts.clone(),
+            retained_until_ms: None,
+            ..self.jobs.records.remove(id)?
+        };
         let stored = StoredJob {
             id,
             incarnation: self.genesis.as_ref().map(|genesis| genesis.incarnation),
             run: self.lessor.run(id)?.clone(),
-            assignment: self.assignments.records.get(&id)?.clone(),
+            assignment: self.jobs.assignments.records.get(&id)?.clone(),
             record,
         };
         self.evict_run(id);
@@ -184,26 +191,27 @@ impl State {
                 id: OperationId::from_bits(id.bits()),
                 tenant: tenant.clone(),
                 ended_ms: self.log_ms,
-                summary: self.tables.archive.next_job_summary(&tenant, key_of_job(job)),
+                summary: self.operations.tables.archive.next_job_summary(&tenant, key_of_job(job)),
                 requests: Vec::new(),
                 approval: None,
                 earlier_ids: if view.is_some() { earlier_ids.clone() } else { Vec::new() },
                 job: Some(part),
             });
-            self.archive_cache.insert(Arc::clone(&entry), until_ms);
+            self.operations.archive_cache.insert(Arc::clone(&entry), until_ms);
             apply.archived.push(ArchiveRecord::Job(Box::new(ArchivedJob {
                 entry,
                 view,
                 bytes: bytes.to_vec(),
             })));
         }
-        self.job_index.has_archived = true;
+        self.jobs.index.has_archived = true;
         Some(())
     }
 
     /// The run of an earlier assignment can stay in memory for longer than its job.
     fn may_be_archived(&self, id: RunId) -> bool {
-        let has_left = || self.assignments.records.contains_key(&id) && self.assignments.of_run(id).is_none();
+        let has_left =
+            || self.jobs.assignments.records.contains_key(&id) && self.jobs.assignments.of_run(id).is_none();
         !self.lessor.runs().contains_key(&id) || (self.level >= level::JOB_IDENTITY && has_left())
     }
 
@@ -221,7 +229,7 @@ impl State {
         match &**assignment {
             AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } => {
                 let job = job_digest(&self.subject(&request.actor).ok()?, &new.job).ok()?;
-                (!self.assignments.by_job.contains_key(&job)).then(|| key_of_job(job).into())
+                (!self.jobs.assignments.by_job.contains_key(&job)).then(|| key_of_job(job).into())
             }
             AssignmentRequest::Take(takeover) | AssignmentRequest::TakeStrict(takeover, _) => {
                 of_id(&takeover.assignment)
@@ -248,11 +256,11 @@ impl State {
     #[must_use]
     pub fn locate_job(&self, tenant: &Tenant, key: LookupKey) -> Option<JobLocation> {
         let (entry, summary) = self.archived_job(tenant, key)?;
-        let last = self.tables.archive.on_disk(entry.summary.number);
+        let last = self.operations.tables.archive.on_disk(entry.summary.number);
         (last > summary.leading_parts).then(|| JobLocation {
             name: entry.summary.key.into(),
             numbers: last - summary.leading_parts..last + 1,
-            is_in_memory: self.assignments.by_job.contains_key(&summary.job),
+            is_in_memory: self.jobs.assignments.by_job.contains_key(&summary.job),
         })
     }
 
@@ -296,7 +304,8 @@ impl State {
             }
         }
 
-        let is_retired = self.archive_entry(key).is_some() || self.tables.archive.by_key(key).is_err();
+        let is_retired =
+            self.archive_entry(key).is_some() || self.operations.tables.archive.by_key(key).is_err();
         if is_retired && strictness == Strictness::Strict {
             return Err(Refusal::Assignment(id, AssignmentRefusal::Retired));
         }
@@ -329,17 +338,17 @@ impl State {
         stay_ms: u64,
     ) -> Result<Success, Refusal> {
         let (key, until_ms) = (Digest::of(&name), self.log_ms.saturating_add(LOAD_GRACE_MS));
-        let mut loading = self.job_index.loading.remove(&key).unwrap_or_default();
+        let mut loading = self.jobs.index.loading.remove(&key).unwrap_or_default();
         if number == numbers.start + loading.parts.len() as u64 {
             loading.parts.push(bytes.into());
             loading.until_ms = until_ms;
         }
 
         if numbers.start + (loading.parts.len() as u64) < numbers.end {
-            self.job_index.loading.insert(key, loading);
+            self.jobs.index.loading.insert(key, loading);
         } else {
             let id = self.insert_archived_job(name, &loading.parts.concat())?;
-            self.job_index.loaded.insert((self.log_ms.saturating_add(stay_ms), id));
+            self.jobs.index.loaded.insert((self.log_ms.saturating_add(stay_ms), id));
         }
         Ok(empty_reply())
     }
@@ -347,11 +356,10 @@ impl State {
     /// Returns the key of the next archived job that a read of an assignment needs: its own, and then its job's latest.
     #[must_use]
     pub fn missing_job_key(&self, id: RunId) -> Option<LookupKey> {
-        let key = match self.assignments.records.get(&id) {
-            Some(record) => {
-                (!self.assignments.by_job.contains_key(&record.job)).then(|| key_of_job(record.job).into())
-            }
-            None => (!self.lessor.runs().contains_key(&id) && !self.earlier_job_ids.contains_key(&id))
+        let key = match self.jobs.assignments.records.get(&id) {
+            Some(record) => (!self.jobs.assignments.by_job.contains_key(&record.job))
+                .then(|| key_of_job(record.job).into()),
+            None => (!self.lessor.runs().contains_key(&id) && !self.jobs.earlier_ids.contains_key(&id))
                 .then(|| id.into()),
         };
         key.filter(|_| self.has_archived_jobs())
@@ -368,8 +376,8 @@ impl State {
         let job = assignment.job;
 
         self.lessor.reinsert_run(id, run);
-        self.assignments.records.insert(id, assignment);
-        self.assignments.jobs.insert(id, job);
+        self.jobs.assignments.records.insert(id, assignment);
+        self.jobs.assignments.jobs.insert(id, job);
         if key != key_of_job(job).into() {
             return Ok(id);
         }
@@ -377,10 +385,10 @@ impl State {
         // The job may have continued after the backup from which this cluster was restored.
         let is_restored = incarnation != self.genesis.as_ref().map(|genesis| genesis.incarnation);
         let may_have_continued = is_restored && !record.is_finished;
-        self.assignments.by_job.insert(job, id);
-        self.jobs.insert(id, record);
+        self.jobs.assignments.by_job.insert(job, id);
+        self.jobs.records.insert(id, record);
         if may_have_continued {
-            self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
+            self.jobs.records.update_history(id, |history| history.incomplete_since = Some(0));
             if self.level >= level::JOB_IDENTITY {
                 self.cancel_restored_job(id);
             }

@@ -5,7 +5,7 @@
 use crate::{
     level, limits,
     outcome::Refusal,
-    state::{State, jobs::EarlierId},
+    state::{State, jobs::records::EarlierId},
 };
 use alloc::{collections::BTreeSet, format, vec::Vec};
 use ringfence_protocol::{RunId, Tenant, api::RunState};
@@ -22,8 +22,9 @@ pub struct JobRuns {
 impl State {
     /// Returns the latest assignment of the job in memory for which `id` is an earlier ID.
     pub(super) fn continuation_of(&self, tenant: &Tenant, id: RunId) -> Option<(RunId, EarlierId)> {
-        let latest = *self.assignments.by_job.get(self.earlier_job_ids.get(&id)?)?;
-        let history = self.jobs.get(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
+        let latest = *self.jobs.assignments.by_job.get(self.jobs.earlier_ids.get(&id)?)?;
+        let history =
+            self.jobs.records.get(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
         Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
     }
 
@@ -53,29 +54,35 @@ impl State {
     /// [`Refusal::InvalidTransition`] if the job was redone since.
     pub fn job_runs(&self, tenant: &Tenant, id: RunId) -> Result<Option<JobRuns>, Refusal> {
         let id = self.latest_id(tenant, id);
-        if !self.assignments.records.contains_key(&id)
+        if !self.jobs.assignments.records.contains_key(&id)
             || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant)
         {
             return Ok(None);
         }
-        let latest = self.assignments.of_run(id).unwrap_or(id);
+        let latest = self.jobs.assignments.of_run(id).unwrap_or(id);
         if latest != id {
             let detail = format!("the job of {id} was assigned again as {latest}; use that ID");
             return Err(Refusal::InvalidTransition(detail.into()));
         }
 
-        let listed =
-            self.jobs.get(id).into_iter().flat_map(|record| &record.attempts).map(|attempt| attempt.run);
-        let writers = self.jobs.history(id).into_iter().flat_map(|history| history.writers.iter().copied());
+        let listed = self
+            .jobs
+            .records
+            .get(id)
+            .into_iter()
+            .flat_map(|record| &record.attempts)
+            .map(|attempt| attempt.run);
+        let writers =
+            self.jobs.records.history(id).into_iter().flat_map(|history| history.writers.iter().copied());
         Ok(Some(JobRuns { latest, attempts: listed.chain(writers).collect() }))
     }
 
     /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
     pub(super) fn note_writer(&mut self, id: RunId, run: RunId) {
         if self.level >= level::JOB_IDENTITY
-            && self.jobs.history(id).is_some_and(|it| !it.writers.contains(&run))
+            && self.jobs.records.history(id).is_some_and(|it| !it.writers.contains(&run))
         {
-            self.jobs.update_history(id, |history| history.writers.insert(run));
+            self.jobs.records.update_history(id, |history| history.writers.insert(run));
         }
     }
 
@@ -83,7 +90,7 @@ impl State {
     pub(super) fn continue_job(&mut self, earlier: RunId, id: RunId, is_redo: bool) {
         self.unindex_earlier_ids(id);
         let earlier = EarlierId { id: earlier, was_paused: self.is_paused(earlier) };
-        self.jobs.update_history(id, |history| {
+        self.jobs.records.update_history(id, |history| {
             if is_redo {
                 (history.earlier_ids, history.budgets) = Default::default();
                 return;
@@ -98,8 +105,8 @@ impl State {
 
     /// Links the assignments from below this level that are still in memory. Only a redo follows one that has not expired.
     pub(crate) fn link_earlier_assignments(&mut self) {
-        for (earlier, _) in &self.assignments.records.clone() {
-            if let Some(latest) = self.assignments.of_run(*earlier).filter(|latest| latest != earlier) {
+        for (earlier, _) in &self.jobs.assignments.records.clone() {
+            if let Some(latest) = self.jobs.assignments.of_run(*earlier).filter(|latest| latest != earlier) {
                 let is_redo = self.lessor.run(*earlier).is_none_or(|run| run.state != RunState::Expired);
                 self.continue_job(*earlier, latest, is_redo);
             }
@@ -107,18 +114,21 @@ impl State {
     }
 
     pub(super) fn index_earlier_ids(&mut self, id: RunId) {
-        let Some((history, job)) = self.jobs.history(id).zip(self.assignments.jobs.get(&id)) else { return };
+        let Some((history, job)) = self.jobs.records.history(id).zip(self.jobs.assignments.jobs.get(&id))
+        else {
+            return;
+        };
         for earlier in &history.earlier_ids {
-            self.earlier_job_ids.insert(earlier.id, *job);
+            self.jobs.earlier_ids.insert(earlier.id, *job);
         }
     }
 
     /// Returns the IDs that were removed from the index.
     pub(super) fn unindex_earlier_ids(&mut self, id: RunId) -> Vec<RunId> {
-        let earlier = self.jobs.history(id).into_iter().flat_map(|history| &history.earlier_ids);
+        let earlier = self.jobs.records.history(id).into_iter().flat_map(|history| &history.earlier_ids);
         let ids: Vec<_> = earlier.map(|earlier| earlier.id).collect();
         for id in &ids {
-            self.earlier_job_ids.remove(id);
+            self.jobs.earlier_ids.remove(id);
         }
         ids
     }

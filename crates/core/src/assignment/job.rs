@@ -5,8 +5,10 @@ use crate::{
     outcome::JobChange,
     state::{
         ApplyContext, State,
-        assignments::Phase,
-        jobs::{History, JobRecord},
+        jobs::{
+            assignments::Phase,
+            records::{History, JobRecord},
+        },
     },
     stored::text,
 };
@@ -27,17 +29,17 @@ impl State {
             member: None,
         };
 
-        let previous = earlier.and_then(|it| self.jobs.remove(it));
+        let previous = earlier.and_then(|it| self.jobs.records.remove(it));
         let was_retained = previous.as_ref().is_some_and(|it| it.history.is_some());
         if let Some(previous) = previous {
             (record.attempts, record.history, record.member) =
                 (previous.attempts, previous.history, previous.member);
         }
         if self.level >= level::HISTORY {
-            self.jobs.insert(id, record);
+            self.jobs.records.insert(id, record);
         }
         if self.level >= level::JOBS {
-            self.job_index.open.insert(id);
+            self.jobs.index.open.insert(id);
         }
 
         // Without the history, the earlier assignment is an ordinary ended run.
@@ -51,18 +53,18 @@ impl State {
 
     /// Whether a run was created for a strict job, even one that is archived. Always false below feature level 12.
     pub(crate) fn is_strict_job_run(&self, run: RunId) -> bool {
-        if self.level < level::JOBS || !self.assignments.jobs.contains_key(&run) {
+        if self.level < level::JOBS || !self.jobs.assignments.jobs.contains_key(&run) {
             return false;
         }
         let mut labels = self.lessor.run(run).into_iter().flat_map(|record| record.labels.keys());
         labels.any(|label| label.as_str() == text::STRICT_ATTEMPT_LABEL)
-            || self.assignments.of_run(run).is_some_and(|id| self.jobs.history(id).is_some())
+            || self.jobs.assignments.of_run(run).is_some_and(|id| self.jobs.records.history(id).is_some())
     }
 
     /// Lets the next attempt make those writes again that it finds lost, or that failed midway.
     pub(super) fn allow_redo(&mut self, id: RunId, was_retained: bool) {
         self.clear_attention(id, |attention| attention.cause == AttentionCause::LostWrite);
-        self.jobs.update_history(id, |history| {
+        self.jobs.records.update_history(id, |history| {
             if !was_retained {
                 history.incomplete_since = Some(0);
             }
@@ -77,11 +79,13 @@ impl State {
     /// A job that has ended is redone after its code was corrected. If it was not, the name is reported again.
     pub(super) fn forget_repeated_names(&mut self, id: RunId) {
         self.clear_attention(id, |attention| attention.cause == AttentionCause::RepeatedName);
-        self.jobs.update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
+        self.jobs
+            .records
+            .update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
     }
 
     pub(super) fn latest_attempt(&self, id: RunId) -> Option<&JobAttempt> {
-        self.jobs.get(id)?.attempts.last()
+        self.jobs.records.get(id)?.attempts.last()
     }
 
     pub(super) fn next_attempt(&self, id: RunId) -> u64 {
@@ -96,7 +100,7 @@ impl State {
         queue_attempt: Option<u64>,
         apply: &mut ApplyContext,
     ) {
-        let Some(Phase::Taken { run, lease, .. }) = self.assignments.records.get(&id).map(|it| it.phase)
+        let Some(Phase::Taken { run, lease, .. }) = self.jobs.assignments.records.get(&id).map(|it| it.phase)
         else {
             return;
         };
@@ -106,13 +110,13 @@ impl State {
         let tenant = lease.tenant.clone();
         attempt.queue_attempt = queue_attempt;
 
-        self.jobs.update(id, |record| {
+        self.jobs.records.update(id, |record| {
             if record.attempts.len() == limits::MAX_LISTED_ATTEMPTS {
                 record.attempts.remove(0);
             }
             record.attempts.push(attempt);
         });
-        let bases = self.jobs.update_history(id, |history| {
+        let bases = self.jobs.records.update_history(id, |history| {
             if ringfence_protocol::planted::has_job_bug() {
                 *history = History::default();
             }
@@ -122,9 +126,9 @@ impl State {
             core::mem::take(&mut history.reads.parked)
         });
         if let Some(bases) = bases.filter(|bases| bases.last_serial() > 0) {
-            self.bases.insert_run(&tenant, run, bases);
+            self.gateway.bases.insert_run(&tenant, run, bases);
         }
-        if let Some(wait) = self.job_waits.get_mut(&id) {
+        if let Some(wait) = self.jobs.waits.get_mut(&id) {
             wait.is_taken = true;
         }
         self.emit_job_change(id, JobChange::Attempted, apply);
@@ -136,9 +140,9 @@ impl State {
         let (id, attempt) = (worker.assignment, worker.attempt);
         let Some(lease) = self.lessor.lease(worker.lease) else { return };
         let quiet_at_ms = self.log_ms + u64::from(lease.ttl_ms) + limits::GRANT_SLACK_MS;
-        let bases = self.bases.remove_run(&lease.tenant, run).unwrap_or_default();
+        let bases = self.gateway.bases.remove_run(&lease.tenant, run).unwrap_or_default();
 
-        let unsettled = self.jobs.update_history(id, |history| {
+        let unsettled = self.jobs.records.update_history(id, |history| {
             let reads = &mut history.reads;
             (reads.parked, reads.pins, reads.stale_pins, reads.tool) =
                 (bases, OrdMap::default(), OrdSet::default(), None);
@@ -156,7 +160,7 @@ impl State {
 
     /// Keeps the ended run of a strict assignment until it is archived. Returns `false` for any other run.
     pub(crate) fn retain_job(&mut self, tenant: &Tenant, run: RunId) -> bool {
-        if self.jobs.history(run).is_none() {
+        if self.jobs.records.history(run).is_none() {
             return false;
         }
         let until_ms = if self.level >= level::JOBS {
@@ -164,10 +168,10 @@ impl State {
         } else {
             self.retention_of(tenant).until_ms(self.log_ms)
         };
-        let phase = self.assignments.records.get(&run).map(|record| record.phase);
+        let phase = self.jobs.assignments.records.get(&run).map(|record| record.phase);
 
-        self.jobs.update_history(run, |history| history.calls = OrdMap::default());
-        self.jobs.update(run, |record| {
+        self.jobs.records.update_history(run, |history| history.calls = OrdMap::default());
+        self.jobs.records.update(run, |record| {
             record.retained_until_ms = Some(until_ms);
             record.is_finished = matches!(phase, Some(Phase::Finished { .. }));
         });
@@ -176,22 +180,22 @@ impl State {
 
     /// An unfinished job may have written more after the backup.
     pub(crate) fn restore_jobs(&mut self) {
-        for id in self.jobs.ids() {
-            if self.jobs.get(id).is_some_and(|record| !record.is_finished) {
-                self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
+        for id in self.jobs.records.ids() {
+            if self.jobs.records.get(id).is_some_and(|record| !record.is_finished) {
+                self.jobs.records.update_history(id, |history| history.incomplete_since = Some(0));
                 self.cancel_restored_job(id);
             }
         }
 
         // An archived job is canceled when it is loaded.
         if self.level >= level::JOB_IDENTITY {
-            self.job_index.renew_all();
+            self.jobs.index.renew_all();
         }
     }
 
     /// Cancels a paused or expired job, which an orchestrator would otherwise continue from an outdated history.
     pub(super) fn cancel_restored_job(&mut self, id: RunId) {
-        if self.jobs.history(id).is_some()
+        if self.jobs.records.history(id).is_some()
             && self.lessor.close_expired_run(id, RunState::Ended, Reason::shortened(text::RESTORED))
         {
             self.clear_attention(id, |_| true);
@@ -203,8 +207,10 @@ impl State {
     /// Lets other jobs use the private scope of one that has ended. If a write may still be on its way, the job keeps
     /// the scope until every grant has expired, so that its next assignment can fence that write out.
     pub(super) fn release_private_scope(&mut self, id: RunId) {
-        let Some((record, job)) = self.jobs.get(id).zip(self.assignments.jobs.get(&id)) else { return };
-        let Some(scopes) = self.private_scopes.get_mut(&record.tenant) else { return };
+        let Some((record, job)) = self.jobs.records.get(id).zip(self.jobs.assignments.jobs.get(&id)) else {
+            return;
+        };
+        let Some(scopes) = self.jobs.private_scopes.get_mut(&record.tenant) else { return };
 
         let mut entries = record.history.iter().flat_map(|history| history.entries.values());
         let has_unknown = entries.any(|entry| entry.view.outcome == HistoryOutcome::Unknown);

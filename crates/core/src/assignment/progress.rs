@@ -5,7 +5,7 @@
 use crate::{
     level, limits,
     outcome::JobChange,
-    state::{ApplyContext, State, jobs::History},
+    state::{ApplyContext, State, jobs::records::History},
 };
 use ringfence_protocol::{
     RunId,
@@ -43,6 +43,7 @@ impl State {
         let (done, is_reported) = (history.done_writes(), history.attention.is_some());
         let idle = if done > history.applied_writes { 0 } else { history.idle_attempts + 1 };
         self.jobs
+            .records
             .update_history(id, |history| (history.idle_attempts, history.applied_writes) = (idle, done));
         self.index_job(id, None);
         if idle == limits::MAX_IDLE_ATTEMPTS && !is_reported {
@@ -52,8 +53,13 @@ impl State {
 
     /// Stops reporting an idle job if it has applied a write since its last attempt ended.
     pub(super) fn note_applied_writes(&mut self, id: RunId) {
-        if self.jobs.history(id).is_some_and(|it| it.is_idle() && it.done_writes() > it.applied_writes) {
-            self.jobs.update_history(id, |history| history.idle_attempts = 0);
+        if self
+            .jobs
+            .records
+            .history(id)
+            .is_some_and(|it| it.is_idle() && it.done_writes() > it.applied_writes)
+        {
+            self.jobs.records.update_history(id, |history| history.idle_attempts = 0);
             self.index_job(id, None);
         }
     }

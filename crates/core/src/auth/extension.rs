@@ -6,7 +6,7 @@ use crate::{
     outcome::{Refusal, Success},
     state::{
         State,
-        records::{Owner, RecordedResult},
+        access::records::{Owner, RecordedResult},
     },
 };
 use alloc::{format, vec::Vec};

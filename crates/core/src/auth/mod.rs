@@ -16,8 +16,8 @@ use crate::{
     permission::{Caller, Permission},
     state::{
         State,
+        access::records::{Owner, RecordedResult, RequestRecord},
         digest::{Digest, KeyId},
-        records::{Owner, RecordedResult, RequestRecord},
     },
     time::Timer,
 };

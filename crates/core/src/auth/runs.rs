@@ -7,7 +7,7 @@ use crate::{
     outcome::{Event, Refusal, Reply, Success, WaitEnd},
     state::{
         ApplyContext, State,
-        records::{Owner, RecordedResult},
+        access::records::{Owner, RecordedResult},
     },
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
@@ -124,7 +124,7 @@ impl State {
             self.terminate_run(run, wanted, Some(reason), apply);
         } else if (revoke || self.is_paused(run))
             && before == RunState::Expired
-            && self.jobs.history(run).is_some()
+            && self.jobs.records.history(run).is_some()
         {
             // Its orchestrator would otherwise assign the expired job again.
             self.lessor.close_expired_run(run, wanted, reason.clone());
@@ -167,10 +167,10 @@ impl State {
             self.end_lease(lease, EndReason::RunEnded, None, apply);
         }
         self.cancel_admission(run, apply);
-        self.run_histories.remove(run);
-        self.bases.remove_run(&tenant, run);
+        self.gateway.run_histories.remove(run);
+        self.gateway.bases.remove_run(&tenant, run);
         self.release_run_name(run);
-        apply.interrupted.extend(self.assignments.of_run(run));
+        apply.interrupted.extend(self.jobs.assignments.of_run(run));
         self.remove_upstream_state(&tenant, run);
         apply.events.push(Event::RunOver { tenant, run, state });
     }
@@ -178,7 +178,7 @@ impl State {
     pub(crate) fn schedule_run_eviction(&mut self, run: RunId) {
         let at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         if self.is_strict_job_run(run) {
-            self.job_index.ended_runs.insert((at_ms, run));
+            self.jobs.index.ended_runs.insert((at_ms, run));
         } else {
             self.lessor.schedule_run_eviction(run, at_ms);
         }

@@ -8,9 +8,12 @@ use crate::{
     limits,
     outcome::{Refusal, Success},
     permission::Permission,
-    state::{State, empty_reply, sessions::SessionRecord},
+    state::{State, access::sessions::SessionRecord, empty_reply},
 };
-use alloc::{format, vec, vec::Vec};
+use alloc::{
+    format,
+    vec::{self, Vec},
+};
 use ringfence_protocol::{Name, Principal, Role, Tenant, Timestamp, TokenId, api::Session};
 
 /// The order in which a session's roles are tried. Approvers and auditors see unredacted commands, and an admin

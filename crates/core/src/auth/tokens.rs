@@ -4,8 +4,9 @@ use crate::{
     limits,
     outcome::{ObjectKind, Refusal, Reply, Success},
     state::{
-        ApplyContext, State, empty_reply,
-        records::{RecordedResult, TokenRecord},
+        ApplyContext, State,
+        access::records::{RecordedResult, TokenRecord},
+        empty_reply,
     },
 };
 use alloc::{boxed::Box, format, string::ToString};

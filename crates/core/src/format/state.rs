@@ -5,8 +5,8 @@ use crate::{
     command::{LeaseAttributes, assignment::NewAssignment},
     lessor::records::LeaseRecord,
     state::{
-        gateway_calls::CallRecord,
-        jobs::{Entry, History, JobRecord},
+        gateway::calls::CallRecord,
+        jobs::records::{Entry, History, JobRecord},
     },
     stored::archive_entry::ArchiveEntry,
 };
@@ -171,7 +171,7 @@ released_tables! {
     lessor.ended_entries,
     retired,
     level,
-    tables,
+    operations.tables,
 }
 
 fn next_table<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
@@ -214,7 +214,7 @@ macro_rules! tagged_tables {
             $(if is_set(table!(state.$($path).+)) {
                 fields.put_encoded($tag, super::encode_large(&[], table!(state.$($path).+), 0));
             })*
-            let writes = (state.lessor.tables().automatic, &state.writes);
+            let writes = (state.lessor.tables().automatic, &state.gateway.writes);
             if is_set(writes.0) || is_set(writes.1) {
                 fields.put_encoded(WRITES_TAG, super::encode_large(&[], &writes, 0));
             }
@@ -226,7 +226,7 @@ macro_rules! tagged_tables {
             $(set_table!(state.$($path).+, fields.take($tag).map_err(DecodeError::Malformed)?);)*
             let (automatic, writes) = fields.take(WRITES_TAG).map_err(DecodeError::Malformed)?;
             *state.lessor.tables_mut().automatic = automatic;
-            state.writes = writes;
+            state.gateway.writes = writes;
             v0_1_1::read_side_tables(state, &mut fields).map_err(DecodeError::Malformed)?;
             fields.first_tag().map_or(Ok(()), |tag| Err(DecodeError::UnknownField(tag)))
         }
@@ -236,36 +236,36 @@ macro_rules! tagged_tables {
 // The tags 2, 5, 9 and 12 are the side tables in `v0_1_1`, and 16 is `WRITES_TAG`.
 tagged_tables! {
     1 => lessor.fence_skips,
-    3 => withdrawals,
-    4 => withdrawal_deadlines,
-    6 => calls,
-    7 => versions,
-    8 => freezes,
-    10 => archive_cache,
-    11 => operation_requests,
-    13 => retention_bounds,
+    3 => operations.withdrawals,
+    4 => operations.withdrawal_deadlines,
+    6 => gateway.calls,
+    7 => gateway.versions,
+    8 => gateway.freezes,
+    10 => operations.archive_cache,
+    11 => operations.requests,
+    13 => operations.retention_bounds,
     14 => access.sessions,
     15 => webhook_cursors,
-    17 => changes,
-    18 => run_histories,
-    19 => bases,
-    20 => change_logs,
+    17 => gateway.changes,
+    18 => gateway.run_histories,
+    19 => gateway.bases,
+    20 => gateway.change_logs,
     21 => access.joined_runs,
-    22 => locks,
-    23 => upstream_sessions,
-    24 => assignments,
-    25 => budgets,
-    26 => jobs,
-    27 => commit_owners,
-    28 => origins,
-    29 => approved_undos,
-    30 => job_index,
-    31 => earlier_job_ids,
-    32 => private_scopes,
-    33 => unapproved,
-    34 => job_waits,
-    35 => read_positions,
-    36 => runs_without_positions,
+    22 => gateway.locks,
+    23 => gateway.upstream_sessions,
+    24 => jobs.assignments,
+    25 => operations.budgets,
+    26 => jobs.records,
+    27 => gateway.commit_owners,
+    28 => gateway.origins,
+    29 => gateway.approved_undos,
+    30 => jobs.index,
+    31 => jobs.earlier_ids,
+    32 => jobs.private_scopes,
+    33 => operations.unapproved,
+    34 => jobs.waits,
+    35 => gateway.read_positions,
+    36 => gateway.runs_without_positions,
     37 => lessor.pool_waiters,
     38 => lessor.presence,
 }

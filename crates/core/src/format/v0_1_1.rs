@@ -8,7 +8,7 @@ use crate::{
     command::{
         ClientRequest, Denial, Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest,
     },
-    state::records::TokenRecord,
+    state::access::records::TokenRecord,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -195,8 +195,9 @@ const UNADMITTED_RUNS: u32 = 9;
 const RETENTIONS: u32 = 12;
 
 pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
-    let policies =
-        || state.tables.policies.iter().map(|(tenant, record)| (tenant.clone(), &*record.policies));
+    let policies = || {
+        state.operations.tables.policies.iter().map(|(tenant, record)| (tenant.clone(), &*record.policies))
+    };
     let at_start = policies().map(|(tenant, policies)| (tenant, at_start(policies)));
     fields.put(AT_START, &at_start.filter(|(_, rules)| !rules.is_empty()).collect::<Vec<_>>());
     let days = policies().filter_map(|(tenant, policies)| Some((tenant, policies.operation_retention_days?)));
@@ -210,6 +211,7 @@ pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
 pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> postcard::Result<()> {
     fn policies<'a>(state: &'a mut State, tenant: &Tenant) -> postcard::Result<&'a mut Policies> {
         state
+            .operations
             .tables
             .policies
             .get_mut(tenant)

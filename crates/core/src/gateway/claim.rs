@@ -1,13 +1,12 @@
 //! Claims of gateway operations, and the lease that covers them.
 use super::{keys::has_same_details, reply};
-use crate::state::gateway_calls::CallRecord;
 use crate::{
     auth::{RequestContext, Subject, owner_of},
     command::RequestKey,
     operation::claim::Claim,
     outcome::{Refusal, Reply, Success, operation::OperationReply},
     policy::Requirements,
-    state::{ApplyContext, State, digest::KeyId},
+    state::{ApplyContext, State, digest::KeyId, gateway::calls::CallRecord},
 };
 use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, RunId, Tenant,
@@ -85,7 +84,7 @@ impl State {
         for resource in other_resources.iter().chain(sources).chain([resource]) {
             self.check_allowed(&context.subject, resource, &[])?;
         }
-        if self.tables.operation(id).is_some() {
+        if self.operations.tables.operation(id).is_some() {
             return Err(Refusal::IdTaken);
         }
         let of_job = self.check_job_claim(&context, &key, &claim.spec)?;
@@ -99,12 +98,12 @@ impl State {
             }
             self.release_business_key(&context.subject, &claim, apply)?;
         }
-        let known =
-            self.tables.keys.get(&key_id).copied().or(bound).and_then(|known| self.tables.operation(known));
+        let tables = &self.operations.tables;
+        let known = tables.keys.get(&key_id).copied().or(bound).and_then(|known| tables.operation(known));
         let known = known.filter(|known| known.fingerprint == fingerprint && self.is_gateway_call(known.id));
         let known = known.map(|known| known.id);
         // `claim` reads this record to find the requirements.
-        self.calls.update(known.unwrap_or(id), |call| {
+        self.gateway.calls.update(known.unwrap_or(id), |call| {
             call.needs_approval |= needs_approval;
             call.needs_subtree |= needs_subtree;
             if known.is_none() {
@@ -116,13 +115,13 @@ impl State {
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });
         let claimed = match bound {
             None => self.claim(&context, &claim, apply),
-            Some(bound) if self.tables.operation(bound).is_some() => {
+            Some(bound) if self.operations.tables.operation(bound).is_some() => {
                 self.claim_again(&context, bound, &claim, apply)
             }
             Some(bound) => self.claimed_archived(bound, ClaimOutcome::Replayed),
         };
-        if self.tables.operation(id).is_none() {
-            self.calls.remove(id);
+        if self.operations.tables.operation(id).is_none() {
+            self.gateway.calls.remove(id);
         }
         let claimed = claimed?;
         self.record_job_claim(of_job, &claim.spec, &claimed.reply)?;
@@ -160,7 +159,7 @@ impl State {
             stored[DETAILS] = claimed[DETAILS].clone();
             let mut operation = operation.clone();
             (operation.command, operation.outcome) = (Some((&stored).into()), None);
-            self.tables.put(operation);
+            self.operations.tables.put(operation);
         }
     }
 

@@ -9,8 +9,8 @@ use crate::{
     outcome::Refusal,
     state::{
         State,
+        access::records::{RecordedResult, RequestRecord},
         digest::{Digest, KeyId},
-        records::{RecordedResult, RequestRecord},
     },
     time::Timer,
 };

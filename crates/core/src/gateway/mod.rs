@@ -20,7 +20,7 @@ use crate::{
     level,
     outcome::{Refusal, Reply, Success},
     permission::Caller,
-    state::{ApplyContext, State, empty_reply, operation_tables::ApprovalIndex},
+    state::{ApplyContext, State, empty_reply, operations::tables::ApprovalIndex},
 };
 use alloc::{boxed::Box, format, vec::Vec};
 use ringfence_protocol::{
@@ -114,13 +114,14 @@ impl State {
 
     fn freeze(&mut self, tenant: &Tenant, freeze: GatewayFreeze, apply: &mut ApplyContext) {
         if !freeze.frozen {
-            self.freezes.remove(tenant);
+            self.gateway.freezes.remove(tenant);
             return;
         }
-        self.freezes.insert(tenant.clone(), freeze.reason);
+        self.gateway.freezes.insert(tenant.clone(), freeze.reason);
         self.void_undo_approvals(tenant);
         for state in [ApprovalState::Pending, ApprovalState::Approved] {
-            let open = self.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
+            let open =
+                self.operations.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
             for id in open.map(|(id, _)| id).collect::<Vec<_>>() {
                 self.expire_approval(id, apply);
             }
@@ -138,18 +139,18 @@ impl State {
     /// Returns why a tenant's gateway calls are frozen, if they are.
     #[must_use]
     pub fn freeze_reason(&self, tenant: &Tenant) -> Option<&Reason> {
-        self.freezes.get(tenant)
+        self.gateway.freezes.get(tenant)
     }
 
     /// Returns the tenants whose gateway calls are frozen.
     pub fn frozen_tenants(&self) -> impl Iterator<Item = &Tenant> {
-        self.freezes.iter().map(|(tenant, _)| tenant)
+        self.gateway.freezes.iter().map(|(tenant, _)| tenant)
     }
 
     /// Whether an operation belongs to a gateway and has not finished.
     #[must_use]
     pub fn is_gateway_call(&self, id: OperationId) -> bool {
-        self.calls.get(id).is_some()
+        self.gateway.calls.get(id).is_some()
     }
 
     /// Keeps a run from starting a gateway operation, or from reporting its outcome.

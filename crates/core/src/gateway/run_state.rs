@@ -6,7 +6,7 @@ use crate::{
     command::{LeaseAttributes, LeaseRequest, Terms},
     limits,
     outcome::{Refusal, Success},
-    state::{ApplyContext, State, digest::Digest, transparent_writes::LockRecord},
+    state::{ApplyContext, State, digest::Digest, gateway::transparent_writes::LockRecord},
 };
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{
@@ -23,18 +23,18 @@ impl State {
         resource: &ResourceId,
         name: &Reason,
     ) -> Option<&LockRecord> {
-        self.locks.get(tenant)?.get(resource).filter(|lock| lock.run == run && lock.name == *name)
+        self.gateway.locks.get(tenant)?.get(resource).filter(|lock| lock.run == run && lock.name == *name)
     }
 
     fn remove_locks(&mut self, tenant: &Tenant, resources: &[ResourceId]) {
         if !resources.is_empty()
-            && let Some(locks) = self.locks.get_mut(tenant)
+            && let Some(locks) = self.gateway.locks.get_mut(tenant)
         {
             for resource in resources {
                 locks.remove(resource);
             }
             if locks.is_empty() {
-                self.locks.remove(tenant);
+                self.gateway.locks.remove(tenant);
             }
         }
     }
@@ -54,15 +54,16 @@ impl State {
             LockChange::Take { lease, is_resumable, writes, approved } => {
                 let held = self.lessor.lease(lease).filter(|record| record.run == run && record.is_held());
                 let held = held.ok_or(Refusal::NotFound(ObjectKind::Lease))?;
-                let approved = approved.and_then(|id| self.tables.operation(id)).filter(|operation| {
-                    operation.state == OperationState::Succeeded
-                        && operation.resource == resource
-                        && operation.executor.is_some_and(|it| it.lease == lease)
-                });
+                let approved =
+                    approved.and_then(|id| self.operations.tables.operation(id)).filter(|operation| {
+                        operation.state == OperationState::Succeeded
+                            && operation.resource == resource
+                            && operation.executor.is_some_and(|it| it.lease == lease)
+                    });
                 let approval = approved.and_then(|operation| {
                     Some((
                         operation.action.clone(),
-                        self.tables.approvals.get(&operation.approval?)?.decision.clone()?,
+                        self.operations.tables.approvals.get(&operation.approval?)?.decision.clone()?,
                     ))
                 });
                 let approval = approval.or(known.and_then(|lock| lock.approval));
@@ -77,7 +78,12 @@ impl State {
                 {
                     return Err(ApprovalRefusal::Required.into());
                 }
-                if self.locks.get(tenant).is_some_and(|locks| locks.len() >= limits::MAX_LOCKS_PER_TENANT) {
+                if self
+                    .gateway
+                    .locks
+                    .get(tenant)
+                    .is_some_and(|locks| locks.len() >= limits::MAX_LOCKS_PER_TENANT)
+                {
                     return Err(Refusal::LimitExceeded(
                         format!("{} locks per tenant; end unused runs", limits::MAX_LOCKS_PER_TENANT).into(),
                     ));
@@ -94,7 +100,7 @@ impl State {
                 return Ok(reply(GatewayStatus::default()));
             }
         };
-        self.locks.get_or_default(tenant).insert(resource, lock);
+        self.gateway.locks.get_or_default(tenant).insert(resource, lock);
         Ok(reply(GatewayStatus::default()))
     }
 
@@ -111,7 +117,7 @@ impl State {
             return Ok(lock.lease);
         }
         let scope = resource.scope();
-        let has_expired = self.run_histories.has_expired(lock.run, &scope, lock.lease);
+        let has_expired = self.gateway.run_histories.has_expired(lock.run, &scope, lock.lease);
         let (ttl_ms, purpose) =
             lock.resumption.clone().filter(|_| has_expired).ok_or(Refusal::NotFound(ObjectKind::Lease))?;
         let write_set = [WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::ANY }].into();
@@ -126,11 +132,11 @@ impl State {
 
     /// Drops the records of the locks on which another lease is being granted.
     pub(crate) fn displace_locks(&mut self, run: RunId, write_set: &[WriteSetEntry]) {
-        if self.locks.is_empty() {
+        if self.gateway.locks.is_empty() {
             return;
         }
         let Some(tenant) = self.lessor.run(run).map(|record| record.tenant.clone()) else { return };
-        let Some(locks) = self.locks.get(&tenant) else { return };
+        let Some(locks) = self.gateway.locks.get(&tenant) else { return };
         let mut displaced = Vec::new();
         for WriteSetEntry { scope, .. } in write_set {
             let Ok(first) = scope.resource().parse::<ResourceId>() else { continue };
@@ -153,7 +159,8 @@ impl State {
         let resource = &write.claim.resource;
         if let Some(lock) = write.lock.as_ref().and_then(|name| self.lock_of(owner, resource, name)).cloned()
         {
-            self.locks
+            self.gateway
+                .locks
                 .get_or_default(owner.0)
                 .insert(resource.clone(), LockRecord { write: Some(id), ..lock });
         }
@@ -165,7 +172,7 @@ impl State {
         operation: &Operation,
         apply: &ApplyContext,
     ) -> Option<GrantedApproval> {
-        let lock = self.locks.get(&operation.tenant)?.get(&operation.resource)?;
+        let lock = self.gateway.locks.get(&operation.tenant)?.get(&operation.resource)?;
         let (action, decision) = lock.approval.as_ref().filter(|_| lock.write == Some(operation.id))?;
         let is_covered = *action == operation.action
             && operation.other_resources.is_empty()
@@ -181,13 +188,13 @@ impl State {
     /// Returns the description of a run's session with an upstream.
     #[must_use]
     pub fn upstream_session(&self, run: RunId, upstream: &Reason) -> Option<&String> {
-        self.upstream_sessions.get(&run)?.get(&Digest::of(upstream))
+        self.gateway.upstream_sessions.get(&run)?.get(&Digest::of(upstream))
     }
 
     pub(super) fn replace_session(&mut self, run: RunId, request: GatewaySession) -> Success {
         if self.upstream_session(run, &request.upstream) == request.old.as_ref() {
             let (sessions, key) =
-                (self.upstream_sessions.get_or_default(&run), Digest::of(&request.upstream));
+                (self.gateway.upstream_sessions.get_or_default(&run), Digest::of(&request.upstream));
             match request.new {
                 Some(new) => sessions.insert(key, new),
                 None => sessions.remove(&key),
@@ -197,13 +204,13 @@ impl State {
     }
 
     pub(crate) fn remove_upstream_state(&mut self, tenant: &Tenant, run: RunId) {
-        self.upstream_sessions.remove(&run);
-        self.read_positions.remove(&run);
-        self.runs_without_positions.remove(&run);
-        self.budgets.remove(&run);
-        self.origins.remove(&run);
-        self.approved_undos.remove(&run);
-        let locks = self.locks.get(tenant).into_iter().flatten().filter(|(_, lock)| lock.run == run);
+        self.gateway.upstream_sessions.remove(&run);
+        self.gateway.read_positions.remove(&run);
+        self.gateway.runs_without_positions.remove(&run);
+        self.operations.budgets.remove(&run);
+        self.gateway.origins.remove(&run);
+        self.gateway.approved_undos.remove(&run);
+        let locks = self.gateway.locks.get(tenant).into_iter().flatten().filter(|(_, lock)| lock.run == run);
         self.remove_locks(tenant, &locks.map(|(resource, _)| resource.clone()).collect::<Vec<_>>());
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     outcome::{ObjectKind, Refusal, Success, WaitEnd},
     state::{
         ApplyContext, State, empty_reply,
-        private_scopes::{is_private, requested_entries},
+        jobs::private_scopes::{is_private, requested_entries},
     },
     stored::digest::KeyId,
 };
@@ -86,7 +86,10 @@ impl State {
         if !self.lessor.is_automatic(request.id) {
             let requested = requested_entries(&request.write_set);
             previous = self.lessor.previous_holders(run, requested, |lease| self.is_in_doubt(lease));
-            request.write_set.iter().for_each(|entry| self.run_histories.record_grant(run, &entry.scope));
+            request
+                .write_set
+                .iter()
+                .for_each(|entry| self.gateway.run_histories.record_grant(run, &entry.scope));
         }
         self.displace_locks(run, &request.write_set);
 
@@ -105,14 +108,14 @@ impl State {
         let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
         let Some(ended) = self.lessor.end(lease, reason, note, context) else { return };
 
-        // An active run that has lost a lease gets no automatic one there, or it could write as if nothing had happened.
+        // A run that has lost a lease gets no automatic one there, or it could write as if nothing had happened.
         let is_lost = !reason.is_clean() && reason != EndReason::RunEnded && !ended.was_automatic;
         if is_lost && self.level >= level::FIDELITY {
             for entry in &*ended.write_set {
-                self.run_histories.record_loss(ended.run, &entry.scope, lease, reason);
+                self.gateway.run_histories.record_loss(ended.run, &entry.scope, lease, reason);
             }
         }
-        apply.interrupted.extend(self.assignments.of_run(ended.run));
+        apply.interrupted.extend(self.jobs.assignments.of_run(ended.run));
 
         let is_in_doubt = self.mark_unknown_under(lease, reason, apply);
         self.lessor.retain(&ended, is_in_doubt);
@@ -126,7 +129,7 @@ impl State {
         if let Some(key) = ended.key {
             self.release_key(key, why);
         }
-        apply.interrupted.extend(self.assignments.of_run(ended.run));
+        apply.interrupted.extend(self.jobs.assignments.of_run(ended.run));
     }
 
     /// Grants the unblocked waiters on all freed scopes, in arrival order, and then breaks any new deadlock.

@@ -6,7 +6,7 @@ use crate::{
     limits,
     outcome::{Refusal, Success},
     permission::Permission,
-    state::{ApplyContext, State, records::Owner},
+    state::{ApplyContext, State, access::records::Owner},
     stored::text,
 };
 use alloc::collections::{BTreeMap, BTreeSet};

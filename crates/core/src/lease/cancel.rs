@@ -8,7 +8,7 @@ use crate::{
     outcome::{Refusal, Reply, Success, WaitEnd},
     state::{
         ApplyContext, State,
-        records::{Owner, RecordedResult, RequestRecord},
+        access::records::{Owner, RecordedResult, RequestRecord},
     },
     stored::digest::{Digest, KeyId},
     time::Timer,

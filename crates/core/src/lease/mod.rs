@@ -16,7 +16,7 @@ use crate::{
     outcome::{ObjectKind, Refusal, Reply, Success, WaitEnd},
     state::{
         ApplyContext, State,
-        records::{Owner, RecordedResult},
+        access::records::{Owner, RecordedResult},
     },
 };
 use alloc::format;

@@ -6,7 +6,7 @@ use crate::{
         records::{LeaseRecord, WaitRecord, WaiterRecord},
     },
     outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd, WaitingLease, operation::OperationReply},
-    state::{State, private_scopes::requested_entries},
+    state::{State, jobs::private_scopes::requested_entries},
     time::Now,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -159,7 +159,7 @@ impl State {
         match self.lessor.lease(lease).and_then(|record| record.end_reason) {
             None => WaitStatus::Held,
             // A worker can take a job before its assigner has learned of the reservation.
-            Some(EndReason::Released) if self.assignments.records.contains_key(&run) => WaitStatus::Held,
+            Some(EndReason::Released) if self.jobs.assignments.records.contains_key(&run) => WaitStatus::Held,
             Some(reason) => WaitStatus::Failed(Refusal::LeaseEnded { lease, reason }),
         }
     }

@@ -7,7 +7,7 @@ use crate::{
     outcome::{Refusal, Success, WaitEnd},
     state::{
         ApplyContext, State,
-        records::{Owner, RecordedResult},
+        access::records::{Owner, RecordedResult},
     },
     stored::digest::KeyId,
     time::Timer,

@@ -26,7 +26,7 @@ impl Lessor {
     /// Returns the wait-for cycle that queueing the request would create, starting and ending at the
     /// requesting run.
     pub(crate) fn find_cycle<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<Vec<WaitsFor>> {
-        // No run waits for one that neither holds a lease nor is queued. This spares the usual case a walk of the queue.
+        // No run waits for one that neither holds a lease nor is queued. So the usual case needs no search.
         if self.runs.get(&request.run).is_some_and(|run| run.leases.is_empty() && run.waiting.is_empty()) {
             return None;
         }

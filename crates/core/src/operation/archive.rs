@@ -11,9 +11,9 @@ use crate::{
     },
     state::{
         State,
-        archive::{business_digest, outcome_digest},
+        access::records::{Owner, RecordedResult},
         digest::{Digest, KeyId},
-        records::{Owner, RecordedResult},
+        operations::archive::{business_digest, outcome_digest},
     },
     stored::archive_entry::OperationSummary,
 };
@@ -29,7 +29,7 @@ impl State {
         let entry = self
             .archive_entry(id)
             .filter(|entry| entry.id == id && entry.job.is_none() && self.expiry_ms(entry) > self.log_ms);
-        entry.map(|entry| &entry.summary).or_else(|| self.tables.archive.remains.get(&id))
+        entry.map(|entry| &entry.summary).or_else(|| self.operations.tables.archive.remains.get(&id))
     }
 
     fn summary_of(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
@@ -39,7 +39,7 @@ impl State {
     /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
     fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
         let summary = self.summary(id)?;
-        let number = self.tables.archive.on_disk(summary.number);
+        let number = self.operations.tables.archive.on_disk(summary.number);
         (number > 0).then_some(Archived { operation: id, number, state: summary.state, outcome })
     }
 
@@ -48,7 +48,7 @@ impl State {
         match self.archive_entry(key).filter(|entry| entry.own_keys().any(|own| own == key)) {
             Some(entry) if self.expiry_ms(entry) > self.log_ms => Ok(Some(entry.id)),
             Some(_) => Err(OperationRefusal::KeyRetired.into()),
-            None => self.tables.archive.by_key(key),
+            None => self.operations.tables.archive.by_key(key),
         }
     }
 
@@ -56,7 +56,7 @@ impl State {
     pub(crate) fn is_operation_key(&self, owner: &Owner, key: KeyId) -> bool {
         // Keys owned by runs are never used for operations.
         !matches!(owner, Owner::Run(_))
-            && (self.tables.keys.contains_key(&key) || self.archived_id(key) != Ok(None))
+            && (self.operations.tables.keys.contains_key(&key) || self.archived_id(key) != Ok(None))
     }
 
     /// Returns the fingerprint and result of a keyed request, which may have been archived with its operation.
@@ -101,7 +101,7 @@ impl State {
     ) -> Result<Option<Success>, Refusal> {
         let Some(key) = &request.business_key else { return Ok(None) };
         let business = business_digest(tenant, key, &request.resource, &request.action);
-        let found = match self.tables.archive.business.get(&business) {
+        let found = match self.operations.tables.archive.business.get(&business) {
             Some(operation) => Some(*operation),
             None => self.archived_id(KeyId::of_digest(business))?,
         };
@@ -123,7 +123,8 @@ impl State {
     /// Returns whether an operation, in memory or archived, has this fingerprint.
     pub(crate) fn has_fingerprint(&self, id: OperationId, meaning: Fingerprint) -> bool {
         let summary = self.summary(id);
-        let here = self.tables.operation(id).is_some_and(|operation| operation.fingerprint == meaning);
+        let here =
+            self.operations.tables.operation(id).is_some_and(|operation| operation.fingerprint == meaning);
         here || summary.is_some_and(|summary| summary.meaning == Digest::of(&meaning))
     }
 
@@ -175,7 +176,7 @@ impl State {
     /// Returns the retained range of archive sequence numbers.
     #[must_use]
     pub fn archived_numbers(&self) -> Range<u64> {
-        self.tables.archive.numbers(self.archive_cache.first_number())
+        self.operations.tables.archive.numbers(self.operations.archive_cache.first_number())
     }
 
     /// Locates a tenant's operation in the archive.

@@ -12,7 +12,7 @@ use crate::{
     state::{
         ApplyContext, State,
         digest::KeyId,
-        operation_tables::{OperationIndex, weight},
+        operations::tables::{OperationIndex, weight},
     },
 };
 use alloc::{boxed::Box, string::String, sync::Arc};
@@ -44,7 +44,7 @@ impl State {
             self.check_allowed(&context.subject, &claim.spec.resource, &claim.spec.steps)?;
         }
         let id = KeyId::new(&owner_of(&context.subject), &key);
-        if let Some(known) = self.tables.keys.get(&id).copied() {
+        if let Some(known) = self.operations.tables.keys.get(&id).copied() {
             return self.claim_again(context, known, claim, apply);
         }
         if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
@@ -59,16 +59,16 @@ impl State {
         if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
             return Ok(done);
         }
-        let call = self.calls.get(claim.id);
+        let call = self.gateway.calls.get(claim.id);
         let requirements = self.requirements_for(&tenant, &claim.spec, call.map(|call| &call.reach))?;
         let requirements = self.with_gateway_rules((&tenant, context.subject.run), call, requirements);
         self.check_one_at_a_time(&tenant, &requirements.alone, claim.spec.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
         self.check_operation_capacity(&operation)?;
-        self.tables.keys.insert(id, claim.id);
+        self.operations.tables.keys.insert(id, claim.id);
         let known = claim.id;
         self.request_approval(operation, claim.approval, &requirements, apply);
-        let operation = self.tables.operation(known).expect("the operation was just inserted");
+        let operation = self.operations.tables.operation(known).expect("the operation was just inserted");
         Ok(claimed(operation, ClaimOutcome::Created))
     }
 
@@ -91,7 +91,7 @@ impl State {
         operation.state = OperationState::Canceled;
         (operation.cancel_reason, operation.ended_at) = (Some(CancelReason::NotSent), Some(apply.wall));
         self.set_cause(&mut operation, Cause::of(refusal.clone()));
-        self.tables.keys.insert(id, claim.id);
+        self.operations.tables.keys.insert(id, claim.id);
         self.store_operation(operation, apply);
     }
 
@@ -103,7 +103,8 @@ impl State {
         claim: &Claim,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let operation = self.tables.operation(known).expect("every key maps to an operation").as_ref();
+        let operation =
+            self.operations.tables.operation(known).expect("every key maps to an operation").as_ref();
         // A gateway's claim states neither list, because the guard names them later. With a summary, the covered
         // scopes depend on the rows of the moment.
         let is_guards_extent = self.level >= level::POSITIONS && operation.kind() == OperationKind::Gateway;
@@ -159,7 +160,7 @@ impl State {
                 self.request_approval(operation, claim.approval, &requirements, apply);
             }
         }
-        let operation = self.tables.operation(known).expect("the operation was just looked up");
+        let operation = self.operations.tables.operation(known).expect("the operation was just looked up");
         Ok(claimed(operation, ClaimOutcome::Replayed))
     }
 
@@ -190,7 +191,7 @@ impl State {
         request: &CreateOperation,
     ) -> Option<&Arc<Operation>> {
         let list = OperationIndex::Business(tenant.clone(), request.business_key.clone()?);
-        self.tables.listed(list, None).find(|operation| {
+        self.operations.tables.listed(list, None).find(|operation| {
             (&operation.resource, &operation.action) == (&request.resource, &request.action)
                 && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
         })
@@ -205,7 +206,8 @@ impl State {
         undone: Option<OperationId>,
     ) -> Result<(), Refusal> {
         for resource in alone {
-            let mut open = self.tables.listed(OperationIndex::Open(tenant.clone(), resource.clone()), None);
+            let mut open =
+                self.operations.tables.listed(OperationIndex::Open(tenant.clone(), resource.clone()), None);
             let is_taken_back = |operation: &Operation| {
                 Some(operation.id) == undone && operation.state == OperationState::Unknown
             };
@@ -223,7 +225,7 @@ impl State {
     }
 
     pub(super) fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
-        let (intents, tenant) = (&self.tables, &operation.tenant);
+        let (intents, tenant) = (&self.operations.tables, &operation.tenant);
         let archived = SharedCapacity {
             bound: limits::MAX_ARCHIVED_OPERATIONS as u64,
             used: intents.archive.len() as u64,
@@ -238,17 +240,17 @@ impl State {
 
     /// Checks the memory limit and the tenant's share of it.
     fn check_memory_quota(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
-        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.tables.bytes };
-        let own = self.tables.bytes_of.of(tenant);
+        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.operations.tables.bytes };
+        let own = self.operations.tables.bytes_of.of(tenant);
         if bytes.allows(own, more) { Ok(()) } else { Err(OperationRefusal::Full.into()) }
     }
 
     /// Checks that an approval ID is unused and that there is capacity for the approval.
     pub(crate) fn check_new_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
-        if self.tables.approvals.contains_key(&id) {
+        if self.operations.tables.approvals.contains_key(&id) {
             return Err(Refusal::IdTaken);
         }
-        if self.tables.approvals.len() >= limits::MAX_APPROVALS {
+        if self.operations.tables.approvals.len() >= limits::MAX_APPROVALS {
             return Err(OperationRefusal::Full.into());
         }
         self.check_memory_quota(tenant, 0)
@@ -262,7 +264,7 @@ impl State {
         apply: &ApplyContext,
     ) -> Result<Operation, Refusal> {
         let Claim { id, approval, fingerprint, spec } = claim;
-        if self.tables.operations.contains_key(id) || self.summary(*id).is_some() {
+        if self.operations.tables.operations.contains_key(id) || self.summary(*id).is_some() {
             return Err(Refusal::IdTaken);
         }
         self.check_new_approval(context.subject.tenant()?, *approval)?;

@@ -3,7 +3,7 @@ use crate::{
     collections::{OrdSet, tally::Tally},
     state::{
         State,
-        operation_tables::{ApprovalSubject, ApprovalTimer, OperationIndex, index_keys_of, key_of, weight},
+        operations::tables::{ApprovalSubject, ApprovalTimer, OperationIndex, index_keys_of, key_of, weight},
     },
 };
 use alloc::{format, string::String};
@@ -11,7 +11,7 @@ use ringfence_protocol::{OperationState, api::ApprovalState};
 
 impl State {
     pub(crate) fn check_operation_tables(&self) -> Result<(), String> {
-        let intents = &self.tables;
+        let intents = &self.operations.tables;
         let lists: OrdSet<(OperationIndex, _)> = intents
             .operations
             .iter()
@@ -62,11 +62,11 @@ impl State {
     }
 
     fn check_operations(&self) -> Result<(), String> {
-        for (id, operation) in &self.tables.operations {
+        for (id, operation) in &self.operations.tables.operations {
             if operation.is_resumed && operation.state != OperationState::Unknown {
                 return Err(format!("{id} is recorded as resumed, but its outcome is not unknown"));
             }
-            if self.tables.keys.get(&key_of(operation)) != Some(id) {
+            if self.operations.tables.keys.get(&key_of(operation)) != Some(id) {
                 return Err(format!("the key of {id} does not map to that operation"));
             }
             let lease = operation.executor.and_then(|executor| self.lessor.lease(executor.lease));
@@ -74,7 +74,7 @@ impl State {
             if operation.state == OperationState::Running && !is_worked_on {
                 return Err(format!("{id} is running without a held lease"));
             }
-            let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
+            let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
             let is_approved = approval.is_none_or(|record| record.state == ApprovalState::Approved);
             if operation.state == OperationState::Queued && !is_approved {
                 return Err(format!("{id} is queued without its approval"));

@@ -7,7 +7,11 @@ use crate::{
     auth::{Subject, owner_of},
     command::{Actor, ClientRequest, RequestKind, gateway::GatewayRequest, operation::OperationRequest},
     outcome::{Refusal, operation::OperationRefusal},
-    state::{State, archive::business_digest, digest::KeyId, operation_tables::ApprovalSubject},
+    state::{
+        State,
+        digest::KeyId,
+        operations::{archive::business_digest, tables::ApprovalSubject},
+    },
     stored::archive_entry::{ArchiveEntry, ArchiveLookup, LookupKey},
 };
 use alloc::vec::Vec;
@@ -85,14 +89,14 @@ impl State {
     /// Returns the archive sequence numbers that a lookup must cover. Empty if every retained entry is cached.
     #[must_use]
     pub fn uncached_numbers(&self) -> Range<u64> {
-        let Range { start, end } = self.archive_cache.uncached;
-        self.tables.archive.on_disk(start)..self.tables.archive.on_disk(end)
+        let Range { start, end } = self.operations.archive_cache.uncached;
+        self.operations.tables.archive.on_disk(start)..self.operations.tables.archive.on_disk(end)
     }
 
     /// Returns the keys to search for on disk before `request` can be applied.
     #[must_use]
     pub fn lookups_for(&self, request: &ClientRequest) -> Vec<LookupKey> {
-        if !self.archive_cache.uncached.is_empty()
+        if !self.operations.archive_cache.uncached.is_empty()
             && let Some((actor, references)) = references(self, request)
             && let Ok(subject) = self.subject(&actor)
         {
@@ -107,22 +111,28 @@ impl State {
     /// Whether the newest entry for a key can be only on disk.
     #[must_use]
     pub fn needs_lookup(&self, key: LookupKey) -> bool {
-        !self.archive_cache.uncached.is_empty() && self.archive_cache.get(key).is_none()
+        !self.operations.archive_cache.uncached.is_empty() && self.operations.archive_cache.get(key).is_none()
     }
 
     /// Returns the key to search for on disk, or `None` if the state alone resolves the reference.
     #[must_use]
     pub fn lookup_for(&self, subject: &Subject, reference: OperationRef<'_>) -> Option<LookupKey> {
         let key = match reference {
-            OperationRef::Id(id) => (!self.tables.operations.contains_key(&id)).then_some(id)?.into(),
-            OperationRef::Approval(id) => match self.tables.approvals.get(&id).map(|record| &record.about) {
-                Some(ApprovalSubject::Operation(id, _)) => self.lookup_for(subject, OperationRef::Id(*id))?,
-                Some(ApprovalSubject::Run(_)) => return None,
-                None => id.into(),
-            },
+            OperationRef::Id(id) => {
+                (!self.operations.tables.operations.contains_key(&id)).then_some(id)?.into()
+            }
+            OperationRef::Approval(id) => {
+                match self.operations.tables.approvals.get(&id).map(|record| &record.about) {
+                    Some(ApprovalSubject::Operation(id, _)) => {
+                        self.lookup_for(subject, OperationRef::Id(*id))?
+                    }
+                    Some(ApprovalSubject::Run(_)) => return None,
+                    None => id.into(),
+                }
+            }
             OperationRef::Key(key) => {
                 let key = KeyId::new(&owner_of(subject), key);
-                (!self.tables.keys.contains_key(&key)).then_some(key)?.into()
+                (!self.operations.tables.keys.contains_key(&key)).then_some(key)?.into()
             }
             OperationRef::BusinessKey(key, resource, action) => {
                 KeyId::of_digest(business_digest(subject.tenant.as_ref()?, key, resource, action)).into()
@@ -150,25 +160,26 @@ impl State {
         {
             return Err(OperationRefusal::LookupOutdated.into());
         }
-        found.retain(|entry| self.archive_cache.uncached.contains(&entry.summary.number));
+        found.retain(|entry| self.operations.archive_cache.uncached.contains(&entry.summary.number));
         let mut loaded = Vec::new();
         for (id, record) in found.iter().filter_map(|entry| entry.approval.as_ref()) {
-            if !self.tables.approvals.contains_key(id) {
-                self.tables.put_approval(*id, record.as_ref().clone());
+            if !self.operations.tables.approvals.contains_key(id) {
+                self.operations.tables.put_approval(*id, record.as_ref().clone());
                 loaded.push(*id);
             }
         }
-        self.looked_up = found;
+        self.operations.looked_up = found;
         let result = work(self);
-        self.looked_up = Vec::new();
-        loaded.into_iter().for_each(|id| self.tables.evict_approval(id));
+        self.operations.looked_up = Vec::new();
+        loaded.into_iter().for_each(|id| self.operations.tables.evict_approval(id));
         result
     }
 
     /// Returns the newest entry for a key. Its retention may have expired.
     pub(crate) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
         let key = key.into();
-        let found = self.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
-        self.archive_cache.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
+        let found =
+            self.operations.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
+        self.operations.archive_cache.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
     }
 }

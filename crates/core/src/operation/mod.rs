@@ -26,7 +26,7 @@ use crate::{
     auth::{RequestContext, done, owner_of},
     command::operation::OperationRequest,
     outcome::{ObjectKind, Refusal, Reply, Success, operation::OperationReply},
-    state::{ApplyContext, State, records::RecordedResult},
+    state::{ApplyContext, State, access::records::RecordedResult},
 };
 use alloc::boxed::Box;
 use ringfence_protocol::api::CancelReason;
@@ -156,7 +156,7 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let reply = match made {
             RecordedResult::Operation(operation) => {
-                let Some(known) = self.tables.operation(operation) else {
+                let Some(known) = self.operations.tables.operation(operation) else {
                     return self.archived_reply(operation, None);
                 };
                 OperationReply::Operation(known.as_ref().clone())

@@ -3,7 +3,7 @@ use crate::{
     command::retention::{DAY_MS, Retention},
     level, limits,
     outcome::{ArchiveRecord, ArchivedOperation, Success},
-    state::{ApplyContext, State, digest::KeyId, empty_reply, records::RecordedResult},
+    state::{ApplyContext, State, access::records::RecordedResult, digest::KeyId, empty_reply},
     stored::archive_entry::{ArchiveEntry, ExpiredEntries},
     time::Timer,
 };
@@ -21,19 +21,19 @@ impl State {
     /// Returns the retention period for tenants whose policy sets none.
     #[must_use]
     pub const fn retention(&self) -> Retention {
-        self.tables.retention
+        self.operations.tables.retention
     }
 
     /// Returns the retention period of a tenant.
     #[must_use]
     pub fn retention_of(&self, tenant: &Tenant) -> Retention {
-        self.policies(tenant).and_then(retention_in).unwrap_or(self.tables.retention)
+        self.policies(tenant).and_then(retention_in).unwrap_or(self.operations.tables.retention)
     }
 
     /// Returns the shortest and the longest retention of any tenant.
     fn retention_bounds(&self) -> (Retention, Retention) {
-        let default = self.tables.retention;
-        let (shortest, longest) = self.retention_bounds.unwrap_or((default, default));
+        let default = self.operations.tables.retention;
+        let (shortest, longest) = self.operations.retention_bounds.unwrap_or((default, default));
         (shortest.min(default), longest.max(default))
     }
 
@@ -52,20 +52,22 @@ impl State {
 
     /// Sets the default retention. Subsequent log entries evict operations that are now past it.
     pub(crate) fn set_retention(&mut self, retention: Retention) -> Success {
-        self.tables.retention = retention;
+        self.operations.tables.retention = retention;
         self.reschedule_expiry();
         empty_reply()
     }
 
     /// Applies a change to the retention in a tenant's policies.
     pub(crate) fn update_tenant_retentions(&mut self) {
-        let all = || self.tables.policies.values().filter_map(|record| retention_in(&record.policies));
-        self.retention_bounds = all().min().zip(all().max());
+        let all =
+            || self.operations.tables.policies.values().filter_map(|record| retention_in(&record.policies));
+        self.operations.retention_bounds = all().min().zip(all().max());
         self.reschedule_expiry();
     }
 
     fn reschedule_expiry(&mut self) {
-        self.archive_cache = self.archive_cache.rescheduled(|entry| self.expiry_ms(entry));
+        self.operations.archive_cache =
+            self.operations.archive_cache.rescheduled(|entry| self.expiry_ms(entry));
     }
 
     pub(crate) fn expiry_ms(&self, entry: &ArchiveEntry) -> u64 {
@@ -75,10 +77,10 @@ impl State {
     /// Returns the log time at which [`Self::apply_retention`] next has work.
     pub(crate) fn next_retention_ms(&self) -> Option<u64> {
         let (shortest, longest) = self.retention_bounds();
-        let cache = &self.archive_cache;
+        let cache = &self.operations.archive_cache;
         let deadlines = [
-            self.tables.ended.first().map(|(at, _)| shortest.until_ms(*at)),
-            self.tables.archive.first_ended_ms().map(|at| longest.until_ms(at)),
+            self.operations.tables.ended.first().map(|(at, _)| shortest.until_ms(*at)),
+            self.operations.tables.archive.first_ended_ms().map(|at| longest.until_ms(at)),
             cache.next_deadline_ms(),
             // The deadlines of these entries are on disk, and log time advances only while one is pending.
             (!cache.uncached.is_empty()).then(|| self.log_ms.saturating_add(DAY_MS)),
@@ -88,36 +90,36 @@ impl State {
 
     pub(crate) fn apply_retention(&mut self, apply: &mut ApplyContext) {
         let (shortest, longest) = self.retention_bounds();
-        while let Some((ended_ms, id)) = self.tables.ended.first().copied()
+        while let Some((ended_ms, id)) = self.operations.tables.ended.first().copied()
             && (shortest.until_ms(ended_ms) <= self.log_ms
-                || self.tables.ended.len() > limits::MAX_RECENT_OPERATIONS
-                || self.tables.bytes > limits::MAX_OPERATION_BYTES / 2)
+                || self.operations.tables.ended.len() > limits::MAX_RECENT_OPERATIONS
+                || self.operations.tables.bytes > limits::MAX_OPERATION_BYTES / 2)
         {
-            self.tables.ended.pop_first();
+            self.operations.tables.ended.pop_first();
             apply.archived.extend(self.archive_or_evict(id, ended_ms));
         }
         self.trim_cache();
-        self.tables.evict_archived(longest, self.log_ms);
-        while let Some(key) = self.tables.archive.pop_retired(self.log_ms) {
-            self.unapproved.remove(&key);
+        self.operations.tables.evict_archived(longest, self.log_ms);
+        while let Some(key) = self.operations.tables.archive.pop_retired(self.log_ms) {
+            self.operations.unapproved.remove(&key);
         }
     }
 
     pub(crate) fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchiveRecord> {
-        self.jobs.followers.remove(&id);
-        let requests = self.operation_requests.remove(&id).unwrap_or_default();
-        let until_ms = self.retention_of(&self.tables.operation(id)?.tenant).until_ms(ended_ms);
+        self.jobs.records.followers.remove(&id);
+        let requests = self.operations.requests.remove(&id).unwrap_or_default();
+        let until_ms = self.retention_of(&self.operations.tables.operation(id)?.tenant).until_ms(ended_ms);
         if until_ms <= self.log_ms {
-            self.tables.evict(id, self.log_ms);
+            self.operations.tables.evict(id, self.log_ms);
             return None;
         }
-        let (operation, key) = self.tables.take(id)?;
+        let (operation, key) = self.operations.tables.take(id)?;
         if self.level < level::ARCHIVE {
-            self.tables.archive.add(&operation, key, ended_ms);
+            self.operations.tables.archive.add(&operation, key, ended_ms);
             return Some(ArchiveRecord::Operation(ArchivedOperation { operation, entry: None }));
         }
         let entry = Arc::new(self.new_entry(&operation, key, ended_ms, requests));
-        self.archive_cache.insert(Arc::clone(&entry), until_ms);
+        self.operations.archive_cache.insert(Arc::clone(&entry), until_ms);
         Some(ArchiveRecord::Operation(ArchivedOperation { operation, entry: Some(entry) }))
     }
 
@@ -145,17 +147,17 @@ impl State {
             job: None,
             earlier_ids: Vec::new(),
             requests: requests.collect(),
-            summary: self.tables.archive.next_summary(operation, key),
+            summary: self.operations.tables.archive.next_summary(operation, key),
             approval: operation
                 .approval
-                .and_then(|id| Some((id, Arc::clone(self.tables.approvals.get(&id)?)))),
+                .and_then(|id| Some((id, Arc::clone(self.operations.tables.approvals.get(&id)?)))),
         }
     }
 
     /// Notes a keyed request, so that its record is archived with the operation.
     pub(crate) fn track_request(&mut self, operation: OperationId, key: KeyId, until_ms: u64) {
-        if self.level >= level::ARCHIVE && self.tables.operations.contains_key(&operation) {
-            let requests = self.operation_requests.get_or_default(&operation);
+        if self.level >= level::ARCHIVE && self.operations.tables.operations.contains_key(&operation) {
+            let requests = self.operations.requests.get_or_default(&operation);
             if requests.len() < MAX_ARCHIVED_REQUESTS {
                 requests.push((key, until_ms));
             }
@@ -164,16 +166,16 @@ impl State {
 
     fn trim_cache(&mut self) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            let cache = &mut self.archive_cache;
+            let cache = &mut self.operations.archive_cache;
             let Some(entry) = cache.pop_expired(self.log_ms).or_else(|| cache.pop_excess()) else { return };
             let number = entry.summary.number;
-            if self.is_retained(&entry) && self.tables.archive.on_disk(number) > 0 {
-                self.archive_cache.mark_uncached(number);
+            if self.is_retained(&entry) && self.operations.tables.archive.on_disk(number) > 0 {
+                self.operations.archive_cache.mark_uncached(number);
             } else {
-                entry.own_keys().for_each(|key| self.tables.archive.retire(key, self.log_ms));
+                entry.own_keys().for_each(|key| self.operations.tables.archive.retire(key, self.log_ms));
             }
             if let Some((approval, _)) = entry.approval {
-                self.tables.evict_approval(approval);
+                self.operations.tables.evict_approval(approval);
             }
         }
     }
@@ -181,10 +183,10 @@ impl State {
     /// Retires the keys of the oldest uncached entries. Does nothing if the proposal is outdated.
     pub(crate) fn expire_uncached(&mut self, expired: ExpiredEntries) -> Success {
         let is_due = expired.last_ended_ms < self.archive_cutoff_ms();
-        let uncached = &mut self.archive_cache.uncached;
+        let uncached = &mut self.operations.archive_cache.uncached;
         if is_due && expired.numbers.start == uncached.start {
             uncached.start = expired.numbers.end.min(uncached.end);
-            expired.keys.into_iter().for_each(|key| self.tables.archive.retire(key, self.log_ms));
+            expired.keys.into_iter().for_each(|key| self.operations.tables.archive.retire(key, self.log_ms));
         }
         empty_reply()
     }

@@ -8,7 +8,7 @@ use crate::{
     auth::{RequestContext, owner_of},
     level, limits,
     outcome::Refusal,
-    state::{ApplyContext, State, digest::KeyId, operation_tables::key_of},
+    state::{ApplyContext, State, digest::KeyId, operations::tables::key_of},
 };
 use ringfence_protocol::{
     OperationState,
@@ -19,23 +19,23 @@ impl State {
     pub(crate) fn note_unapproved(&mut self, operation: &Operation) {
         if self.level >= level::CONTINUATION
             && !self.is_gateway_call(operation.id)
-            && self.unapproved.len() < limits::MAX_RETIRED_KEYS
+            && self.operations.unapproved.len() < limits::MAX_RETIRED_KEYS
         {
-            self.unapproved.insert(key_of(operation), operation.id);
+            self.operations.unapproved.insert(key_of(operation), operation.id);
         }
     }
 
     /// Notes the operations from below this level that are still in memory or in the archive's cache.
     pub(crate) fn index_unapproved(&mut self) {
-        for operation in self.tables.operations.values() {
+        for operation in self.operations.tables.operations.values() {
             if operation.cancel_reason == Some(CancelReason::ApprovalExpired) {
-                self.unapproved.insert(key_of(operation), operation.id);
+                self.operations.unapproved.insert(key_of(operation), operation.id);
             }
         }
-        for entry in self.archive_cache.with_approvals() {
+        for entry in self.operations.archive_cache.with_approvals() {
             let has_expired = entry.approval.iter().any(|(_, record)| record.state == ApprovalState::Expired);
             if has_expired && entry.summary.state == OperationState::Canceled {
-                self.unapproved.insert(entry.summary.key, entry.id);
+                self.operations.unapproved.insert(entry.summary.key, entry.id);
             }
         }
     }
@@ -49,8 +49,9 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let key_id = KeyId::new(&owner_of(&context.subject), key);
-        let Some(id) = self.unapproved.get(&key_id).copied() else { return Ok(()) };
-        let is_retired = !self.tables.keys.contains_key(&key_id) && self.archived_id(key_id).is_err();
+        let Some(id) = self.operations.unapproved.get(&key_id).copied() else { return Ok(()) };
+        let is_retired =
+            !self.operations.tables.keys.contains_key(&key_id) && self.archived_id(key_id).is_err();
         if !is_retired {
             return Ok(());
         }
@@ -60,8 +61,8 @@ impl State {
         let operation = self.new_operation(context, key.into(), &claim, apply)?;
         self.check_operation_capacity(&operation)?;
 
-        self.tables.archive.unretire(key_id);
-        self.tables.keys.insert(key_id, id);
+        self.operations.tables.archive.unretire(key_id);
+        self.operations.tables.keys.insert(key_id, id);
         self.mark_canceled(operation, CancelReason::ApprovalExpired, None, apply);
         Ok(())
     }

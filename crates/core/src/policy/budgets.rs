@@ -5,7 +5,7 @@ use super::{Requirements, effects::Hold, stricter};
 use crate::{
     collections::OrdMap,
     level,
-    state::{State, digest::Digest, gateway_calls::CallRecord},
+    state::{State, digest::Digest, gateway::calls::CallRecord},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
@@ -21,15 +21,23 @@ fn key_of(rule: &PolicyRule) -> Digest {
 impl State {
     /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
     fn job_with_budgets(&self, run: RunId) -> Option<RunId> {
-        let id = self.assignments.of_run(run)?;
-        (self.level >= level::JOB_IDENTITY && self.jobs.history(id).is_some()).then_some(id)
+        let id = self.jobs.assignments.of_run(run)?;
+        (self.level >= level::JOB_IDENTITY && self.jobs.records.history(id).is_some()).then_some(id)
     }
 
     /// An attempt that began below feature level 13 has spent a part as a run.
     fn spent(&self, run: RunId, key: Digest) -> u64 {
-        let of_job =
-            self.job_with_budgets(run).and_then(|id| self.jobs.history(id)).map(|history| &history.budgets);
-        self.budgets.get(&run).into_iter().chain(of_job).filter_map(|budgets| budgets.get(&key)).sum()
+        let of_job = self
+            .job_with_budgets(run)
+            .and_then(|id| self.jobs.records.history(id))
+            .map(|history| &history.budgets);
+        self.operations
+            .budgets
+            .get(&run)
+            .into_iter()
+            .chain(of_job)
+            .filter_map(|budgets| budgets.get(&key))
+            .sum()
     }
 
     /// Returns the number of objects that a write counts as. Deleting what the run itself has created is free.
@@ -86,7 +94,7 @@ impl State {
             .filter(|it| it.rules.iter().any(|rule| rule.approval_after.is_some()))?
             .rules;
         let holds = self
-            .demand(&operation.tenant, operation.into(), Some(&self.calls.get(operation.id)?.reach))
+            .demand(&operation.tenant, operation.into(), Some(&self.gateway.calls.get(operation.id)?.reach))
             .ok()?
             .holds;
         let cost =
@@ -111,23 +119,25 @@ impl State {
             let charge =
                 |budgets: &mut OrdMap<Digest, u64>| *budgets.get_or_default(key) += u64::from(*objects);
             match self.job_with_budgets(run) {
-                Some(id) => drop(self.jobs.update_history(id, |history| charge(&mut history.budgets))),
-                None => charge(self.budgets.get_or_default(&run)),
+                Some(id) => {
+                    drop(self.jobs.records.update_history(id, |history| charge(&mut history.budgets)))
+                }
+                None => charge(self.operations.budgets.get_or_default(&run)),
             }
         }
-        self.calls.update(operation.id, |call| call.charges = charges);
+        self.gateway.calls.update(operation.id, |call| call.charges = charges);
     }
 
     /// Whether the start of an unfinished write was counted against a budget.
     #[must_use]
     pub fn is_counted(&self, id: OperationId) -> bool {
-        self.calls.get(id).is_some_and(|call| !call.charges.is_empty())
+        self.gateway.calls.get(id).is_some_and(|call| !call.charges.is_empty())
     }
 
     /// Returns the tenant's policy without the approval of those rules on whose budget a write has started.
     #[must_use]
     pub fn policies_within_budget(&self, operation: &Operation) -> Option<Policies> {
-        let charges = &self.calls.get(operation.id)?.charges;
+        let charges = &self.gateway.calls.get(operation.id)?.charges;
         let mut policies = self.policies(&operation.tenant)?.clone();
         let is_charged = |rule: &PolicyRule| {
             rule.approval_after.is_some() && charges.iter().any(|(key, _)| *key == key_of(rule))
@@ -141,7 +151,7 @@ impl State {
     /// Uncounts a write that had no effect, because its retry starts again.
     pub(crate) fn refund_budgets(&mut self, id: OperationId, run: RunId) {
         let mut charges = Vec::new();
-        self.calls.update(id, |call| charges = core::mem::take(&mut call.charges));
+        self.gateway.calls.update(id, |call| charges = core::mem::take(&mut call.charges));
         for (key, objects) in charges {
             let refund = |budgets: &mut OrdMap<Digest, u64>| {
                 if let Some(spent) = budgets.get_mut(&key) {
@@ -149,8 +159,8 @@ impl State {
                 }
             };
             match self.job_with_budgets(run) {
-                Some(id) => self.jobs.update_history(id, |history| refund(&mut history.budgets)),
-                None => self.budgets.get_mut(&run).map(refund),
+                Some(id) => self.jobs.records.update_history(id, |history| refund(&mut history.budgets)),
+                None => self.operations.budgets.get_mut(&run).map(refund),
             };
         }
     }

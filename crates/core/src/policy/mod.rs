@@ -22,7 +22,7 @@ use crate::{
         GrantedLease, Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
     },
-    state::{ApplyContext, State, gateway_calls::CallRecord, operation_tables::PolicyRecord},
+    state::{ApplyContext, State, gateway::calls::CallRecord, operations::tables::PolicyRecord},
     stored::text,
 };
 use alloc::{
@@ -297,7 +297,7 @@ impl State {
     /// Returns the policies of a tenant, if it has any.
     #[must_use]
     pub fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
-        self.tables.policies.get(tenant).map(|record| record.policies.as_ref())
+        self.operations.tables.policies.get(tenant).map(|record| record.policies.as_ref())
     }
 
     /// Returns the requirements before any budget.
@@ -325,7 +325,7 @@ impl State {
     }
 
     pub(crate) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
-        let call = self.calls.get(operation.id);
+        let call = self.gateway.calls.get(operation.id);
         let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
         Ok(self.with_gateway_rules((&operation.tenant, operation.run), call, requirements))
     }
@@ -336,7 +336,7 @@ impl State {
         operation: &Operation,
         run: ringfence_protocol::RunId,
     ) -> Result<Requirements, Refusal> {
-        let call = self.calls.get(operation.id);
+        let call = self.gateway.calls.get(operation.id);
         let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
         let call = call.map(|call| CallRecord { guard: None, ..call.clone() });
         Ok(self.with_gateway_rules(
@@ -369,7 +369,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?.clone();
         let put_by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
-        let current = self.tables.policies.get(&tenant);
+        let current = self.operations.tables.policies.get(&tenant);
         let version = current.map_or(0, |record| record.version);
         // RFC 9110 §13.1.1: a change that the same caller has already applied may be reported as a success.
         let is_again = current.is_some_and(|record| {
@@ -385,7 +385,7 @@ impl State {
         let policies = Arc::new(policies);
         let version = expected.saturating_add(1);
         let reply = OperationReply::Policies(version, policies.clone());
-        self.tables.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
+        self.operations.tables.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
         if changes_retention {
             self.update_tenant_retentions();
         }

@@ -3,7 +3,7 @@ use super::applicable_rules;
 use crate::{
     collections::OrdMap,
     command::retention::DAY_MS,
-    state::{State, operation_tables::PolicyRecord},
+    state::{State, operations::tables::PolicyRecord},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -31,7 +31,7 @@ impl State {
     /// Returns the current retention classes.
     #[must_use]
     pub fn classes(&self) -> RetentionClasses {
-        RetentionClasses(self.tables.policies.clone())
+        RetentionClasses(self.operations.tables.policies.clone())
     }
 }
 

@@ -2,7 +2,7 @@
 use super::Worker;
 use crate::state::{
     digest::Digest,
-    jobs::{CallState, Entry, History},
+    jobs::records::{CallState, Entry, History},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{Reason, api::HistoryOutcome};

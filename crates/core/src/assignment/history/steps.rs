@@ -1,8 +1,8 @@
 //! Named steps: whether a call replays a result, continues under an earlier key, or starts under a new one.
 use super::Worker;
-use crate::state::{
-    job_reads::ToolView,
-    jobs::{CallState, Entry, History},
+use crate::state::jobs::{
+    reads::ToolView,
+    records::{CallState, Entry, History},
 };
 use alloc::{string::ToString, vec::Vec};
 use ringfence_protocol::{

@@ -8,7 +8,7 @@
 //! If that rejection is lost, the copy may still arrive, and meet other rows. A resend has the same lease, so it cannot fence
 //! that copy out. Each copy's grant therefore has a private scope, which a lookup with a fence of its own takes over.
 use super::Step;
-use crate::state::{State, gateway_calls::GuardRecord};
+use crate::state::{State, gateway::calls::GuardRecord};
 use alloc::{boxed::Box, vec::Vec};
 use core::iter::once;
 use ringfence_protocol::{
@@ -39,11 +39,11 @@ fn with_fields(command: &Json, of_guard: &Json) -> Json {
 
 impl State {
     fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
-        self.calls.get(id)?.guard.as_deref()
+        self.gateway.calls.get(id)?.guard.as_deref()
     }
 
     fn update_guard(&mut self, id: OperationId, change: impl FnOnce(&mut GuardRecord)) {
-        self.calls.update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
+        self.gateway.calls.update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
     }
 
     /// Records what a claim states about its route. A gateway that states nothing would not pass on the guard's answer.
@@ -97,7 +97,7 @@ impl State {
         let &GuardRecord { is_held, lookup_fence, fingerprint, .. } = self.guard_record(id)?;
         Some(GuardedAttempt {
             is_held,
-            attempts: self.calls.get(id)?.attempts.clone(),
+            attempts: self.gateway.calls.get(id)?.attempts.clone(),
             lookup_fence,
             fingerprint,
         })

@@ -27,7 +27,7 @@ use crate::{
     state::{
         ApplyContext, State,
         digest::{Digest, KeyId},
-        transparent_writes::{WriteProgress, WriteRecord},
+        gateway::transparent_writes::{WriteProgress, WriteRecord},
     },
 };
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
@@ -97,7 +97,7 @@ impl State {
     }
 
     pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
-        self.calls.get(id)?.write.as_deref()
+        self.gateway.calls.get(id)?.write.as_deref()
     }
 
     /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
@@ -107,7 +107,7 @@ impl State {
 
     fn update_write(&mut self, id: OperationId, change: impl FnOnce(&mut WriteRecord)) {
         if self.write_record(id).is_some() {
-            self.calls.update(id, |call| call.write.as_deref_mut().map_or((), change));
+            self.gateway.calls.update(id, |call| call.write.as_deref_mut().map_or((), change));
         }
     }
 
@@ -131,7 +131,7 @@ impl State {
             .as_ref()
             .is_err_and(|refusal| NotSent::Rejected(refusal).cancel_reason() == CancelReason::StaleRead)
         {
-            let claimed = operation.and_then(|id| self.tables.operation(id)).cloned();
+            let claimed = operation.and_then(|id| self.operations.tables.operation(id)).cloned();
             self.note_stale_write(
                 run,
                 claimed.as_ref().map_or(&write.claim.key, |it| &it.key),
@@ -139,7 +139,7 @@ impl State {
             );
         }
         if let (Err(refusal), Some(id)) = (&result, operation)
-            && self.tables.operation(id).is_some_and(|operation| operation.tenant == *tenant)
+            && self.operations.tables.operation(id).is_some_and(|operation| operation.tenant == *tenant)
             && self.write_record(id).is_some_and(|record| {
                 (record.run, record.request) == (run, write.request) && write.step >= record.next_step
             })
@@ -279,7 +279,7 @@ impl State {
         let (write, operation) = (step.write, self.operation_of(&step.context.subject, id).map(Arc::clone)?);
         let record = self.write_record(id);
         let is_own = record.is_some_and(|record| (record.run, record.request) == (step.run, write.request));
-        let attempts = self.calls.get(id).map_or(&[][..], |call| &call.attempts);
+        let attempts = self.gateway.calls.get(id).map_or(&[][..], |call| &call.attempts);
         if write.withdrawal.is_some() && attempts.contains(&write.attempt) {
             let report = GatewayReport {
                 operation: id,
@@ -342,11 +342,14 @@ impl State {
             has_key: write.has_key,
             identity: Digest::of(&write.identity),
             rules: write.rules.clone(),
-            basis: operation.resources().map(|resource| self.run_histories.basis(run, resource)).collect(),
+            basis: operation
+                .resources()
+                .map(|resource| self.gateway.run_histories.basis(run, resource))
+                .collect(),
             progress: self.write_record(id).map_or_else(WriteProgress::default, |earlier| earlier.progress),
         };
         self.expect_retry(operation, &record, write.check.as_ref().and_then(|rules| rules.undone_by.clone()));
-        self.calls.update(id, |call| call.write = Some(Box::new(record)));
+        self.gateway.calls.update(id, |call| call.write = Some(Box::new(record)));
         if self.checks_objects() {
             self.capture_bases(step, operation);
         }
@@ -430,7 +433,9 @@ impl State {
     fn abandon_write(&mut self, id: OperationId, why: NotSent<'_>, apply: &mut ApplyContext) {
         self.leave_write_queue(id, apply);
         let has_key = self.write_record(id).is_none_or(|record| record.has_key);
-        let Some(operation) = self.tables.operation(id).filter(|operation| operation.has_not_begun()) else {
+        let Some(operation) =
+            self.operations.tables.operation(id).filter(|operation| operation.has_not_begun())
+        else {
             return;
         };
         let mut operation = operation.as_ref().clone();
@@ -444,7 +449,7 @@ impl State {
             NotSent::Withdrawn(text) => operation.set_detail(Some(Reason::shortened(text.as_str()))),
         }
         if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {
-            return self.tables.put(operation);
+            return self.operations.tables.put(operation);
         }
         self.supersede_approval_of(&operation, None, apply);
         operation.state = OperationState::Canceled;

@@ -3,7 +3,11 @@
 //! None of this applies to a create, whose `overwrites` is never set.
 use crate::{
     gateway::ordering::is_at_or_above,
-    state::{State, digest::Digest, object_state::StoredState, run_history::Undelivered},
+    state::{
+        State,
+        digest::Digest,
+        gateway::{object_state::StoredState, run_history::Undelivered},
+    },
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -16,12 +20,14 @@ impl State {
     /// Whether a write may yet take effect. Below feature level 10, a settled one counts too.
     pub(super) fn is_open_write(&self, id: OperationId) -> bool {
         self.is_gateway_call(id)
-            && !(self.checks_objects() && self.tables.operation(id).is_some_and(|it| it.is_settled))
+            && !(self.checks_objects()
+                && self.operations.tables.operation(id).is_some_and(|it| it.is_settled))
     }
 
     /// Returns the run's undelivered updates that are no longer open, each with the resource that it changed.
     fn finished_updates(&self, run: RunId) -> impl Iterator<Item = (Digest, &Undelivered, &ResourceId)> {
-        let entries = self.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
+        let entries =
+            self.gateway.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
         entries
             .filter_map(|(identity, earlier)| Some((*identity, earlier, earlier.overwrites.as_ref()?)))
             .filter(|(_, earlier, _)| !self.is_open_write(earlier.operation))
@@ -47,6 +53,7 @@ impl State {
         self.end_replays(run, |state, earlier, updated| {
             // A request that was sent in parallel shows nothing about what the client means by its retry.
             let is_parallel = state
+                .operations
                 .tables
                 .operation(earlier.operation)
                 .is_some_and(|it| it.ended_at > Some(later.created_at));
@@ -57,10 +64,11 @@ impl State {
     fn was_followed(&self, tenant: &Tenant, earlier: &Undelivered, updated: &ResourceId) -> bool {
         // The pin of a settled write may never match again, so it could not be resent.
         let is_stuck = self
+            .operations
             .tables
             .operation(earlier.operation)
             .is_some_and(|it| it.is_settled && self.has_pinned_copy(it));
-        is_stuck || !self.versions.is_current(tenant, updated, earlier.ended_version)
+        is_stuck || !self.gateway.versions.is_current(tenant, updated, earlier.ended_version)
     }
 
     /// Whether a read of a resource could end a replay, as far as the changes of runs show.

@@ -5,7 +5,7 @@ use crate::{
     approval::GrantedApproval,
     limits,
     outcome::Refusal,
-    state::{ApplyContext, State, operation_tables::Decision},
+    state::{ApplyContext, State, operations::tables::Decision},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -30,15 +30,15 @@ impl State {
 
     /// Extends the approval of a write to its plan. The gateway has shown the whole plan as that write's view.
     pub(crate) fn approve_undo(&mut self, operation: &Operation, decision: &Decision) {
-        if let Some(plan) = self.calls.get(operation.id).and_then(|call| call.undo_plan)
+        if let Some(plan) = self.gateway.calls.get(operation.id).and_then(|call| call.undo_plan)
             && let Some(run) = operation.run.filter(|run| self.is_active_in(&operation.tenant, *run))
         {
-            self.approved_undos.insert(run, (plan, decision.clone()));
+            self.gateway.approved_undos.insert(run, (plan, decision.clone()));
         }
     }
 
     pub(super) fn undo_decision(&self, (tenant, run): (&Tenant, RunId), plan: u64) -> Option<&Decision> {
-        let (approved, decision) = self.approved_undos.get(&run)?;
+        let (approved, decision) = self.gateway.approved_undos.get(&run)?;
         (*approved == plan && self.has_valid_token(tenant, &decision.by)).then_some(decision)
     }
 
@@ -48,7 +48,7 @@ impl State {
         operation: &Operation,
         apply: &ApplyContext,
     ) -> Option<GrantedApproval> {
-        let plan = self.calls.get(operation.id)?.undo_plan?;
+        let plan = self.gateway.calls.get(operation.id)?.undo_plan?;
         Some(GrantedApproval {
             decision: self.undo_decision((&operation.tenant, operation.run?), plan)?.clone(),
             until_ms: self.log_ms.saturating_add(limits::PENDING_APPROVAL_MS),
@@ -57,10 +57,14 @@ impl State {
     }
 
     pub(super) fn void_undo_approvals(&mut self, tenant: &Tenant) {
-        let runs =
-            self.approved_undos.iter().map(|(run, _)| *run).filter(|run| self.is_active_in(tenant, *run));
+        let runs = self
+            .gateway
+            .approved_undos
+            .iter()
+            .map(|(run, _)| *run)
+            .filter(|run| self.is_active_in(tenant, *run));
         for run in Vec::from_iter(runs) {
-            self.approved_undos.remove(&run);
+            self.gateway.approved_undos.remove(&run);
         }
     }
 }

@@ -2,11 +2,13 @@
 use super::Owner;
 use crate::state::{
     State,
-    bases::{Basis, RunBases},
-    change_log::ChangeRecord,
-    object_state::StoredState,
-    run_history::LegacyBasis,
-    versions::ancestors,
+    gateway::{
+        bases::{Basis, RunBases},
+        change_log::ChangeRecord,
+        object_state::StoredState,
+        run_history::LegacyBasis,
+        versions::ancestors,
+    },
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -41,8 +43,10 @@ pub(super) fn first_listing<'a>(bases: &'a RunBases, resource: &ResourceId) -> O
 impl State {
     /// Returns the bases against which a write is checked. Only MCP tools can have more than one.
     pub(super) fn bases_of(&self, run: RunId, resource: &ResourceId, rules: &CheckRules) -> Vec<Basis> {
-        let Some(bases) = self.bases.of(run) else {
-            return basis_of_legacy_read(self.run_histories.basis(run, resource)).into_iter().collect();
+        let Some(bases) = self.gateway.bases.of(run) else {
+            return basis_of_legacy_read(self.gateway.run_histories.basis(run, resource))
+                .into_iter()
+                .collect();
         };
 
         // The rules can name the MCP tools whose reads count.
@@ -106,7 +110,7 @@ impl State {
             });
         }
 
-        if let Some(legacy) = basis_of_legacy_read(self.run_histories.basis(run, resource)) {
+        if let Some(legacy) = basis_of_legacy_read(self.gateway.run_histories.basis(run, resource)) {
             return Some(legacy);
         }
 
@@ -129,8 +133,11 @@ impl State {
         extent: Extent,
         version: u64,
     ) -> Vec<ChangeRecord> {
-        let mut changes =
-            self.change_logs.get(owner.0).map_or_else(Vec::new, |log| log.since(resource, extent, version));
+        let mut changes = self
+            .gateway
+            .change_logs
+            .get(owner.0)
+            .map_or_else(Vec::new, |log| log.since(resource, extent, version));
         self.attribute_job_changes(owner.1, &mut changes);
         changes
     }

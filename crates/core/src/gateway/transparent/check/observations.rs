@@ -5,10 +5,12 @@ use crate::{
     outcome::{Refusal, Success},
     state::{
         State,
-        bases::{Basis, BasisKey, RunBases},
         digest::Digest,
-        object_state::{FieldKey, StoredState},
-        read_positions::Positions,
+        gateway::{
+            bases::{Basis, BasisKey, RunBases},
+            object_state::{FieldKey, StoredState},
+            read_positions::Positions,
+        },
     },
 };
 use alloc::{format, vec::Vec};
@@ -79,14 +81,18 @@ fn rejected_commits(bases: &RunBases, advertised: &StoredState) -> StoredState {
 impl State {
     /// Returns the version of a read that begins now. From then on, the tenant's direct operations are recorded too.
     pub(crate) fn sample_version(&mut self, tenant: &Tenant) -> u64 {
-        self.change_logs.get_or_default(tenant);
-        self.changes.sample()
+        self.gateway.change_logs.get_or_default(tenant);
+        self.gateway.changes.sample()
     }
 
     /// Tells the gateway which result of a read it need not report.
     pub(crate) fn sample_basis(&self, tenant: &Tenant, run: RunId, resource: &ResourceId) -> CheckStatus {
         let ends_replay = self.may_end_replay(tenant, run, resource);
-        let own = self.bases.of(run).and_then(|it| it.get(&BasisKey::Object(resource.as_str().into(), None)));
+        let own = self
+            .gateway
+            .bases
+            .of(run)
+            .and_then(|it| it.get(&BasisKey::Object(resource.as_str().into(), None)));
 
         // Another read adds nothing only if the run has read the object, and there is nothing for it to clear.
         let has_windows = self.job_of(run).is_some_and(|(_, history)| history.reads.has_windows);
@@ -124,20 +130,22 @@ impl State {
         let Observation { resource, kind, state, tool, groups, covers_parts, is_shown } = observation;
         let run = owner.1;
         let tool = tool.as_deref().map(Into::into);
-        let mut new =
-            Basis { tool: tool.clone(), ..Basis::at(version, state.into(), self.bases.next_serial(run)) };
+        let mut new = Basis {
+            tool: tool.clone(),
+            ..Basis::at(version, state.into(), self.gateway.bases.next_serial(run))
+        };
 
         if matches!(kind, ReadKind::Unchecked | ReadKind::UncheckedProbe) {
             return;
         }
-        let Some(bases) = self.bases.of(run) else { return };
+        let Some(bases) = self.gateway.bases.of(run) else { return };
 
         // A listing is a probe, so a second one advances nothing.
         if let ReadKind::Listing { prefix, is_shallow } = kind {
             let key = BasisKey::Listing(format!("{resource}/{prefix}").into(), *is_shallow);
             self.drop_inherited_probes(owner, &key);
-            if self.bases.of(run).is_some_and(|bases| bases.get(&key).is_none()) {
-                self.bases.put(owner, key, Basis { is_informed: true, ..new });
+            if self.gateway.bases.of(run).is_some_and(|bases| bases.get(&key).is_none()) {
+                self.gateway.bases.put(owner, key, Basis { is_informed: true, ..new });
             }
             return;
         }
@@ -162,7 +170,7 @@ impl State {
             basis_after_probe(old, new, kind)
         };
         if found.as_ref() != Some(&basis) {
-            self.bases.put(owner, key, basis);
+            self.gateway.bases.put(owner, key, basis);
         }
     }
 
@@ -180,18 +188,22 @@ impl State {
 
         // An object's own record takes precedence over an acceptance, so those in the scope are removed.
         let below = format!("{}/", scope.resource());
-        let records = self.bases.of(run).into_iter().flat_map(|bases| bases.iter()).map(|(key, _)| key);
+        let records =
+            self.gateway.bases.of(run).into_iter().flat_map(|bases| bases.iter()).map(|(key, _)| key);
         let is_covered = |key: &&BasisKey| {
             (matches!(key, BasisKey::Object(..)) && key.path() == scope.resource())
                 || (scope.is_subtree() && key.path().starts_with(&below))
         };
         for key in records.filter(is_covered).cloned().collect::<Vec<_>>() {
-            self.bases.remove(owner, &key);
+            self.gateway.bases.remove(owner, &key);
         }
 
-        let basis =
-            Basis::at(self.sample_version(owner.0), StoredState::Unknown, self.bases.next_serial(run));
-        self.bases.put(
+        let basis = Basis::at(
+            self.sample_version(owner.0),
+            StoredState::Unknown,
+            self.gateway.bases.next_serial(run),
+        );
+        self.gateway.bases.put(
             owner,
             BasisKey::Accepted(scope.as_str().into()),
             Basis { is_informed: true, ..basis },

@@ -2,7 +2,11 @@
 use super::{Owner, Step, objects_of};
 use crate::{
     level,
-    state::{State, bases::Basis, digest::Digest, object_state::StoredState, transparent_writes::Origin},
+    state::{
+        State,
+        digest::Digest,
+        gateway::{bases::Basis, object_state::StoredState, transparent_writes::Origin},
+    },
 };
 use ringfence_protocol::{
     OperationState, ResourceId, RunId, Tenant,
@@ -15,11 +19,11 @@ const MAX_OBJECTS_PER_RUN: usize = 10_000;
 
 impl State {
     fn origin(&self, run: RunId, object: &ResourceId) -> Option<&Origin> {
-        self.origins.get(&run)?.get(&Digest::of(object))
+        self.gateway.origins.get(&run)?.get(&Digest::of(object))
     }
 
     fn update_origin(&mut self, run: RunId, object: &ResourceId, change: impl FnOnce(&mut Origin)) {
-        let (all, key) = (self.origins.get_or_default(&run), Digest::of(object));
+        let (all, key) = (self.gateway.origins.get_or_default(&run), Digest::of(object));
         if all.len() < MAX_OBJECTS_PER_RUN || all.contains_key(&key) {
             change(all.get_or_default(&key));
         }
@@ -69,11 +73,11 @@ impl State {
         written: &WrittenObjects,
         adds_member: bool,
     ) {
-        let version = self.changes.sample();
+        let version = self.gateway.changes.sample();
         for object in objects_of(rules, operation.resources()) {
             let Some(origin) = self.origin(run, object) else { continue };
             if rules.kind == WriteKind::Delete {
-                self.origins.get_or_default(&run).remove(&Digest::of(object));
+                self.gateway.origins.get_or_default(&run).remove(&Digest::of(object));
             } else if origin.creating == Some(operation.id) && operation.state == OperationState::Succeeded {
                 self.update_origin(run, object, |origin| origin.created = Some(version));
             }
@@ -91,7 +95,7 @@ impl State {
     }
 
     fn is_untouched_by_others(&self, owner: Owner<'_>, object: &ResourceId, version: u64) -> bool {
-        !self.change_logs.get(owner.0).is_some_and(|log| log.has_gap(owner.1, version))
+        !self.gateway.change_logs.get(owner.0).is_some_and(|log| log.has_gap(owner.1, version))
             && self
                 .changes_since(owner, object, Extent::Nested, version)
                 .iter()
@@ -124,7 +128,8 @@ impl State {
 
     /// Follows a write that starts now. If it completes the move of an unseen change, the copy must be read before it is replaced.
     pub(in crate::gateway::transparent) fn track_copies(&mut self, step: &Step<'_>, operation: &Operation) {
-        let Some(rules) = step.write.check.as_ref().filter(|_| self.origins.contains_key(&step.run)) else {
+        let Some(rules) = step.write.check.as_ref().filter(|_| self.gateway.origins.contains_key(&step.run))
+        else {
             return;
         };
         let (owner, objects) = ((&operation.tenant, step.run), objects_of(rules, operation.resources()));
@@ -142,7 +147,7 @@ impl State {
                 for basis in
                     self.bases_of(step.run, &copy, rules).into_iter().filter(|basis| basis.is_written)
                 {
-                    self.bases.put_object(
+                    self.gateway.bases.put_object(
                         owner,
                         &copy,
                         Basis { state: StoredState::Version(!content), ..basis },

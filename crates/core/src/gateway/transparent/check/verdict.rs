@@ -4,8 +4,10 @@ use crate::{
     gateway::ordering::is_at_or_above,
     state::{
         State,
-        bases::Basis,
-        object_state::{FieldKey, StoredState},
+        gateway::{
+            bases::Basis,
+            object_state::{FieldKey, StoredState},
+        },
     },
 };
 use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
@@ -171,8 +173,11 @@ impl State {
             change.run_name = self.lessor.run(made.run).map(|run| run.name.clone());
 
             // If the other run wrote a parent or a child instead of the object, the description names that.
-            let written =
-                self.tables.operation(made.operation).filter(|it| it.resources().all(|own| own != resource));
+            let written = self
+                .operations
+                .tables
+                .operation(made.operation)
+                .filter(|it| it.resources().all(|own| own != resource));
             let is_related =
                 |own: &&ResourceId| is_at_or_above(own, resource) || is_at_or_above(resource, own);
             change.written = written.and_then(|operation| operation.resources().find(is_related)).cloned();
@@ -200,9 +205,13 @@ impl State {
         if is_push && let Some(found) = write.inspected(finding.position) {
             let commit = Basis {
                 is_rejected: true,
-                ..Basis::at(self.changes.sample(), (&found.state).into(), self.bases.next_serial(run))
+                ..Basis::at(
+                    self.gateway.changes.sample(),
+                    (&found.state).into(),
+                    self.gateway.bases.next_serial(run),
+                )
             };
-            self.bases.put_object(write.owner, write.object(finding.position), commit);
+            self.gateway.bases.put_object(write.owner, write.object(finding.position), commit);
         }
 
         let live =
@@ -214,6 +223,6 @@ impl State {
             None => return,
         };
         let rejected = Basis { is_rejected: true, follows_conflict: true, ..basis };
-        self.bases.put_object(write.owner, resource, rejected);
+        self.gateway.bases.put_object(write.owner, resource, rejected);
     }
 }

@@ -3,10 +3,11 @@
 //!
 //! [`Versions`](super::versions::Versions) also advance for writes that fail, and do not name the writer. A read is
 //! stale only after an effect of *another* run, so each entry keeps the latest changes of two different runs.
-use super::{digest::Digest, versions::ancestors};
+use super::versions::ancestors;
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
+    stored::digest::Digest,
 };
 use ringfence_protocol::{ResourceId, RunId, Tenant, refusal::Change};
 use serde::{Deserialize, Serialize};

@@ -1,18 +1,22 @@
 //! Credentials, and the idempotency keys that identify a caller's retries.
-use super::{
-    digest::{Digest, KeyId},
-    finished_keys::{FinishedKeys, FinishedLease},
-    records::{RecordedResult, RequestRecord, TokenRecord},
-    sessions::Sessions,
-};
+pub(crate) mod finished_keys;
+pub(crate) mod records;
+pub(crate) mod sessions;
+
 use crate::{
     collections::OrdMap,
     lessor::Lessor,
-    stored::tables::stored_tables,
+    stored::{
+        digest::{Digest, KeyId},
+        tables::stored_tables,
+    },
     time::{Deadlines, Timer},
 };
 use alloc::{collections::BTreeMap, format, string::String};
+use finished_keys::{FinishedKeys, FinishedLease};
+use records::{RecordedResult, RequestRecord, TokenRecord};
 use ringfence_protocol::{LeaseId, RunId, Tenant, TokenId, problem::EndReason};
+use sessions::Sessions;
 
 /// Tokens, sessions and idempotency keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

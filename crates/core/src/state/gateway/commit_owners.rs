@@ -1,6 +1,5 @@
 //! The agent that first pushed each of a tenant's latest commits.
-use super::digest::Digest;
-use crate::collections::OrdMap;
+use crate::{collections::OrdMap, stored::digest::Digest};
 use ringfence_protocol::OperationId;
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,11 @@
 //! Operation and approval tables and their secondary indexes.
-use super::{archive::Archive, digest::KeyId, records::Owner};
+use super::archive::Archive;
 pub(crate) use crate::stored::approval::{ApprovalRecord, ApprovalSubject, Decision, StaleResource};
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
     command::retention::Retention,
+    state::access::records::Owner,
+    stored::digest::KeyId,
 };
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::ops::Bound;

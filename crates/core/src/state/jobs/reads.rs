@@ -2,8 +2,10 @@
 //!
 //! A job's bases pass from run to run, so their serials rise through all attempts. A *mark* is such a serial. Setting
 //! one saves the reads since the last, which a later read of the same object would otherwise replace.
-use super::bases::{Basis, BasisKey, RunBases, bytes_of};
-use crate::collections::{OrdMap, OrdSet};
+use crate::{
+    collections::{OrdMap, OrdSet},
+    state::gateway::bases::{Basis, BasisKey, RunBases, bytes_of},
+};
 use alloc::{string::String, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
 

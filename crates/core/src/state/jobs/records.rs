@@ -1,8 +1,10 @@
 //! The attempts and histories of assigned jobs, from feature level 11.
-use super::{digest::Digest, job_reads::JobReads};
+use super::reads::JobReads;
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
     limits,
+    state::gateway::read_positions::PositionLog,
+    stored::digest::Digest,
 };
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -139,7 +141,7 @@ pub(crate) struct History {
     /// The number of writes that were done when the last attempt ended.
     pub(crate) applied_writes: u64,
     /// The positions of the job's reads through a gateway.
-    pub(crate) positions: super::read_positions::PositionLog,
+    pub(crate) positions: PositionLog,
     /// The calls that the job had not applied when it finished.
     pub(crate) unapplied: Option<Arc<crate::command::assignment::Unapplied>>,
     /// The pool of the latest assignment, for as long as `options` is set.
@@ -267,7 +269,7 @@ pub(crate) struct JobRecord {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Jobs {
+pub(crate) struct JobRecords {
     /// By the latest assignment of each job.
     records: OrdMap<RunId, JobRecord>,
     /// The job and entry that follow each unfinished operation. A business key can give several the same one.
@@ -281,7 +283,7 @@ pub(crate) struct Jobs {
     pub(crate) unfinished_bytes_of: Tally<Tenant>,
 }
 
-impl Jobs {
+impl JobRecords {
     pub(crate) fn get(&self, id: RunId) -> Option<&JobRecord> {
         self.records.get(&id)
     }

@@ -1,6 +1,9 @@
 //! Attempts and deadlines of the gateway operations that have not finished.
 use super::transparent_writes::{CheckRecord, WriteRecord};
-use crate::collections::{OrdMap, OrdSet};
+use crate::{
+    collections::{OrdMap, OrdSet},
+    stored::digest::Digest,
+};
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{Fence, Fingerprint, OperationId, Scope, gateway::GuardedRoute, name::Version};
 use serde::{Deserialize, Serialize};
@@ -25,7 +28,7 @@ pub(crate) struct CallRecord {
     pub(crate) check: Option<Box<CheckRecord>>,
     pub(crate) reach: ringfence_protocol::gateway::WriteReach,
     /// The budgets against which its start was counted, and by how much.
-    pub(crate) charges: Vec<(super::digest::Digest, u32)>,
+    pub(crate) charges: Vec<(Digest, u32)>,
     /// The plan, if the write is part of an undo.
     pub(crate) undo_plan: Option<u64>,
     /// Set if the cluster supplies the write's read positions.
@@ -54,7 +57,7 @@ pub(crate) struct GuardRecord {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SentPositions {
-    pub(crate) upstream: super::digest::Digest,
+    pub(crate) upstream: Digest,
     pub(crate) header: alloc::string::String,
     /// Whether the header has only the writer ID.
     pub(crate) is_empty: bool,

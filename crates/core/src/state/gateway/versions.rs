@@ -2,10 +2,10 @@
 //!
 //! One counter numbers all changes, so a version never recurs. A resource's version is the last change at, above or
 //! below it. The oldest entries are evicted, and every resource is then assumed to have changed with them.
-use super::digest::Digest;
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
+    stored::digest::Digest,
 };
 use ringfence_protocol::{ResourceId, Tenant};
 use serde::{Deserialize, Serialize};

@@ -1,15 +1,15 @@
 //! Archive sequence numbers, retired keys, and the summaries of operations archived below feature level
 //! [`ARCHIVE`](crate::level::ARCHIVE).
-use super::{
-    digest::{Digest, KeyId},
-    operation_tables::OperationTables,
-};
+use super::tables::OperationTables;
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
     command::retention::Retention,
     limits,
     outcome::{Refusal, operation::OperationRefusal},
-    stored::archive_entry::OperationSummary,
+    stored::{
+        archive_entry::OperationSummary,
+        digest::{Digest, KeyId},
+    },
 };
 use alloc::{format, string::String};
 use core::ops::Range;

@@ -1,6 +1,5 @@
 //! The records of assignments. Each has the ID of the run that holds its write set between workers.
-use super::digest::Digest;
-use crate::collections::OrdMap;
+use crate::{collections::OrdMap, stored::digest::Digest};
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{LeaseId, OperationId, ResourceId, RunId};
 use serde::{Deserialize, Serialize};

@@ -3,13 +3,13 @@
 //! Each tenant has its own log and budget, so that its volume cannot make another tenant's reads doubtful.
 use super::{
     changes::Latest,
-    digest::Digest,
     object_state::{FieldKey, StoredState},
     versions::ancestors,
 };
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
+    stored::digest::Digest,
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{ResourceId, RunId, gateway::Extent, refusal::Change};

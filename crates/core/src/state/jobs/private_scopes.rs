@@ -3,10 +3,9 @@
 //! Two optimistic grants never conflict, so a guard could not tell that one attempt has replaced another. Each attempt
 //! therefore also holds an exclusive scope that only its job uses. A guard keeps the high-water mark of every scope for
 //! ever, so the scopes are numbered and pass from job to job.
-use super::digest::Digest;
 use crate::{
     collections::{OrdMap, OrdSet},
-    stored::text::PRIVATE_SCOPE_PREFIX,
+    stored::{digest::Digest, text::PRIVATE_SCOPE_PREFIX},
 };
 use alloc::format;
 use ringfence_protocol::{Mode, Scope, api::WriteSetEntry};

@@ -1,6 +1,8 @@
 //! The parts of jobs that stay in memory while their histories are archived, from feature level 12.
-use super::digest::Digest;
-use crate::collections::{OrdMap, OrdSet};
+use crate::{
+    collections::{OrdMap, OrdSet},
+    stored::digest::Digest,
+};
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{ApprovalId, OperationId, RunId, Tenant, api::HistoryOutcome};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! The reads, lost leases and undelivered responses of an active run, from which transparent mode protects it.
-use super::digest::Digest;
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
+    stored::digest::Digest,
 };
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{LeaseId, OperationId, ResourceId, RunId, Scope, problem::EndReason};

@@ -2,8 +2,7 @@
 //!
 //! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
 //! `crates/guard/schema/13_read_positions.sql` explains the header in which they travel.
-use super::digest::Digest;
-use crate::{collections::OrdMap, level};
+use crate::{collections::OrdMap, level, stored::digest::Digest};
 use alloc::{format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 

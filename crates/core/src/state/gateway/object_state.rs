@@ -1,5 +1,5 @@
 //! The stored form of an object's state, which has digests in place of names.
-use super::digest::Digest;
+use crate::stored::digest::Digest;
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::gateway::{MAX_COMMITS, ObjectState};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,10 @@
 //! The queue positions and holds of writes in transparent mode.
-use super::{bases::Basis, digest::Digest, operation_tables::Decision, run_history::LegacyBasis};
+use super::{bases::Basis, run_history::LegacyBasis};
 use crate::{
     collections::{OrdMap, OrdSet},
     lessor::index::wait_queue::Seq,
+    state::operations::tables::Decision,
+    stored::digest::Digest,
 };
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{

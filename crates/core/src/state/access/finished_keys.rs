@@ -2,9 +2,12 @@
 //!
 //! A busy cluster retains millions of them, and none changes again. They are kept in *generations*: sorted arrays that
 //! are immutable once full, shared with snapshots, and dropped whole when their last key has expired.
-use super::digest::KeyId;
-use crate::collections::OrdMap;
-use alloc::{collections::BTreeMap, sync::Arc, vec, vec::Vec};
+use crate::{collections::OrdMap, stored::digest::KeyId};
+use alloc::{
+    collections::BTreeMap,
+    sync::Arc,
+    vec::{self, Vec},
+};
 use ringfence_protocol::{LeaseId, Tenant, problem::EndReason};
 use serde::{Deserialize, Serialize};
 
@@ -204,7 +207,8 @@ impl FinishedKeys {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::digest::Digest, *};
+    use super::*;
+    use crate::stored::digest::Digest;
 
     fn key(number: u64) -> KeyId {
         KeyId::of_digest(Digest::of(&number))
