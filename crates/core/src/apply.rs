@@ -1,6 +1,8 @@
 //! Dispatch of commands: the only entry point that changes the state.
 use crate::{
-    command::{ClientRequest, Command, Genesis, Request, RequestKind, validation::check_range},
+    auth::{RequestContext, done, runs::RunRequest, tokens::TokenRequest},
+    command::{ClientRequest, Command, Genesis, LeaseRequest, Request, RequestKind, validation::check_range},
+    level, limits,
     outcome::{Outcome, Refusal, Reply, Success},
     state::{ApplyContext, State, empty_reply},
     stored::archive_entry::ArchiveLookup,
@@ -13,17 +15,20 @@ impl State {
     /// has no other effect, except that a rejected gateway write leaves its queue and records the reason.
     pub fn apply(&mut self, command: Command) -> Outcome {
         let mut apply = ApplyContext::at(command.wall);
+
+        // Signs of life count before time advances, so that a stalled leader does not drop waiters.
         if let Request::Attend(leases) = &command.request {
             self.keep_waiters_alive(leases, self.log_ms.max(command.log_ms));
         }
         if let Request::Presence(report) = &command.request {
             self.keep_reporter_alive(report.reporter, self.log_ms.max(command.log_ms));
         }
-        // Before time advances, because an expiry takes a fence.
+        // A skip comes first too, because an expiry takes a fence.
         if command.request == Request::SkipFences {
             self.skip_fences(command.wall);
         }
         self.advance(command.log_ms, &mut apply);
+
         let reply = match command.request {
             request if request.level() > self.level => self.expect_level(&request).map(|()| empty_reply()),
             Request::Tick
@@ -45,15 +50,19 @@ impl State {
             Request::Client(request) => self.serve_with_lookup(request, &mut apply),
             Request::Renewals(renewals) => {
                 let results = renewals.into_iter().map(|renewal| self.serve(renewal.request(), &mut apply));
-                Ok(crate::auth::done(Reply::Each(results.collect())))
+                Ok(done(Reply::Each(results.collect())))
             }
+            Request::RetireNode(node) => self.retire_node(node),
+            Request::RaiseLevel(level) => Ok(self.raise_level(level)),
+
+            // The features that are built on leases.
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
             Request::RenewArchivedJob(renewal) => self.renew_archived_job(*renewal),
             Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
-            Request::RetireNode(node) => self.retire_node(node),
-            Request::RaiseLevel(level) => Ok(self.raise_level(level)),
             Request::Retain(retention) => Ok(self.set_retention(retention)),
         };
+
+        // Scopes that the request has freed go to their waiters before any later request can take them.
         self.grant_waiters(&mut apply);
         Outcome { reply, events: apply.events, archived: apply.archived }
     }
@@ -66,6 +75,7 @@ impl State {
         Ok(empty_reply())
     }
 
+    /// Serves a request with the archive entries that the leader has read for it, because `apply` reads no disk.
     fn serve_with_lookup(
         &mut self,
         mut request: ClientRequest,
@@ -78,13 +88,14 @@ impl State {
     /// Checks a request's fields, some of whose limits depend on the feature level.
     fn validate(&self, operation: &RequestKind) -> Result<(), Refusal> {
         // Clients rely on this error to fall back to shorter waits, so it is the one that older nodes return.
-        if self.level < crate::level::QUEUE {
-            check_range("wait_ms", operation.wait_ms(), &(0..=crate::limits::MAX_POLL_MS))?;
+        if self.level < level::QUEUE {
+            check_range("wait_ms", operation.wait_ms(), &(0..=limits::MAX_POLL_MS))?;
         }
         operation.check()?;
         self.check_reserved_scopes(operation)
     }
 
+    /// Authenticates, authorizes and validates a client's request, and then executes it.
     fn serve(&mut self, request: ClientRequest, apply: &mut ApplyContext) -> Result<Success, Refusal> {
         if self.genesis.is_none() {
             return Err(Refusal::NotReady);
@@ -92,10 +103,11 @@ impl State {
         let subject = self.subject(&request.actor)?;
         subject.require_permission(request.operation.required_permission())?;
         self.validate(&request.operation)?;
-        let context = crate::auth::RequestContext::new(subject, apply.wall, request.key);
+        let context = RequestContext::new(subject, apply.wall, request.key);
+
         match request.operation {
             RequestKind::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
-                let spec = crate::auth::runs::RunRequest { id, name, labels, allow, authority, lifetime_ms };
+                let spec = RunRequest { id, name, labels, allow, authority, lifetime_ms };
                 self.create_run(&context, spec, apply)
             }
             RequestKind::EndRun { run, revoke, reason } => {
@@ -103,8 +115,7 @@ impl State {
             }
             RequestKind::ExtendRun { run, by_ms } => self.extend_run(&context, run, by_ms),
             RequestKind::Acquire { id, run, write_set, terms, attributes, break_glass } => {
-                let spec =
-                    crate::command::LeaseRequest { id, write_set: write_set.into(), terms, attributes };
+                let spec = LeaseRequest { id, write_set: write_set.into(), terms, attributes };
                 match break_glass {
                     None => self.acquire(&context, run, spec, apply),
                     Some(emergency) => self.break_glass(&context, run, spec, emergency, apply),
@@ -119,14 +130,16 @@ impl State {
                 self.revoke(&context, lease, fence, reason, apply)
             }
             RequestKind::CreateToken { id, tenant, role, name, secret_hash } => {
-                let spec = crate::auth::tokens::TokenRequest { id, tenant, role, name, secret_hash };
+                let spec = TokenRequest { id, tenant, role, name, secret_hash };
                 self.create_token(&context, spec)
             }
             RequestKind::RevokeToken { id } => self.revoke_token(&context, id, apply),
+            RequestKind::Session(session) => self.apply_session_request(&context, request.actor, *session),
+
+            // The features that are built on leases.
             RequestKind::Intent(intent) => self.apply_operation_request(&context, *intent, apply),
             RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
             RequestKind::Assignment(request) => self.apply_assignment_request(&context, *request, apply),
-            RequestKind::Session(session) => self.apply_session_request(&context, request.actor, *session),
             RequestKind::Receipt(receipt) => {
                 self.supersede_by_write(context.subject.tenant()?, &receipt, apply);
                 Ok(empty_reply())

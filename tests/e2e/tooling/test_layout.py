@@ -77,6 +77,22 @@ def test_imports_are_acyclic(crate, module, imported):
         pytest.fail("; ".join(f"{graph[b][a]} imports {a}" for a, b in pairwise(cycle)))
 
 
+CORE = REPOSITORY / "crates/core/src"
+
+
+def test_the_lessor_imports_no_feature_that_is_built_on_leases():
+    # Without `state`, it also cannot call a method that another module has added to `State`.
+    assert imports(CORE)["lessor"].keys() == {"collections", "command", "limits", "outcome", "stored", "time"}
+
+
+def test_the_lessor_names_no_feature_that_is_built_on_leases():
+    # `command`, `outcome` and `time` have the types of all features, so the imports alone do not show this.
+    feature = re.compile(r"(?i)job|assignment|approv|polic|gateway|ticket|settle")
+    sources = list((CORE / "lessor").rglob("*.rs"))
+    assert sources
+    assert [file for file in sources if feature.search(code(file))] == []
+
+
 GATEWAY = REPOSITORY / "crates/gateway/src"
 PROTOCOLS = {routes.parent.name for routes in GATEWAY.glob("protocols/*/routes.toml")}
 
