@@ -10,10 +10,7 @@ use crate::{
     permission::Permission,
     state::{State, access::sessions::SessionRecord, empty_reply},
 };
-use alloc::{
-    format,
-    vec::{self, Vec},
-};
+use alloc::{format, vec, vec::Vec};
 use ringfence_protocol::{Name, Principal, Role, Tenant, Timestamp, TokenId, api::Session};
 
 /// The order in which a session's roles are tried. Approvers and auditors see unredacted commands, and an admin

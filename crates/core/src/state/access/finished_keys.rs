@@ -3,11 +3,7 @@
 //! A busy cluster retains millions of them, and none changes again. They are kept in *generations*: sorted arrays that
 //! are immutable once full, shared with snapshots, and dropped whole when their last key has expired.
 use crate::{collections::OrdMap, stored::digest::KeyId};
-use alloc::{
-    collections::BTreeMap,
-    sync::Arc,
-    vec::{self, Vec},
-};
+use alloc::{collections::BTreeMap, sync::Arc, vec, vec::Vec};
 use ringfence_protocol::{LeaseId, Tenant, problem::EndReason};
 use serde::{Deserialize, Serialize};
 

@@ -68,7 +68,7 @@ impl BasisKey {
     }
 }
 
-pub(super) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
+pub(crate) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
     RECORD_BYTES + key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len()) + basis.state.bytes()
 }
 
