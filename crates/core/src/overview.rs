@@ -1,13 +1,13 @@
 //! Reads that give an overview of a tenant. People poll them, so their cost does not grow with the number of leases.
 use crate::{
     auth::Subject,
+    lessor::records::TenantRecord,
     outcome::Refusal,
     permission::Permission,
     read::start_after,
     state::{
         Now, State,
-        operation_tables::{ApprovalIndex, OperationIndex},
-        records::TenantRecord,
+        operations::tables::{ApprovalIndex, OperationIndex},
     },
 };
 use alloc::{
@@ -60,11 +60,14 @@ pub struct Backlog {
 impl State {
     /// Returns the backlog of each tenant that has operations or approvals.
     pub fn backlogs(&self) -> impl Iterator<Item = (&ringfence_protocol::Tenant, Backlog)> {
-        self.tables.bytes_of.keys().map(|tenant| {
-            let unknown =
-                self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        self.operations.tables.bytes_of.keys().map(|tenant| {
+            let unknown = self
+                .operations
+                .tables
+                .listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
             let pending = || {
-                self.tables
+                self.operations
+                    .tables
                     .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Pending), None)
                     .take(MAX_SUMMARY_COUNT)
             };
@@ -91,11 +94,13 @@ impl State {
     pub fn read_summary(&self, subject: &Subject) -> Result<TenantSummary, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let pending = ApprovalIndex::State(tenant.clone(), ApprovalState::Pending);
-        let pending = self.tables.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
+        let pending = self.operations.tables.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
         let (pending_approvals, newest_pending_approval) =
             pending.fold((0, None), |(count, _), (id, _)| (count + 1, Some(id)));
-        let unknown =
-            self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        let unknown = self
+            .operations
+            .tables
+            .listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
         let usage = record.map(|record| record.uses).unwrap_or_default();
         Ok(TenantSummary {
             pending_approvals,
@@ -146,7 +151,7 @@ impl State {
 
     fn leaf(&self, record: &TenantRecord, scope: &Scope, now: Now) -> ScopeEntry {
         let holders = || record.index.held().get(scope).into_iter().flat_map(|holders| holders.iter());
-        let mut queue: Vec<_> = record.lines.get(scope).into_iter().flat_map(|queue| queue.iter()).collect();
+        let mut queue: Vec<_> = record.queues.get(scope).into_iter().flat_map(|queue| queue.iter()).collect();
         queue.sort_unstable_by_key(|(seq, ..)| *seq);
         let waiters = (1..).zip(&queue).take(MAX_LISTED).map(|(position, (_, mode, entry))| Waiter {
             lease: entry.lease,
@@ -179,14 +184,18 @@ impl State {
     ) -> Result<Vec<QueuedLease>, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let own = usize::try_from(record.map_or(0, |record| record.uses.waiting)).unwrap_or(usize::MAX);
-        let waiters = self.waiters.range((start_after(after), Bound::Unbounded));
+        let waiters = self.lessor.waiters().range((start_after(after), Bound::Unbounded));
         let waiters =
             waiters.filter(|(_, waiter)| waiter.tenant == *tenant).take(own).filter(|(_, waiter)| {
                 scope.is_none_or(|scope| waiter.entries().any(|entry| entry.scope.overlaps(scope)))
             });
         let queued = waiters.take(limit).filter_map(|(id, waiter)| {
-            let mut all = self.all_blockers_of(waiter.as_request());
-            let blockers = all.by_ref().take(MAX_BLOCKERS).filter_map(|one| self.conflict(one)).collect();
+            let mut all = self.lessor.all_blockers_of(waiter.as_request());
+            let blockers = all
+                .by_ref()
+                .take(MAX_BLOCKERS)
+                .filter_map(|one| self.lessor.conflict(one, self.log_ms))
+                .collect();
             Some(QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some()))
         });
         Ok(queued.collect())
@@ -197,7 +206,7 @@ impl State {
 fn scopes_from<'a>(record: &'a TenantRecord, from: &str) -> impl Iterator<Item = &'a Scope> + use<'a> {
     let range = (Bound::Included(from), Bound::Unbounded);
     let mut held = record.index.held().nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
-    let mut awaited = record.lines.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
+    let mut awaited = record.queues.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
     from_fn(move || {
         let next = *held.peek().into_iter().chain(awaited.peek()).min()?;
         held.next_if_eq(&next);
@@ -209,7 +218,7 @@ fn scopes_from<'a>(record: &'a TenantRecord, from: &str) -> impl Iterator<Item =
 fn group(record: &TenantRecord, path: String) -> ScopeEntry {
     let parent = path.trim_end_matches('/');
     let holders = record.index.held().below(parent).flat_map(|(_, holders)| holders.iter());
-    let waiters = record.lines.below(parent).flat_map(|(_, queue)| queue.iter());
+    let waiters = record.queues.below(parent).flat_map(|(_, queue)| queue.iter());
     let (held, waiting) = (holders.take(MAX_SCOPE_COUNT).count(), waiters.take(MAX_SCOPE_COUNT).count());
     let (held, waiting) = (held as u64, waiting as u64);
     ScopeEntry { path, group: true, held, waiting, holders: Vec::new(), waiters: Vec::new() }

@@ -7,14 +7,11 @@
 use crate::{
     auth::RequestContext,
     command::LeaseRequest,
+    lessor::records::TenantUsage,
     limits,
     outcome::Refusal,
     permission::Permission,
-    state::{
-        State,
-        digest::KeyId,
-        records::{RequestRecord, TenantRecord, TenantUsage},
-    },
+    state::{State, access::records::RequestRecord, digest::KeyId},
 };
 use ringfence_protocol::{Tenant, refusal::Limit};
 
@@ -48,33 +45,34 @@ impl State {
     /// Returns the name, size and limit of each table that rejects requests when it is full.
     #[must_use]
     pub fn table_usage(&self) -> [(&'static str, u64, u64); 10] {
-        let archived = if self.level < crate::level::ARCHIVE { self.tables.archive.len() } else { 0 };
+        let archived =
+            if self.level < crate::level::ARCHIVE { self.operations.tables.archive.len() } else { 0 };
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
-            ("leases", self.live_leases, limits::MAX_LIVE_LEASES),
-            ("lease_entries", self.live_entries, limits::MAX_LIVE_ENTRIES),
-            ("operation_bytes", self.tables.bytes, limits::MAX_OPERATION_BYTES),
-            ("job_history_bytes", self.jobs.unfinished_bytes, limits::MAX_HISTORY_BYTES),
-            counted("paused_and_stuck_jobs", self.job_index.kept_len(), limits::MAX_KEPT_JOBS),
-            counted("waiters", self.waiters.len(), limits::MAX_WAITERS),
-            counted("idempotency_keys", self.key_count(), limits::MAX_REQUEST_RECORDS),
-            counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),
+            ("leases", self.lessor.live_leases(), limits::MAX_LIVE_LEASES),
+            ("lease_entries", self.lessor.live_entries(), limits::MAX_LIVE_ENTRIES),
+            ("operation_bytes", self.operations.tables.bytes, limits::MAX_OPERATION_BYTES),
+            ("job_history_bytes", self.jobs.records.unfinished_bytes, limits::MAX_HISTORY_BYTES),
+            counted("paused_and_stuck_jobs", self.jobs.index.kept_len(), limits::MAX_KEPT_JOBS),
+            counted("waiters", self.lessor.waiters().len(), limits::MAX_WAITERS),
+            counted("idempotency_keys", self.access.key_count(), limits::MAX_REQUEST_RECORDS),
+            counted("operations", self.operations.tables.operations.len(), limits::MAX_OPERATIONS),
             counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
-            counted("approvals", self.tables.approvals.len(), limits::MAX_APPROVALS),
+            counted("approvals", self.operations.tables.approvals.len(), limits::MAX_APPROVALS),
         ]
     }
 
     fn usage(&self, tenant: &Tenant) -> TenantUsage {
-        self.tenants.get(tenant).map(|record| record.uses).unwrap_or_default()
+        self.lessor.tenant(tenant).map(|record| record.uses).unwrap_or_default()
     }
 
     /// Checks the tenant's lease quotas. Break-glass requests skip this check.
     pub(crate) fn check_lease_quota(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
         let leases = SharedCapacity {
             bound: limits::MAX_LIVE_LEASES,
-            used: self.live_leases + self.waiters.len() as u64,
+            used: self.lessor.live_leases() + self.lessor.waiters().len() as u64,
         };
-        let entries = SharedCapacity { bound: limits::MAX_LIVE_ENTRIES, used: self.live_entries };
+        let entries = SharedCapacity { bound: limits::MAX_LIVE_ENTRIES, used: self.lessor.live_entries() };
         if leases.allows_any_tenant(1) && entries.allows_any_tenant(request.entry_count()) {
             return Ok(());
         }
@@ -91,7 +89,7 @@ impl State {
     /// Checks the tenant's waiter quota.
     pub(crate) fn check_waiter_quota(&self, tenant: &Tenant) -> Result<(), Refusal> {
         let (own, bound) = (self.usage(tenant).waiting, limits::MAX_WAITERS as u64);
-        if (SharedCapacity { bound, used: self.waiters.len() as u64 }).allows(own, 1) {
+        if (SharedCapacity { bound, used: self.lessor.waiters().len() as u64 }).allows(own, 1) {
             return Ok(());
         }
         Err(Limit::WaiterShare(bound, own).into())
@@ -100,8 +98,10 @@ impl State {
     /// Checks that there is capacity for another idempotency key. Callers with break-glass permission are
     /// exempt from the tenant's quota.
     pub(crate) fn check_key_capacity(&self, context: &RequestContext) -> Result<(), Refusal> {
-        let keys =
-            SharedCapacity { bound: limits::MAX_REQUEST_RECORDS as u64, used: self.key_count() as u64 };
+        let keys = SharedCapacity {
+            bound: limits::MAX_REQUEST_RECORDS as u64,
+            used: self.access.key_count() as u64,
+        };
         if keys.used >= keys.bound {
             return Err(Refusal::RequestRecordsFull);
         }
@@ -116,40 +116,20 @@ impl State {
         }
     }
 
-    /// Returns the number of retained idempotency keys, excluding those that identify operations.
-    pub(crate) const fn key_count(&self) -> usize {
-        self.keys.len() + self.finished_keys.len()
-    }
-
     /// Stores an idempotency record and updates the tenant's usage.
     pub(crate) fn put_key(&mut self, id: KeyId, record: RequestRecord) {
         let tenant = record.tenant.clone();
-        let is_new = self.keys.insert(id, record).is_none();
+        let is_new = self.access.insert_key(id, record);
         if let Some(tenant) = tenant.filter(|_| is_new) {
-            self.tenant(&tenant).uses.keys += 1;
+            self.lessor.count_key(&tenant);
         }
     }
 
     /// Removes an idempotency record and updates the tenant's usage.
     pub(crate) fn drop_key(&mut self, id: KeyId) {
-        let dropped = self.keys.remove(&id).and_then(|record| record.tenant);
-        if let Some(tenant) = dropped.and_then(|tenant| self.tenants.get_mut(&tenant)) {
-            tenant.uses.keys -= 1;
+        if let Some(tenant) = self.access.remove_key(id) {
+            self.lessor.discount_keys(&tenant, 1);
         }
-    }
-}
-
-impl TenantRecord {
-    /// Adds a held or waiting lease to the usage counters.
-    pub(crate) const fn count_lease(&mut self, entries: usize) {
-        self.uses.leases += 1;
-        self.uses.entries += entries as u64;
-    }
-
-    /// Subtracts a lease from the usage counters.
-    pub(crate) const fn discount_lease(&mut self, entries: usize) {
-        self.uses.leases -= 1;
-        self.uses.entries -= entries as u64;
     }
 }
 
@@ -177,8 +157,10 @@ mod tests {
         let mut state = State::default();
         let loud: Tenant = "loud".parse().unwrap();
         let max = u64::MAX / 2;
-        state.tenant(&loud).uses = TenantUsage { leases: max, entries: max, waiting: max, keys: max };
-        state.live_leases = limits::MAX_LIVE_LEASES / 10 * 9;
+        let tables = state.lessor.tables_mut();
+        tables.tenants.get_or_default(&loud).uses =
+            TenantUsage { leases: max, entries: max, waiting: max, keys: max };
+        *tables.live_leases = limits::MAX_LIVE_LEASES / 10 * 9;
         let ask = |tenant: &str, role| {
             let caller = Caller::Role(role);
             let (tenant, principal) = (tenant.parse().ok(), "orchestrator:one".parse().ok());

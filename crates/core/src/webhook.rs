@@ -28,14 +28,17 @@ impl State {
     #[must_use]
     pub fn approval_title(&self, approval: &Approval) -> Option<String> {
         // A later request for the same operation has replaced its summary.
-        let operation =
-            self.tables.operation(approval.operation_id?).filter(|it| it.approval == Some(approval.id))?;
+        let operation = self
+            .operations
+            .tables
+            .operation(approval.operation_id?)
+            .filter(|it| it.approval == Some(approval.id))?;
         Some(operation.summary.as_ref()?.content().title)
     }
 
     /// Returns a run's name without checking access.
     #[must_use]
     pub fn run_name(&self, id: RunId) -> Option<Reason> {
-        self.runs.get(&id).map(|run| run.name.clone())
+        self.lessor.run(id).map(|run| run.name.clone())
     }
 }

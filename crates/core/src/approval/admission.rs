@@ -2,13 +2,12 @@
 //!
 //! The decision is an ordinary approval of the action `admit` on `ringfence/runs/CREATOR`. The operation and its
 //! approval reuse the bits of the run's ID.
-use crate::stored::digest::Sha256;
 use crate::{
     level, limits,
     outcome::{Refusal, operation::OperationRefusal},
     policy::Requirements,
-    state::{ApplyContext, State, operation_tables::key_of},
-    stored::text,
+    state::{ApplyContext, State, operations::tables::key_of},
+    stored::{digest::Sha256, text},
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
@@ -94,7 +93,7 @@ impl State {
             holds: Vec::new(),
             by_default: ApprovalRule::None,
         };
-        self.tables.keys.insert(key_of(&operation), operation.id);
+        self.operations.tables.keys.insert(key_of(&operation), operation.id);
         self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);
     }
 
@@ -121,7 +120,7 @@ impl State {
         if state == OperationState::Queued {
             self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
             self.end_operation(operation, OperationState::Succeeded, None, apply);
-        } else if self.runs.get(&run).is_some_and(|run| run.state == RunState::Active) {
+        } else if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
             // The run stores the text, so it must not differ from what older members store.
             let reason = if self.level >= level::FIDELITY {
                 operation.detail
@@ -140,12 +139,15 @@ impl State {
     }
 
     fn awaits_admission(&self, run: RunId) -> bool {
-        self.runs.get(&run).is_some_and(|run| run.awaits_admission)
+        self.lessor.run(run).is_some_and(|run| run.awaits_admission)
     }
 
     fn take_admission(&mut self, run: RunId) -> Option<Operation> {
         self.awaits_admission(run).then_some(())?;
-        self.runs.get_mut(&run)?.awaits_admission = false;
-        self.tables.operation(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
+        self.lessor.admit_run(run);
+        self.operations
+            .tables
+            .operation(OperationId::from_bits(run.bits()))
+            .map(|operation| operation.as_ref().clone())
     }
 }

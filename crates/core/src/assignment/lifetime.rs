@@ -3,8 +3,9 @@
 //! While the reservation waits, the job's run lasts for the whole wait and the lifetime. The grant then subtracts the
 //! part of the wait that was not used. That keeps any extension, and needs no further field.
 use crate::{
+    lessor::records::WaiterRecord,
     level,
-    state::{State, assignments::Phase, records::WaiterRecord},
+    state::{State, jobs::assignments::Phase},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{LeaseId, RunId, Tenant};
@@ -12,26 +13,34 @@ use ringfence_protocol::{LeaseId, RunId, Tenant};
 impl State {
     /// Returns the waiting reservation of the assignment with this ID.
     fn waiting_reservation(&self, id: RunId) -> Option<&WaiterRecord> {
-        let Phase::Reserved(lease) = self.assignments.records.get(&id)?.phase else { return None };
-        self.waiters.get(&lease)
+        let Phase::Reserved(lease) = self.jobs.assignments.records.get(&id)?.phase else { return None };
+        self.lessor.waiter(lease)
     }
 
     /// Restores the time that a job has spent waiting for its admission.
     pub(super) fn restart_job_lifetime(&mut self, id: RunId, lifetime_ms: u64) {
-        if let Some(run) = self.runs.get(&id) {
-            self.set_run_deadline(id, run.deadline_ms.max(self.log_ms.saturating_add(lifetime_ms)));
+        if let Some(run) = self.lessor.run(id) {
+            self.lessor.set_run_deadline(
+                id,
+                run.deadline_ms.max(self.log_ms.saturating_add(lifetime_ms)),
+                &mut self.deadlines,
+            );
         }
     }
 
     /// Adds the longest wait of a job's reservation to its run, if the reservation waits.
     pub(super) fn defer_job_lifetime(&mut self, id: RunId) {
-        if let Some((waiter, run)) = self.waiting_reservation(id).zip(self.runs.get(&id)) {
-            self.set_run_deadline(id, run.deadline_ms.saturating_add(waiter.terms.wait_ms));
+        if let Some((waiter, run)) = self.waiting_reservation(id).zip(self.lessor.run(id)) {
+            self.lessor.set_run_deadline(
+                id,
+                run.deadline_ms.saturating_add(waiter.terms.wait_ms),
+                &mut self.deadlines,
+            );
         }
     }
 
     pub(crate) fn defer_lifetimes_of_waiting_jobs(&mut self) {
-        for id in self.waiters.values().map(|waiter| waiter.run).collect::<Vec<_>>() {
+        for id in self.lessor.waiters().values().map(|waiter| waiter.run).collect::<Vec<_>>() {
             self.defer_job_lifetime(id);
         }
     }
@@ -44,26 +53,33 @@ impl State {
     /// Starts the lifetime of the job whose reservation is being granted. Does nothing for any other waiter.
     pub(crate) fn start_job_lifetime(&mut self, lease: LeaseId, waiter: &WaiterRecord) {
         let is_reservation = self
+            .jobs
             .assignments
             .records
             .get(&waiter.run)
             .is_some_and(|record| record.phase == Phase::Reserved(lease));
         if self.level >= level::QUEUE
             && is_reservation
-            && let Some(run) = self.runs.get(&waiter.run)
+            && let Some(run) = self.lessor.run(waiter.run)
         {
             let unused_ms = waiter.wait_until_ms.saturating_sub(self.log_ms);
-            self.set_run_deadline(waiter.run, run.deadline_ms.saturating_sub(unused_ms));
+            self.lessor.set_run_deadline(
+                waiter.run,
+                run.deadline_ms.saturating_sub(unused_ms),
+                &mut self.deadlines,
+            );
         }
     }
 
     /// Returns the run that a request to extend `id` acts on, and the run of its worker if that is a job's.
     pub(crate) fn runs_to_extend(&self, tenant: &Tenant, id: RunId) -> (RunId, Option<RunId>) {
         let worker_of = |job: RunId| {
-            let Phase::Taken { run, .. } = self.assignments.records.get(&job)?.phase else { return None };
+            let Phase::Taken { run, .. } = self.jobs.assignments.records.get(&job)?.phase else {
+                return None;
+            };
             Some(run)
         };
-        let job = self.assignments.of_run(id).filter(|job| worker_of(*job) == Some(id));
+        let job = self.jobs.assignments.of_run(id).filter(|job| worker_of(*job) == Some(id));
         let run = job.unwrap_or_else(|| self.latest_id(tenant, id));
         (run, worker_of(run))
     }

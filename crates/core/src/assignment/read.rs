@@ -5,9 +5,11 @@ use crate::{
     permission::Permission,
     state::{
         State,
-        assignments::Phase,
-        jobs::{Entry, History},
-        private_scopes::requested_entries,
+        jobs::{
+            assignments::Phase,
+            private_scopes::requested_entries,
+            records::{Entry, History},
+        },
     },
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -43,16 +45,16 @@ impl State {
     /// Counts the jobs of all tenants.
     #[must_use]
     pub fn job_counts(&self) -> JobCounts {
-        let index = &self.job_index;
+        let index = &self.jobs.index;
         let mut counts = JobCounts {
             paused: index.paused.len() as u64,
             stuck: index.stuck.len() as u64,
             ..JobCounts::default()
         };
-        for record in index.open.iter().filter_map(|id| self.assignments.records.get(id)) {
+        for record in index.open.iter().filter_map(|id| self.jobs.assignments.records.get(id)) {
             match record.phase {
                 Phase::Taken { .. } => counts.taken += 1,
-                Phase::Reserved(lease) if !self.waiters.contains_key(&lease) => counts.reserved += 1,
+                Phase::Reserved(lease) if !self.lessor.is_waiting(lease) => counts.reserved += 1,
                 Phase::Reserved(_) | Phase::Created => counts.waiting += 1,
                 Phase::Finished { .. } | Phase::Paused { .. } => {}
             }
@@ -64,15 +66,15 @@ impl State {
     #[must_use]
     pub fn indexed_jobs(&self, tenant: &Tenant, filter: JobFilter) -> Option<Vec<RunId>> {
         let set = match filter {
-            JobFilter::Paused | JobFilter::Ready => &self.job_index.paused,
-            JobFilter::Stuck => &self.job_index.stuck,
+            JobFilter::Paused | JobFilter::Ready => &self.jobs.index.paused,
+            JobFilter::Stuck => &self.jobs.index.stuck,
             JobFilter::State(JobState::Waiting | JobState::Reserved | JobState::Taken) => {
                 return Some(Vec::new());
             }
             JobFilter::State(_) | _ => return None,
         };
         let may_match = |id: &RunId| filter != JobFilter::Ready || self.is_ready(tenant, *id);
-        Some(set.of(tenant).filter(|id| !self.runs.contains_key(id) && may_match(id)).collect())
+        Some(set.of(tenant).filter(|id| !self.lessor.runs().contains_key(id) && may_match(id)).collect())
     }
 
     /// Returns an assignment with its history.
@@ -85,14 +87,14 @@ impl State {
         let (requested, id) = (id, self.latest_id(tenant, id));
         let mut job = self.job_view(tenant, id).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         // Programs find the latest ID in `continued_by`, for as long as the earlier assignment has its own record.
-        if requested != id && self.runs.contains_key(&requested) {
+        if requested != id && self.lessor.runs().contains_key(&requested) {
             (job.id, job.continued_by) = (requested, Some(id));
         }
 
         // A run can be confined to other resources than those of this job.
-        let is_other_run = subject.run.is_some_and(|run| self.assignments.of_run(run) != Some(id));
+        let is_other_run = subject.run.is_some_and(|run| self.jobs.assignments.of_run(run) != Some(id));
         job.may_be_incomplete |= is_other_run;
-        if let Some(history) = self.jobs.history(id).filter(|_| !is_other_run) {
+        if let Some(history) = self.jobs.records.history(id).filter(|_| !is_other_run) {
             let view = |entry: &Entry| {
                 let mut view = history.view(entry, self.log_ms);
                 view.approval_operation = entry.approval_operation;
@@ -130,7 +132,7 @@ impl State {
         limit: usize,
     ) -> Result<Vec<AssignedJob>, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        let records = &self.assignments.records;
+        let records = &self.jobs.assignments.records;
         let ids: Box<dyn Iterator<Item = RunId>> = if query.newest_first {
             Box::new(records.iter_backwards().map(|(id, _)| *id).filter(|id| after.is_none_or(|it| *id < it)))
         } else {
@@ -138,16 +140,16 @@ impl State {
         };
 
         let is_wanted = |&id: &RunId| {
-            query.job.as_ref().is_none_or(|name| self.runs.get(&id).is_some_and(|run| run.name == *name))
+            query.job.as_ref().is_none_or(|name| self.lessor.run(id).is_some_and(|run| run.name == *name))
                 && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter))
-                && self.assignments.of_run(id) == Some(id)
+                && self.jobs.assignments.of_run(id) == Some(id)
         };
         Ok(ids.filter(is_wanted).filter_map(|id| self.job_view(tenant, id)).take(limit).collect())
     }
 
     fn passes_filter(&self, tenant: &Tenant, id: RunId, filter: JobFilter) -> bool {
         if filter == JobFilter::Stuck {
-            self.jobs.history(id).is_some_and(History::is_stuck)
+            self.jobs.records.history(id).is_some_and(History::is_stuck)
         } else if filter == JobFilter::Ready {
             self.is_ready(tenant, id)
         } else if self.is_paused(id) {
@@ -160,7 +162,7 @@ impl State {
     pub(super) fn job_state(&self, tenant: &Tenant, id: RunId) -> Option<JobState> {
         Some(match self.open_assignment(tenant, id).map(|record| record.phase) {
             Ok(Phase::Taken { .. }) => JobState::Taken,
-            Ok(Phase::Reserved(lease)) if self.leases.contains_key(&lease) => JobState::Reserved,
+            Ok(Phase::Reserved(lease)) if self.lessor.leases().contains_key(&lease) => JobState::Reserved,
             Ok(_) => JobState::Waiting,
             Err(AssignmentRefusal::Finished) => JobState::Finished,
             Err(AssignmentRefusal::Canceled) => JobState::Canceled,
@@ -172,25 +174,27 @@ impl State {
     pub(super) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
         let state = self.job_state(tenant, id)?;
         let mut job = AssignedJob::new(self.run_view(id, self.log_ms)?, state);
-        job.continued_by = self.assignments.of_run(id).filter(|latest| *latest != id);
+        job.continued_by = self.jobs.assignments.of_run(id).filter(|latest| *latest != id);
         job.is_paused = self.is_paused(id);
-        job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
-        job.idle_attempts = self.jobs.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
-        let unapplied = self.jobs.history(id).and_then(|history| history.unapplied.as_ref());
+        job.attention = self.jobs.records.history(id).and_then(|history| history.attention.clone());
+        job.idle_attempts =
+            self.jobs.records.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
+        let unapplied = self.jobs.records.history(id).and_then(|history| history.unapplied.as_ref());
         job.unapplied_count = unapplied.map(|it| it.count).filter(|count| *count > 0);
-        job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();
-        job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
+        job.strict = self.jobs.records.history(job.continued_by.unwrap_or(id)).is_some();
+        job.may_be_incomplete = self.jobs.records.history(id).is_some_and(|it| it.incomplete_since.is_some());
 
-        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = self.assignments.records.get(&id)?.phase
-            && let Some(lease) = self.leases.get(&lease).filter(|lease| lease.is_held())
+        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } =
+            self.jobs.assignments.records.get(&id)?.phase
+            && let Some(lease) = self.lessor.lease(lease).filter(|lease| lease.is_held())
         {
             job.write_set = requested_entries(&lease.write_set).to_vec();
         }
 
-        job.attempts = self.jobs.get(id).map(|record| record.attempts.clone()).unwrap_or_default();
+        job.attempts = self.jobs.records.get(id).map(|record| record.attempts.clone()).unwrap_or_default();
         for attempt in &mut job.attempts {
             attempt.reason =
-                self.runs.get(&attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());
+                self.lessor.run(attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());
         }
         Some(self.with_readiness(tenant, job))
     }

@@ -21,12 +21,12 @@ impl State {
     pub fn identify(&self, actor: &Actor) -> Option<Identity> {
         match actor {
             Actor::Operator => None,
-            Actor::Token(id) => self.tokens.get(id).map(|token| Identity {
+            Actor::Token(id) => self.access.token(*id).map(|token| Identity {
                 tenant: token.tenant.clone(),
                 principal: token.principal(),
                 run: None,
             }),
-            Actor::Run(id) => self.runs.get(id).map(|run| Identity {
+            Actor::Run(id) => self.lessor.run(*id).map(|run| Identity {
                 tenant: run.tenant.clone(),
                 principal: run.created_by.clone(),
                 run: Some(*id),

@@ -8,7 +8,7 @@ use crate::{
     command::{
         ClientRequest, Denial, Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest,
     },
-    state::records::TokenRecord,
+    state::access::records::TokenRecord,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -195,21 +195,23 @@ const UNADMITTED_RUNS: u32 = 9;
 const RETENTIONS: u32 = 12;
 
 pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
-    let policies =
-        || state.tables.policies.iter().map(|(tenant, record)| (tenant.clone(), &*record.policies));
+    let policies = || {
+        state.operations.tables.policies.iter().map(|(tenant, record)| (tenant.clone(), &*record.policies))
+    };
     let at_start = policies().map(|(tenant, policies)| (tenant, at_start(policies)));
     fields.put(AT_START, &at_start.filter(|(_, rules)| !rules.is_empty()).collect::<Vec<_>>());
     let days = policies().filter_map(|(tenant, policies)| Some((tenant, policies.operation_retention_days?)));
     fields.put(RETENTIONS, &days.collect::<Vec<_>>());
-    let tokens = state.tokens.iter().filter(|(_, token)| token.role == TokenRole::Gateway);
+    let tokens = state.access.tokens().iter().filter(|(_, token)| token.role == TokenRole::Gateway);
     fields.put(GATEWAY_TOKENS, &tokens.map(|(id, _)| *id).collect::<Vec<_>>());
-    let runs = state.runs.iter().filter(|(_, run)| run.awaits_admission);
+    let runs = state.lessor.runs().iter().filter(|(_, run)| run.awaits_admission);
     fields.put(UNADMITTED_RUNS, &runs.map(|(id, _)| *id).collect::<Vec<_>>());
 }
 
 pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> postcard::Result<()> {
     fn policies<'a>(state: &'a mut State, tenant: &Tenant) -> postcard::Result<&'a mut Policies> {
         state
+            .operations
             .tables
             .policies
             .get_mut(tenant)
@@ -223,10 +225,12 @@ pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> 
         policies(state, &tenant)?.operation_retention_days = Some(days);
     }
     for id in fields.take::<Vec<TokenId>, postcard::Error>(GATEWAY_TOKENS)? {
-        state.tokens.get_mut(&id).ok_or_else(dangling::<postcard::Error>)?.role = TokenRole::Gateway;
+        let token = state.access.tables_mut().tokens.get_mut(&id);
+        token.ok_or_else(dangling::<postcard::Error>)?.role = TokenRole::Gateway;
     }
     for id in fields.take::<Vec<RunId>, postcard::Error>(UNADMITTED_RUNS)? {
-        state.runs.get_mut(&id).ok_or_else(dangling::<postcard::Error>)?.awaits_admission = true;
+        let run = state.lessor.tables_mut().runs.get_mut(&id);
+        run.ok_or_else(dangling::<postcard::Error>)?.awaits_admission = true;
     }
     Ok(())
 }

@@ -9,9 +9,10 @@ use crate::{
     outcome::Refusal,
     state::{
         State,
+        access::records::{RecordedResult, RequestRecord},
         digest::{Digest, KeyId},
-        records::{RecordedResult, RequestRecord, Timer},
     },
+    time::Timer,
 };
 use ringfence_protocol::{
     OperationId, OperationState,

@@ -6,7 +6,7 @@ use crate::{
         Refusal,
         operation::{ApprovalRefusal, OperationRefusal},
     },
-    state::{ApplyContext, State, operation_tables::ApprovalRecord},
+    state::{ApplyContext, State, operations::tables::ApprovalRecord},
     stored::text,
 };
 use alloc::{format, sync::Arc};
@@ -53,19 +53,20 @@ impl State {
             return reject("an earlier attempt may still take effect; resume or resolve the operation");
         }
         // Only the executor knows that it sent nothing. A restore ends its run, and may hide later attempts.
-        let is_active = self.runs.get(&executor.run).is_some_and(|run| run.state == RunState::Active);
+        let is_active = self.lessor.run(executor.run).is_some_and(|run| run.state == RunState::Active);
         if !(is_active && (context.subject.run.is_some() || executor.by_creator)) {
             return Err(Refusal::Forbidden(format!(
                 "only the active run that started {id} can requeue it; check the target, then resolve the \
                  operation with evidence"
             ).into()));
         }
-        let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
+        let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
         let is_overdue = approval.is_some_and(|record| record.until_ms <= self.log_ms);
         operation.result = None;
         operation.set_detail(None);
         self.return_to_queue(operation, apply);
-        let queued = self.tables.operation(id).filter(|operation| is_overdue && operation.has_not_begun());
+        let queued =
+            self.operations.tables.operation(id).filter(|operation| is_overdue && operation.has_not_begun());
         if let Some(operation) = queued.map(Arc::clone) {
             // The expiry of the approval would cancel the operation, and with it the key.
             self.require_reapproval(&operation, None, apply);
@@ -79,7 +80,7 @@ impl State {
         (operation.state, operation.executor, operation.started_at) = (OperationState::Queued, None, None);
         self.store_operation(operation, apply);
         if let Some(id) = approval
-            && let Some(record) = self.tables.approvals.get(&id)
+            && let Some(record) = self.operations.tables.approvals.get(&id)
         {
             let record = ApprovalRecord { state: ApprovalState::Approved, ..record.as_ref().clone() };
             self.store_approval(id, record, apply);
@@ -113,7 +114,7 @@ impl State {
         // The earlier attempt may never have arrived, so this one must satisfy the current policy.
         let requirements = self.requirements_of(&operation)?;
         if !requirements.needs_no_approval() {
-            let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
+            let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
             if !approval.is_some_and(|record| self.still_approves(record, requirements.approval))
                 || self.uses_other_runs_allowance(&operation, run)
             {
@@ -149,7 +150,7 @@ impl State {
             return reject("the operation is not queued; read it again and wait for its outcome");
         }
         self.check_lease_covers(context, lease, &operation)?;
-        let entries = self.leases.get(&lease).map_or(&[][..], |record| &record.write_set);
+        let entries = self.lessor.lease(lease).map_or(&[][..], |record| &record.write_set);
         let is_exclusive = |resource| {
             entries.iter().any(|entry| entry.mode == Mode::Exclusive && entry.scope.covers(resource))
         };

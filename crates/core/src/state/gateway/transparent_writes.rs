@@ -1,0 +1,120 @@
+//! The queue positions and holds of writes in transparent mode.
+use super::{bases::Basis, run_history::LegacyBasis};
+use crate::{
+    collections::{OrdMap, OrdSet},
+    lessor::index::wait_queue::Seq,
+    state::operations::tables::Decision,
+    stored::digest::Digest,
+};
+use alloc::{string::String, vec::Vec};
+use ringfence_protocol::{
+    Action, LeaseId, OperationId, Reason, ResourceId, RunId, Tenant, Timestamp,
+    gateway::{AttemptEffect, CheckRules, WriteEffect, WriteRules},
+};
+use serde::{Deserialize, Serialize};
+
+/// The latest client request for an unfinished operation, and what the cluster keeps for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WriteRecord {
+    pub(crate) run: RunId,
+    pub(crate) request: u64,
+    /// Steps of this request with a lower number are delayed copies.
+    pub(crate) next_step: u32,
+    pub(crate) has_key: bool,
+    pub(crate) identity: Digest,
+    pub(crate) rules: WriteRules,
+    /// The run's last read of each written resource when the request arrived. A later read did not inform it.
+    pub(crate) basis: Vec<LegacyBasis>,
+    pub(crate) progress: WriteProgress,
+}
+
+/// The input of the check for lost updates, for the request of a [`WriteRecord`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CheckRecord {
+    pub(crate) run: RunId,
+    pub(crate) rules: CheckRules,
+    /// The run's bases when the request arrived, each with the position of its object.
+    pub(crate) bases: Vec<(u16, Basis)>,
+    /// Its bases when it asked for approval.
+    pub(crate) first_bases: Vec<(u16, Basis)>,
+    /// The state to which every copy is bound.
+    pub(crate) pin: Option<String>,
+    /// Set while a report is applied.
+    pub(crate) effect: Option<AttemptEffect>,
+}
+
+/// The part of a [`WriteRecord`] that passes from one request to the next.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WriteProgress {
+    /// The automatic lease. It may be waiting, held or ended.
+    pub(crate) lease: Option<LeaseId>,
+    pub(crate) ticket: Option<LeaseId>,
+    /// The deadline of the latest attempt, until it is reported. The gateway may be sending for that long.
+    pub(crate) sending_until_ms: Option<u64>,
+    /// The counter of [`Versions`](super::versions::Versions) when the unknown outcome settled.
+    pub(crate) settled_version: Option<u64>,
+}
+
+impl WriteRecord {
+    pub(crate) fn creates(&self) -> bool {
+        self.rules.effect == WriteEffect::Create
+    }
+}
+
+/// The queue position of a blocked write. It has the ID of the automatic lease, if there is one, so that the
+/// keepalives of lease waiters cover it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    pub(crate) operation: OperationId,
+    pub(crate) seq: Seq,
+    pub(crate) until_ms: u64,
+}
+
+/// A copy of a write that may still land. The hold can outlast its operation, if a resend succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub(crate) tenant: Tenant,
+    /// The operation's own resource is the first.
+    pub(crate) resources: Vec<ResourceId>,
+    pub(crate) action: Action,
+    pub(crate) run: RunId,
+    pub(crate) identity: Digest,
+    pub(crate) requested_at: Timestamp,
+    /// The log time and wall time at which the copy has settled. Without them, a person must end the hold.
+    pub(crate) until: Option<(u64, Timestamp)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TransparentWrites {
+    pub(crate) tickets: OrdMap<LeaseId, Ticket>,
+    pub(crate) holds: OrdMap<OperationId, Hold>,
+    /// The keys of `holds`, by resource.
+    pub(crate) held: OrdSet<((Tenant, ResourceId), OperationId)>,
+}
+
+/// The latest lock on a resource, until it is released or another lease is granted there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LockRecord {
+    pub(crate) run: RunId,
+    pub(crate) name: Reason,
+    pub(crate) lease: LeaseId,
+    /// The TTL and the purpose with which the lease may be acquired again.
+    pub(crate) resumption: Option<(u64, Option<Reason>)>,
+    /// The action that an approver has permitted under the lock.
+    pub(crate) approval: Option<(Action, Decision)>,
+    /// The ID that the latest write which named the lock has, if it is new.
+    pub(crate) write: Option<OperationId>,
+}
+
+/// A run's part in the existence of an object. Versions are those of the change log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// Whether the last write of the object that the run has started is a successful copy.
+    pub(crate) is_copy: bool,
+    /// The latest write that found the object missing.
+    pub(crate) creating: Option<OperationId>,
+    /// The version at which the run created it.
+    pub(crate) created: Option<u64>,
+    /// The version at which the run copied it, the digest of its content then, and the copy.
+    pub(crate) copy: Option<(u64, u64, ResourceId)>,
+}
