@@ -120,7 +120,7 @@ impl State {
                 |budgets: &mut OrdMap<Digest, u64>| *budgets.get_or_default(key) += u64::from(*objects);
             match self.job_with_budgets(run) {
                 Some(id) => {
-                    drop(self.jobs.records.update_history(id, |history| charge(&mut history.budgets)))
+                    self.jobs.records.update_history(id, |history| charge(&mut history.budgets));
                 }
                 None => charge(self.operations.budgets.get_or_default(&run)),
             }
