@@ -246,10 +246,15 @@ BEGIN
     END IF;
 
     SELECT coalesce(array_agg(name) FILTER (WHERE operation = 'UPDATE' AND old_text IS DISTINCT FROM new_text), '{}'),
-        coalesce(jsonb_object_agg(name, left(old_text, 257)) FILTER (WHERE name = ANY (shown)), '{}'),
-        coalesce(jsonb_object_agg(name, left(new_text, 257)) FILTER (WHERE name = ANY (shown)), '{}')
+        coalesce(jsonb_object_agg(name, ringfence.noted_value(old_text)) FILTER (WHERE name = ANY (shown)), '{}'),
+        coalesce(jsonb_object_agg(name, ringfence.noted_value(new_text)) FILTER (WHERE name = ANY (shown)), '{}')
     INTO changed_columns, old_values, new_values FROM unnest(names, olds, news) AS compared (name, old_text, new_text);
 END $$;
+
+-- Returns the 256 characters of a value that a summary shows. A longer value is followed by its digest, so that a seal binds all of it.
+CREATE FUNCTION ringfence.noted_value(value text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN length(value) > 256 THEN left(value, 256) || ringfence.digest_of(value) ELSE value END
+$$;
 
 -- Leaves a rejection of `lack_of_cover` to `check_summary`, if the attempt is the current write and has `summary`. Returns whether it has.
 -- Without `denials`, a denial looks like a rule that requires approval, so no approval can cover further scopes.

@@ -115,8 +115,11 @@ RETURNS TABLE (place bigint, table_name text, identity text, columns jsonb, unbo
             LATERAL (SELECT (item).change = 'inserted'
                 AND EXISTS (SELECT FROM unnest(written) AS own WHERE own.is_new AND own.resource = (item).new_resource)) AS resource (is_new),
             LATERAL (SELECT string_agg((ordinality - 1)::text, '.' ORDER BY ordinality) FILTER (WHERE is_unbound) AS unbound,
-                    coalesce(jsonb_agg(CASE WHEN is_unbound THEN value - 'new' ELSE value END ORDER BY ordinality), '[]') AS columns
-                FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY, LATERAL (SELECT value->>'name' = ANY ((item).unbound)) AS mark (is_unbound)
+                    coalesce(jsonb_agg(CASE WHEN is_unbound THEN value - 'new' ELSE value || whole END ORDER BY ordinality), '[]') AS columns
+                FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY, LATERAL (SELECT value->>'name' = ANY ((item).unbound)) AS mark (is_unbound),
+                    -- The entry has only the start of a long value.
+                    LATERAL (SELECT CASE WHEN value ? 'truncated' THEN jsonb_build_object('whole', (item).new_values->(value->>'name')) ELSE '{}' END)
+                        AS noted (whole)
             ) AS shown) AS described
 $$;
 

@@ -764,8 +764,8 @@ BEGIN
     END IF;
 
     SELECT coalesce(array_agg(name) FILTER (WHERE operation = 'UPDATE' AND old_text IS DISTINCT FROM new_text), '{}'),
-        coalesce(jsonb_object_agg(name, left(old_text, 257)) FILTER (WHERE name = ANY (shown)), '{}'),
-        coalesce(jsonb_object_agg(name, left(new_text, 257)) FILTER (WHERE name = ANY (shown)), '{}')
+        coalesce(jsonb_object_agg(name, ringfence.noted_value(old_text)) FILTER (WHERE name = ANY (shown)), '{}'),
+        coalesce(jsonb_object_agg(name, ringfence.noted_value(new_text)) FILTER (WHERE name = ANY (shown)), '{}')
     INTO changed_columns, old_values, new_values FROM unnest(names, olds, news) AS compared (name, old_text, new_text);
 END $$;
 
@@ -1466,6 +1466,16 @@ CREATE OR REPLACE FUNCTION ringfence.conflict_rejection(error text, resources te
                 THEN '; `~null` marks a row without a parent, which has no such URL, so repeat all reads in a new run' ELSE '' END END))
 $$;
 
+CREATE FUNCTION ringfence.noted_value(value text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN length(value) > 256 THEN left(value, 256) || ringfence.digest_of(value) ELSE value END
+$$;
+
+CREATE FUNCTION ringfence.parentless_resource(family text, keys text[], label text, primary_key text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT left(format(replace(family, '{}', '%s'),
+        VARIADIC array_replace(keys, NULL, concat_ws('.', '~null', label, left(ringfence.digest_of(primary_key), 16)))), 513)
+    WHERE array_position(keys, NULL) IS NOT NULL
+$$;
+
 CREATE FUNCTION ringfence.listed_rows(changes ringfence.row_change[]) RETURNS TABLE (place bigint, item ringfence.row_change, entry jsonb)
 LANGUAGE sql STABLE AS $$
     SELECT row_number() OVER (ORDER BY ringfence.distance_of(changed, current_setting('ringfence.subject')), NOT is_parent, ordinal) - 1,
@@ -1489,12 +1499,6 @@ CREATE FUNCTION ringfence.unapproved_deletion(statement jsonb, deleted text[]) R
         OR ringfence.seal_field(string_to_array(statement #>> '{summary,seal}', ';'), 'deletes') IS NOT NULL))
 $$;
 
-CREATE FUNCTION ringfence.parentless_resource(family text, keys text[], label text, primary_key text) RETURNS text LANGUAGE sql STABLE AS $$
-    SELECT left(format(replace(family, '{}', '%s'),
-        VARIADIC array_replace(keys, NULL, concat_ws('.', '~null', label, left(ringfence.digest_of(primary_key), 16)))), 513)
-    WHERE array_position(keys, NULL) IS NOT NULL
-$$;
-
 CREATE FUNCTION ringfence.keys_source(relation regclass, columns text[], of_row text) RETURNS text LANGUAGE sql AS $$
     SELECT 'ARRAY[' || string_agg(regexp_replace((ringfence.key_of(relation, '{}', ARRAY[name])).old_name, 'OLD[.]', of_row || '.'), ', '
         ORDER BY place) || ']'
@@ -1513,8 +1517,10 @@ RETURNS TABLE (place bigint, table_name text, identity text, columns jsonb, unbo
             LATERAL (SELECT (item).change = 'inserted'
                 AND EXISTS (SELECT FROM unnest(written) AS own WHERE own.is_new AND own.resource = (item).new_resource)) AS resource (is_new),
             LATERAL (SELECT string_agg((ordinality - 1)::text, '.' ORDER BY ordinality) FILTER (WHERE is_unbound) AS unbound,
-                    coalesce(jsonb_agg(CASE WHEN is_unbound THEN value - 'new' ELSE value END ORDER BY ordinality), '[]') AS columns
-                FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY, LATERAL (SELECT value->>'name' = ANY ((item).unbound)) AS mark (is_unbound)
+                    coalesce(jsonb_agg(CASE WHEN is_unbound THEN value - 'new' ELSE value || whole END ORDER BY ordinality), '[]') AS columns
+                FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY, LATERAL (SELECT value->>'name' = ANY ((item).unbound)) AS mark (is_unbound),
+                    LATERAL (SELECT CASE WHEN value ? 'truncated' THEN jsonb_build_object('whole', (item).new_values->(value->>'name')) ELSE '{}' END)
+                        AS noted (whole)
             ) AS shown) AS described
 $$;
 

@@ -67,6 +67,11 @@ def unbound(summary):
             "UPDATE suppliers SET account = 'GB99'",
             "account of public.payouts",
         ),
+        (
+            PAY.format("account", "repeat('é', 300) || account"),
+            "UPDATE suppliers SET account = 'GB99'",
+            "account of public.payouts",
+        ),
         (PAY.format("cents", "cents"), "UPDATE suppliers SET cents = 490000", "cents of public.payouts"),
         (PAY.format("supplier", "id"), CHOOSE_OTHER, "supplier of public.payouts"),
         (PAY.format("sent", "CASE id WHEN 2 THEN now() END"), CHOOSE_OTHER, "sent of public.payouts"),
@@ -77,7 +82,15 @@ def unbound(summary):
             "password of public.devices",
         ),
     ],
-    ids=["unique account", "price", "foreign key", "null time", "update", "hidden column"],
+    ids=[
+        "unique account",
+        "end of a long text",
+        "price",
+        "foreign key",
+        "null time",
+        "update",
+        "hidden column",
+    ],
 )
 def test_a_value_from_another_row_is_bound(inventory, handler, edit, column):
     assert problem_after(inventory, handler, edit) == f"the column {column} differs from the summary"
