@@ -63,7 +63,8 @@ def test_a_write_has_the_positions_of_its_run(case):
         origin, reader = event.get("origin", "shop"), readers[event.get("reader", "main")]
         if "read" in event:
             reads.note_read(origin, event["path"], event.get("status", 200), header(event["read"]))
-            renewed |= reader.renew(direct_reads(header(event["read"])))
+            for each in reader.renew(direct_reads(header(event["read"]))).values():
+                renewed |= each
         elif "own_condition" in event:
             reads.note_own_condition(origin)
         elif "save" in event:
@@ -73,10 +74,12 @@ def test_a_write_has_the_positions_of_its_run(case):
             saved = event["restore"]
             reads.restore(reader, saved and {name: expand(each) for name, each in saved.items()})
         else:
-            write = reads.begin(origin, event["write"], reader)
+            write = reads.begin(origin, event["write"], reader, event.get("method", "PUT"))
             for send in event["sends"]:
                 assert named(write.sent) == expand(send["header"])
                 must_resend = reads.note_rejection(write, send.get("error"), send.get("resources", []))
                 assert must_resend == (send is not event["sends"][-1])
+                if "error" not in send:
+                    reader.use_up(write.target)
                 received = header(send.get("received", ""))
                 reads.note_written(origin, reader, write.sent, received, "is_replay" in send)

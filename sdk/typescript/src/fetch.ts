@@ -22,8 +22,8 @@ import {
   release,
 } from "./request/prepare.js";
 import { type Caller, readsOf, WriteReads } from "./request/reads.js";
-import { Reader } from "./request/remembered.js";
 import { type Adapter, send } from "./request/send.js";
+import type { Rereader, RunWriter } from "./request/writers.js";
 import type { Run } from "./run.js";
 import { replaceRejected } from "./superseded/rejected-keys.js";
 
@@ -48,7 +48,7 @@ export interface FetchOptions {
   /**
    * Makes the function one try of one task. Pass the IDs from `resourcesToRead` for all earlier tries, at first none.
    * Once the function has read such a resource at its own URL, its writes are checked against that read. They also
-   * conflict with the run's other writes. Default: the function can be shared, and no read resolves its conflicts.
+   * conflict with the run's concurrent writes. Default: the function can be shared, and no read resolves its conflicts.
    */
   rereads?: Iterable<string>;
 }
@@ -109,7 +109,7 @@ export function guardFetch(
   const keys = lease.run?.keys ?? new WriteKeys();
   const worker = source instanceof Lease ? source.worker : undefined;
   const reads = readsOf(lease.run ?? lease);
-  const rereader = rereads === undefined ? undefined : rereaderOf(rereads);
+  const rereader = rereads === undefined ? undefined : rereaderOf(reads.writers, rereads);
   const adapterOf = (positions?: WriteReads): Adapter => ({
     isGateway: false,
     approvalWaitMs: requestApproval ? waitMs : undefined,
@@ -142,14 +142,17 @@ export function guardFetch(
     const attempt = worker?.runOnceAttempt;
     const isRecorded = worker && !attempt && mayWrite;
     // A tool call has the positions of its conversation.
-    const adapter = adapterOf(observers.getStore() ? undefined : new WriteReads(reads, caller));
+    const positions = observers.getStore() ? undefined : new WriteReads(reads, caller);
+    const adapter = adapterOf(positions);
 
-    return releasing(prepare(input, init), async (preparing) => {
+    const response = await releasing(prepare(input, init), async (preparing) => {
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
       for (const header of Object.entries(headersOf(attempt ?? source))) request.init.headers.set(...header);
       return withKey(keys, adapter, request, () => adapter.send(request));
     });
+    positions?.end(response);
+    return response;
   };
 }
 
@@ -227,14 +230,14 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
   };
 }
 
-function rereaderOf(rereads: Iterable<string>): Reader {
+function rereaderOf(writers: RunWriter, rereads: Iterable<string>): Rereader {
   const ids = typeof rereads === "object" && Symbol.iterator in rereads ? [...rereads] : undefined;
   if (!ids?.every((id) => typeof id === "string"))
     throw new TypeError(
       "`rereads` must be a list of resource IDs, as from `await resourcesToRead(response)`",
     );
 
-  const reader = new Reader();
+  const reader = writers.newRereader();
   reader.expect(ids);
   return reader;
 }

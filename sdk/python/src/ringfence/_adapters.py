@@ -1,6 +1,6 @@
 """`auth=` objects. httpx and httpx2 use their flow methods, and requests calls them."""
 
-from collections.abc import AsyncGenerator, Generator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -31,7 +31,7 @@ from ._request.exchange import (
     settle_prepared,
 )
 from ._request.gateway import Gateway, PreparedProbe
-from ._request.reads import RunReads, WriteReads, reads_of
+from ._request.reads import RunReads, WriteReads, reads_of, rereader_of
 from ._request.redirects import RedirectTrace, strip_on_redirect
 from ._request.resends import Resends
 
@@ -68,8 +68,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since
     the run first read from that service. In the same thread or task, read each resource from
-    `resources_to_read(response)` at its own URL, and decide again. A write with its own
-    `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
+    `resources_to_read(response)` at its own URL, and decide again. Those reads count only for the retry,
+    which has the same method and URL. A write with its own `Ringfence-Read-Position`, `If-Match` or
+    `If-None-Match` gets no remembered position.
 
     Each write gets a new key. If a write gets no response or a 5xx status, an equal request that follows it
     directly is its retry, and gets its key. After another write or under another lease, an equal request
@@ -100,6 +101,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             `409 approval_required`.
         read: Whether every request is a read, such as a search by POST. It then needs no step, is not
             recorded, and has neither a grant nor a key, so a guarded write route rejects it.
+        rereads: Makes the auth one task, in whichever threads or tasks its calls run, as with
+            `asyncio.wait_for`. Its writes conflict with the run's other writes. Pass `[]`, or IDs from
+            `resources_to_read`: its next direct read of each then counts for all of its writes.
     """
 
     def __init__(
@@ -110,8 +114,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         wait: Duration = 0,
         request_approval: bool = True,
         read: bool = False,
+        rereads: Iterable[str] | None = None,
     ) -> None:
         self._only_reads = read
+        self._rereader = None if rereads is None else rereader_of(rereads)
         self._source, self._name, wait_s = source, name, seconds("wait", wait)
         self._approval_wait_s = wait_s if request_approval else None
         self._writes = CURRENT_WRITES.get()
@@ -138,7 +144,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         if needs_key(request) and not isinstance(self._current_source(), Attempt):
             return True
         reads = self._run_reads()
-        return bool(reads and reads.may_resend(request))
+        return bool(reads and reads.may_resend(request, self._rereader))
 
     def _run_reads(self) -> RunReads | None:
         """Unlike a write, a read needs no lease, and then belongs to no run."""
@@ -150,7 +156,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     def _note_read(self, request: Any, response: Any) -> None:
         note_read(request, response, is_gateway=False)
         if reads := self._run_reads():
-            reads.note_read(request, response)
+            reads.note_read(request, response, self._rereader)
 
     def _is_read(self, request: Any) -> bool:
         return self._only_reads or request.method in READS
@@ -185,7 +191,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         exchange.count_in(self._writes, lease.run.writes)
         # A tool call has the positions of its conversation.
         if not OBSERVER.get():
-            exchange.reads = WriteReads(reads_of(lease.run), request)
+            exchange.reads = WriteReads(reads_of(lease.run), request, self._rereader)
         return exchange
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:

@@ -17,6 +17,7 @@ import {
   RememberedReads,
 } from "./remembered.js";
 import { parseUrl } from "./url.js";
+import { type Rereader, RunWriter } from "./writers.js";
 
 const OWN_CONDITIONS = [READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version"];
 const runs = new WeakMap<object, RunReads>();
@@ -32,7 +33,7 @@ export interface StepReads {
 
 /** The line of work to which a request belongs. */
 export interface Caller {
-  rereader?: Reader;
+  rereader?: Rereader;
   step?: StepReads;
   /** Returns whether the write has a request for approval without positions, which must not be replaced. */
   hasUnboundApproval?(): Promise<boolean>;
@@ -50,12 +51,12 @@ export function readsOf(run: object): RunReads {
 
 export class RunReads {
   readonly remembered = new RememberedReads();
-  readonly #writer = { id: "" };
+  readonly writers = new RunWriter();
   /** The resources on which an unmarked caller has had a conflict. */
   readonly #conflicts = new Map<string, true>();
 
   newReader(): Reader {
-    return new Reader(this.#writer);
+    return new Reader(this.writers.writer);
   }
 
   noteRead(url: string, response: Response, { rereader, step }: Caller): void {
@@ -65,6 +66,7 @@ export class RunReads {
     if (read.isEmpty || !URL.canParse(absolute)) return;
     const [{ origin, pathname }, direct] = [parseUrl(absolute), directReads(read)];
     this.remembered.noteRead(origin, pathname, response.status, read);
+    if (rereader) rereader.hasRead = true;
 
     const unrenewed = [...direct.keys()].filter((name) => !step?.renewed.has(name));
     for (const reader of step?.redoneFor ?? []) reader.expect(unrenewed);
@@ -87,6 +89,7 @@ export class WriteReads {
   readonly #reader: Reader;
   #write?: PendingWrite;
   #hasBegun = false;
+  #hasRunWriter = false;
 
   constructor(
     private readonly reads: RunReads,
@@ -96,15 +99,23 @@ export class WriteReads {
   }
 
   /** Sets the header before the first send. Every later copy keeps it. */
-  prepare({ url, init: { headers } }: Prepared): void {
+  prepare({ url, init: { headers, method } }: Prepared): void {
     if (this.#hasBegun) return;
     this.#hasBegun = true;
     const [{ origin, pathname }, { remembered }] = [parseUrl(url), this.reads];
     if (OWN_CONDITIONS.some((name) => headers.has(name))) remembered.noteOwnCondition(origin);
-    else this.#write = remembered.begin(origin, pathname, this.#reader);
+    else {
+      this.#hasRunWriter = this.reads.writers.beginWrite(this.caller.rereader);
+      this.#write = remembered.begin(origin, pathname, this.#reader, method);
+    }
 
     const text = this.#write ? String(this.#write.sent) : shortenJoined(headers.get(READ_POSITION) ?? "");
     if (text) headers.set(READ_POSITION, text);
+  }
+
+  /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
+  end({ status }: Response): void {
+    if (this.#hasRunWriter && status !== 408 && status < 499) this.reads.writers.endWrite();
   }
 
   /** Returns whether the request has got further positions, and must be resent. */
@@ -117,6 +128,7 @@ export class WriteReads {
       const isReplay = response.headers.get("Idempotency-Replayed") === "true";
       const { origin } = parseUrl(url);
       this.reads.remembered.noteWritten(origin, this.#reader, positionsIn(init), received, isReplay);
+      if (this.#write) this.#reader.useUp(this.#write.target);
     } else if (this.#write && (await this.#noteRejection(this.#write, response))) {
       init.headers.set(READ_POSITION, String(this.#write.sent));
       return true;

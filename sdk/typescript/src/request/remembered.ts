@@ -2,7 +2,8 @@
  * Chooses the read positions of a write that has none of its own. This module does no I/O.
  *
  * The SDK cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read may be
- * another task's, or a check whose content the program ignores. It therefore counts only after a 412.
+ * another task's, or a check whose content the program ignores. It therefore counts only after a 412, and only for
+ * the retry of the rejected write.
  * `sdk/vectors/remembered-reads.json` has the rule's cases.
  */
 import { randomBytes } from "node:crypto";
@@ -10,6 +11,7 @@ import { epochOf, FOREIGN, MAX_DIRECT_READS, oldestByEpoch, PositionHeader } fro
 
 /** A read that is evicted must be made again. */
 const MAX_SHOWN = 10_000;
+const MAX_RETRIES = 1_000;
 
 export function put<T>(entries: Map<string, T>, name: string, value: T, limit = MAX_SHOWN): void {
   entries.delete(name);
@@ -25,28 +27,46 @@ export function directReads({ direct, versions }: PositionHeader): DirectReads {
   return new Map([...direct].map(([name, position]) => [name, { position, version: versions.get(name) }]));
 }
 
+/** The resources that a 412 has named, each with the next direct read of it. */
+type Named = Map<string, ReturnType<DirectReads["get"]>>;
+
 /** One line of work. What resolves its conflicts must not resolve those of another. */
 export class Reader {
-  /** The resources that a 412 has named, each with the next direct read of it. */
-  readonly #renewed = new Map<string, ReturnType<DirectReads["get"]>>();
+  /** These count for all writes. */
+  readonly #renewed: Named = new Map();
+  /** These count for the retry of one write, by method and URL. Other writes may be built on an earlier copy. */
+  readonly #retries = new Map<string, Named>();
 
   /** Readers that share `writer` do not conflict with each other's writes. */
-  constructor(readonly writer = { id: "" }) {}
+  constructor(public writer = { id: "" }) {}
 
-  get renewed(): DirectReads {
-    return new Map([...this.#renewed].flatMap(([name, read]) => (read ? [[name, read] as const] : [])));
+  renewedFor(target: string): DirectReads {
+    const named = [...this.#renewed, ...(this.#retries.get(target) ?? [])];
+    return new Map(named.flatMap(([name, read]) => (read ? [[name, read] as const] : [])));
   }
 
-  /** Lets the next direct read of each resource renew it. */
-  expect(resources: Iterable<string>): void {
-    for (const name of resources) put(this.#renewed, name, undefined, 2 * MAX_DIRECT_READS);
+  /** Lets the next direct read of each resource renew it, for one `target` or for all writes. */
+  expect(resources: Iterable<string>, target?: string): void {
+    const named = target ? (this.#retries.get(target) ?? (new Map() as Named)) : this.#renewed;
+    if (target) put(this.#retries, target, named, MAX_RETRIES);
+    for (const name of resources) put(named, name, undefined, 2 * MAX_DIRECT_READS);
   }
 
   /** Takes the reads that are expected, and returns them. */
   renew(reads: DirectReads): DirectReads {
-    const taken = [...reads].filter(([name]) => this.#renewed.has(name) && !this.#renewed.get(name));
-    for (const [name, read] of taken) put(this.#renewed, name, read, 2 * MAX_DIRECT_READS);
-    return new Map(taken);
+    const taken: DirectReads = new Map();
+    for (const named of [this.#renewed, ...this.#retries.values()])
+      for (const [name, read] of reads) {
+        if (!named.has(name) || named.get(name)) continue;
+        put(named, name, read, 2 * MAX_DIRECT_READS);
+        taken.set(name, read);
+      }
+    return taken;
+  }
+
+  /** Takes note of a success. The next write to that URL may be other work, with an earlier copy. */
+  useUp(target: string): void {
+    this.#retries.delete(target);
   }
 
   /** Takes the renewals of a replayed step, unless this reader has newer ones. */
@@ -73,6 +93,8 @@ class Service {
 
 export interface PendingWrite {
   readonly origin: string;
+  /** The method and the URL. */
+  readonly target: string;
   readonly reader: Reader;
   /** The positions at the start of the write. A later read cannot have influenced its body. */
   basis: PositionHeader;
@@ -112,14 +134,14 @@ export class RememberedReads {
     this.#services.get(origin)?.found.clear();
   }
 
-  begin(origin: string, path: string, reader: Reader): PendingWrite {
-    const service = this.#services.get(origin);
-    if (!service) return { origin, reader, basis: new PositionHeader(), sent: new PositionHeader() };
+  begin(origin: string, path: string, reader: Reader, method: string): PendingWrite {
+    const [service, target] = [this.#services.get(origin), `${method} ${origin}${path}`];
+    if (!service) return { origin, target, reader, basis: new PositionHeader(), sent: new PositionHeader() };
 
     const found = service.found.get(path);
     const general = this.#hasUnknownReads ? [FOREIGN] : this.#general(service);
-    const basis = showing(headerOf(service, general, reader.renewed), found ? [found] : []);
-    const write = { origin, reader, basis, sent: new PositionHeader().withWriter(reader.writer.id) };
+    const basis = showing(headerOf(service, general, reader.renewedFor(target)), found ? [found] : []);
+    const write = { origin, target, reader, basis, sent: new PositionHeader().withWriter(reader.writer.id) };
 
     // A row that the run has found gets a position at once, because its upsert after a deletion gets no 428.
     if (service.needsPositions || found) sendBasis(write);
@@ -132,7 +154,7 @@ export class RememberedReads {
 
   /** Returns whether to resend the write, whose `sent` has then changed. */
   noteRejection(write: PendingWrite, error: string | undefined, resources: readonly string[]): boolean {
-    if (error === "stale_version") write.reader.expect(resources);
+    if (error === "stale_version") write.reader.expect(resources, write.target);
     if (write.basis.isEmpty) return false;
 
     const [service, before] = [this.#services.get(write.origin)!, String(write.sent)];

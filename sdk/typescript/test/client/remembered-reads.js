@@ -46,13 +46,14 @@ function checkEvents({ events }) {
     } else if ("restore" in event) {
       reads.restore(reader, event.restore ? mapValues(event.restore, expand) : undefined);
     } else {
-      const write = reads.begin(origin, event.write, reader);
+      const write = reads.begin(origin, event.write, reader, event.method ?? "PUT");
       for (const send of event.sends) {
         assert.equal(named(write.sent), expand(send.header));
         assert.equal(
           reads.noteRejection(write, send.error, send.resources ?? []),
           send !== event.sends.at(-1),
         );
+        if (!send.error) reader.useUp(write.target);
         reads.noteWritten(origin, reader, write.sent, header(send.received), send.is_replay);
       }
     }
@@ -104,6 +105,34 @@ describe("the remembered reads of a run", () => {
 
     const positions = sent.map((each) => header(each).direct.get("doc/1"));
     assert.deepEqual(positions, ["A1", "A1", "A3"].map(expand));
+  });
+
+  it("lets a try build on the run's writes that ended before it began, and on no others", async () => {
+    const { lease, fetch, sent } = service();
+    const stub = (url, init) => (init.method ? fetch(url, init) : read("doc/1=A1"));
+    const begin = async (rereads = []) => {
+      const send = guardFetch(lease, { fetch: stub, rereads });
+      await send(DOC);
+      return () => send(DOC, { method: "PUT" });
+    };
+    const shared = guardFetch(lease, { fetch: stub });
+    await shared(DOC);
+    await shared(DOC, { method: "PUT" });
+    const save = await begin();
+    await save();
+    await save();
+
+    const [first, second] = [await begin(), await begin()];
+    const saving = first();
+    const third = await begin();
+    await saving;
+    await second();
+    await third();
+    await guardFetch(lease, { fetch: stub, rereads: [] })(DOC, { method: "PUT" });
+
+    const writers = sent.map((each) => header(each).writer);
+    const firstUses = writers.map((each) => writers.indexOf(each));
+    assert.deepEqual(firstUses, [0, 0, 0, 0, 4, 5, 6]);
   });
 
   it("leaves a write with its own condition alone, but shortens a header that a guard would reject", async () => {

@@ -20,11 +20,11 @@ def edit_as_ann(path: str) -> None:
     ann.put(path, json={"cents": ann.get(path).json()["cents"] + ANN}).raise_for_status()
 
 
-def adding(digit: int, *meanwhile: Callable[[], object]) -> Callable[[int], int]:
+def adding(digit: int, *meanwhile: Callable[[], object]) -> Callable[[int, object], int]:
     """Return a `decide` whose calls first run these actions, one each."""
     actions = list(meanwhile)
 
-    def decide(cents: int) -> int:
+    def decide(cents: int, rereads: object) -> int:
         if actions:
             actions.pop(0)()
         return cents + digit

@@ -11,6 +11,7 @@ import psycopg
 import pytest
 import requests
 import ringfence
+from ringfence._common.log import warn_once
 
 from harness.api import HTTP
 from harness.selection import first_in_ci
@@ -100,6 +101,32 @@ def test_a_retried_step_reads_again_unless_a_draft_cannot(take, product, has_dra
 
 
 @pytest.mark.matrix
+def test_the_reads_of_a_retried_step_do_not_count_for_another(take, product):
+    worker = take()
+    assert not step(worker, "first", product.get(), product.post(110))
+    product.edit()
+    assert "412" in step(worker, "save", product.post(90))
+    assert not step(worker, "save", product.get(), product.post(180))
+    assert "412" in step(worker, "other", product.post(80)) and product.price == 180
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("driver", ["python"], indirect=True)
+def test_a_replayed_reread_counts_only_for_the_rejected_write(take, product):
+    worker = take()
+    assert not step(worker, "first", product.get(), product.post(110))
+    product.edit()
+    assert "412" in step(worker, "save", product.post(90))
+    assert not step(worker, "reread", product.get())
+
+    worker = take()
+    assert not step(worker, "first") and not step(worker, "reread")
+    worker.send("unwrapped", body=product.get())
+    assert "412" in step(worker, "other", product.post(80, "discount"))
+    assert not step(worker, "save", product.post(180)) and product.price == 180
+
+
+@pytest.mark.matrix
 def test_a_request_for_approval_without_positions_is_not_repeated(take, product):
     product.delete()
     create = product.post(90, "launch")
@@ -157,6 +184,51 @@ def test_a_task_renews_through_its_children_but_not_for_them(lease, row):
             return [*statuses, await asyncio.create_task(save(80)), await save(180)]
 
     assert asyncio.run(edit()) == [412, 412, 200] and row.price == 180
+
+
+def test_a_reread_counts_once_and_only_for_the_rejected_write(lease, row):
+    auth = ringfence.GuardAuth(lease)
+    send(auth, row.get())
+    row.edit()
+    assert send(auth, row.post(90)).status_code == 412
+    send(auth, row.get())
+    assert send(auth, row.post(80, "launch")).status_code == 412
+    assert [send(auth, row.post(cents)).status_code for cents in (180, 70)] == [200, 412]
+
+    send(auth, row.get())
+    assert send(auth, row.post(170)).status_code == 200 and row.price == 170
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("has_rereads", [False, True])
+def test_calls_in_separate_tasks_need_rereads(lease, row, caplog, has_rereads):
+    auth = ringfence.GuardAuth(lease, rereads=[]) if has_rereads else ringfence.GuardAuth(lease)
+
+    warn_once.cache_clear()
+
+    async def request(op):
+        async with httpx.AsyncClient(auth=auth, trust_env=False, timeout=60) as client:
+            return await client.request(op["method"], op["url"], json=op.get("json"))
+
+    def call(op):
+        return asyncio.run(request(op)).status_code
+
+    call(row.get())
+    row.edit()
+    statuses = [call(op) for op in (row.post(90), row.get(), row.post(180))]
+    assert statuses == [412, 200, 200 if has_rereads else 412]
+    assert ("rereads=[]" in caplog.text) != has_rereads
+
+
+@pytest.mark.matrix
+def test_rereads_count_for_all_writes_of_their_auth(lease, row):
+    shared, retry = ringfence.GuardAuth(lease), ringfence.GuardAuth(lease, rereads=[f"product/{row.id}"])
+    send(shared, row.get())
+    row.edit()
+    send(retry, row.get())
+    assert [send(auth, row.post(180)).status_code for auth in (shared, retry, retry)] == [412, 200, 200]
+    with pytest.raises(TypeError, match="list of resource IDs"):
+        ringfence.GuardAuth(lease, rereads="product/1")
 
 
 @pytest.mark.matrix

@@ -3,7 +3,9 @@
 import json
 from typing import TYPE_CHECKING
 
+from .._request.position_header import PositionHeader
 from .._request.reads import RunReads, StepReads, reads_of
+from .._request.remembered import ALL_WRITES, direct_reads, header_of
 from .records import Begin, Entry
 
 if TYPE_CHECKING:
@@ -15,12 +17,21 @@ _MAX_BYTES = 16 << 10
 _EMPTY_RESULTS = ("null", '{"$ringfence":"undefined","value":null}')
 
 
-def saved_in(stored: str | None) -> dict[str, str] | None:
+def saved_in(stored: str | None, member: str = "reads") -> dict[str, str] | None:
     """Return a result's headers by origin, or `None` if its worker has stored none that this one knows."""
     try:
-        return {origin: str(each) for origin, each in json.loads(stored or "")["reads"].items()}
+        return {origin: str(each) for origin, each in json.loads(stored or "")[member].items()}
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
+
+
+def _open_retries(step: StepReads) -> dict[str, str]:
+    """Return a step's renewals for rejected writes that have not succeeded yet, by target."""
+    retries = {}
+    for target, reads in step.renewed.items():
+        if target not in (ALL_WRITES, step.target) and step.reader.renewed(target):
+            retries[target] = str(header_of([], reads))
+    return retries
 
 
 class JobReads:
@@ -49,8 +60,11 @@ class JobReads:
         stale = self._stale.copy()
         was_reset = begin.rerunnable and 0 < entry.number < max(stale.values(), default=0)
         # A draft that cannot run again may still be the basis of the write.
-        is_redone = (was_reset or begin.step in stale) and not self._has_fixed_draft
-        return StepReads(self._run.reader(), is_redone)
+        reads = StepReads(self._run.reader(), f"step {begin.step}")
+        if not self._has_fixed_draft and (was_reset or begin.step in stale):
+            # A draft's new result replaces the old one for every later step.
+            reads.redone_for = ALL_WRITES if was_reset else reads.target
+        return reads
 
     def note_end(self, entry: Entry) -> None:
         self._stale.pop(entry.name, None)
@@ -62,8 +76,10 @@ class JobReads:
         if not (result and reads and self._job.has_step_positions) or result in _EMPTY_RESULTS:
             return None
         with self._run.lock:
-            choices = [self._run.remembered.save(reads.reader, each) for each in (reads.renewed, {})]
-        texts = (json.dumps({"reads": saved}, separators=(",", ":")) for saved in choices)
+            save, retries = self._run.remembered.save, _open_retries(reads)
+            whole = {"reads": save(reads.reader, reads.renewed.get(ALL_WRITES, {}))}
+            choices = [whole | ({"retries": retries} if retries else {}), {"reads": save(reads.reader, {})}]
+        texts = (json.dumps(each, separators=(",", ":")) for each in choices)
         return next((text for text in texts if len(text) <= _MAX_BYTES), None)
 
     def note_result(self, begin: Begin, result: "StepResult") -> None:
@@ -74,3 +90,5 @@ class JobReads:
         if result.is_replay:
             with self._run.lock:
                 self._run.remembered.restore(self._run.reader(), saved)
+                for target, text in (saved_in(result.read_positions, "retries") or {}).items():
+                    self._run.reader().restore(target, direct_reads(PositionHeader.parse(text)))

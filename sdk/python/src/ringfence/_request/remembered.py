@@ -1,7 +1,8 @@
 """Chooses the read positions of a write that has none of its own. This module does no I/O.
 
 The SDK cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read
-may be another task's, or a check whose content the program ignores. It therefore counts only after a 412.
+may be another task's, or a check whose content the program ignores. It therefore counts only after a 412,
+and only for the retry of the rejected write.
 `sdk/vectors/remembered-reads.json` has the rule's cases.
 """
 
@@ -15,6 +16,8 @@ from .position_header import FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of
 T = TypeVar("T")
 # A read that is evicted must be made again.
 _MAX_SHOWN = 10_000
+_MAX_TARGETS = 1_000
+ALL_WRITES = "*"
 
 
 def _put(entries: dict[str, T], name: str, value: T, limit: int) -> None:
@@ -34,25 +37,53 @@ def direct_reads(header: PositionHeader) -> dict[str, DirectRead]:
     return {name: DirectRead(each, header.versions.get(name)) for name, each in header.direct.items()}
 
 
+Renewals = dict[str, dict[str, DirectRead]]
+"""By target, the reads that have renewed a resource."""
+
+
 class Reader:
-    """A thread or task. What resolves its conflicts must not resolve those of another."""
+    """A thread or task. What resolves its conflicts must not resolve those of another.
+
+    A renewal has a target, which names the writes that it counts for: a method with a URL, a step, or
+    `ALL_WRITES`. The reader's other writes may still be built on an earlier copy.
+    """
 
     def __init__(self) -> None:
         self.writer = ""
-        self.renewed: dict[str, DirectRead | None] = {}
+        self._targets: dict[str, dict[str, DirectRead | None]] = {}
         """The resources that a 412 has named, each with the next direct read of it."""
 
-    def expect(self, resources: Iterable[str]) -> None:
+    def expect(self, target: str, resources: Iterable[str]) -> None:
         """Let the next direct read of each resource renew it."""
+        named = self._targets.get(target, {})
+        _put(self._targets, target, named, _MAX_TARGETS)
         for name in resources:
-            _put(self.renewed, name, None, 2 * MAX_DIRECT_READS)
+            _put(named, name, None, 2 * MAX_DIRECT_READS)
 
-    def renew(self, reads: Mapping[str, DirectRead]) -> dict[str, DirectRead]:
+    def renew(self, reads: Mapping[str, DirectRead]) -> Renewals:
         """Take the reads that are expected, and return them."""
-        taken = {name: read for name, read in reads.items() if self.renewed.get(name, read) is None}
-        for name, read in taken.items():
-            _put(self.renewed, name, read, 2 * MAX_DIRECT_READS)
+        taken: Renewals = {}
+        for target, named in self._targets.items():
+            for name, read in reads.items():
+                if named.get(name, read) is None:
+                    _put(named, name, read, 2 * MAX_DIRECT_READS)
+                    taken.setdefault(target, {})[name] = read
         return taken
+
+    def renewed(self, *targets: str) -> dict[str, DirectRead]:
+        return {name: read for each in targets for name, read in self._targets.get(each, {}).items() if read}
+
+    def use_up(self, target: str) -> None:
+        """Take note of a success. The next write to that URL may be other work, with an earlier copy."""
+        self._targets.pop(target, None)
+
+    def restore(self, target: str, reads: Mapping[str, DirectRead]) -> None:
+        """Take the renewals of a replayed step, unless this reader has newer ones."""
+        known = self.renewed(target)
+        self.expect(target, [])
+        for name, read in reads.items():
+            if name not in known or read.position >= known[name].position:
+                _put(self._targets[target], name, read, 2 * MAX_DIRECT_READS)
 
 
 @dataclass
@@ -69,6 +100,7 @@ class _Service:
 @dataclass
 class PendingWrite:
     origin: str
+    target: str
     reader: Reader
     basis: PositionHeader
     """The positions at the start of the write. A later read cannot have influenced its body."""
@@ -113,12 +145,13 @@ class RememberedReads:
         if service := self._services.get(origin):
             service.found.clear()
 
-    def begin(self, origin: str, path: str, reader: Reader) -> PendingWrite:
+    def begin(self, origin: str, path: str, reader: Reader, method: str, step: str = "") -> PendingWrite:
+        """`step` is the target of the step that makes the write."""
         service = self._services.get(origin, _Service())
-        found = service.found.get(path)
-        basis = self._basis(service, reader, [found] if found else [])
+        found, target = service.found.get(path), f"{method} {origin}{path}"
+        basis = self._basis(service, reader.renewed(ALL_WRITES, step, target), [found] if found else [])
         write = PendingWrite(
-            origin, reader, basis, PositionHeader(writer=reader.writer if basis.general else "")
+            origin, target, reader, basis, PositionHeader(writer=reader.writer if basis.general else "")
         )
 
         # A row that the run has found gets a position at once. Its upsert after a deletion would get no 428.
@@ -126,11 +159,12 @@ class RememberedReads:
             self._send_basis(write)
         return write
 
-    def _basis(self, service: _Service, reader: Reader, shown: Iterable[str]) -> PositionHeader:
+    def _basis(
+        self, service: _Service, renewed: Mapping[str, DirectRead], shown: Iterable[str]
+    ) -> PositionHeader:
         if not service.epochs:
             return PositionHeader()
         general = [FOREIGN] if self._has_unknown_reads else self._general(service)
-        renewed = {name: read for name, read in reader.renewed.items() if read}
         return _showing(_header(service, general, renewed), shown)
 
     def _general(self, service: _Service) -> list[str]:
@@ -145,7 +179,7 @@ class RememberedReads:
     def note_rejection(self, write: PendingWrite, error: object, resources: Sequence[str]) -> bool:
         """Return whether to resend the write, whose `sent` has then changed."""
         if error == "stale_version":
-            write.reader.expect(resources)
+            write.reader.expect(write.target, resources)
         if not write.basis.general:
             return False
 
@@ -190,23 +224,21 @@ class RememberedReads:
                 continue
             self._add(origin, header.general)
 
-            reads = direct_reads(header)
-            reader.expect([name for name in reads if _is_newer(reads[name], reader.renewed.get(name))])
-            reader.renew(reads)
+            reader.restore(ALL_WRITES, direct_reads(header))
             # Two tasks with one ID would not conflict with each other.
             if not reader.writer and header.writer not in self._restored_writers:
                 reader.writer = header.writer
                 self._restored_writers.add(header.writer)
 
 
-def _is_newer(read: DirectRead, known: DirectRead | None) -> bool:
-    return known is None or read.position >= known.position
-
-
 def _header(service: _Service, general: Sequence[str], reads: Mapping[str, DirectRead]) -> PositionHeader:
     own = {name: read for name, read in reads.items() if epoch_of(read.position) in service.epochs}
-    versions = {name: read.version for name, read in own.items() if read.version}
-    return PositionHeader(general, {name: read.position for name, read in own.items()}, versions=versions)
+    return header_of(general, own)
+
+
+def header_of(general: Sequence[str], reads: Mapping[str, DirectRead]) -> PositionHeader:
+    versions = {name: read.version for name, read in reads.items() if read.version}
+    return PositionHeader(general, {name: read.position for name, read in reads.items()}, versions=versions)
 
 
 def _showing(header: PositionHeader, resources: Iterable[str]) -> PositionHeader:
