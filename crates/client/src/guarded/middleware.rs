@@ -116,7 +116,7 @@ impl Authorize {
         next: Next<'_>,
     ) -> Result<Response> {
         // A retry has the body of the first try, so no read since then counts for it.
-        let begin = || self.reads.begin_write(location_of(&request), request.headers());
+        let begin = || self.reads.begin_write(request.method(), location_of(&request), request.headers());
         let mut positions = extensions.get_or_insert_with(begin).clone();
         if positions.may_be_resent()
             && let Some(stream) = request.body_mut().take_if(|body| body.as_bytes().is_none())

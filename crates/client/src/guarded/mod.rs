@@ -37,7 +37,8 @@ use std::{fmt, iter::successors, sync::Arc};
 /// # }
 /// ```
 ///
-/// An old body passes if you send it again after such a read. So can data from another client or from before the run.
+/// Such a read counts only for the retry, which has the same method and URL, until that succeeds. An old body passes
+/// as the retry. So can data from another client or from before the run.
 /// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is.
 ///
 /// # Several tasks

@@ -349,7 +349,7 @@ impl StrictJob {
         }
 
         tracing::debug!(%step, outcome = ?entry.outcome, "the step runs");
-        let reads = task.as_ref().map(|task| task.begin_step(self.reads.is_redone(&entry, is_rerunnable)));
+        let reads = task.as_ref().map(|task| task.begin_step(self.reads.redone(&entry, is_rerunnable)));
         let mut write = JobWrite::of_step(self, step.clone(), entry, task.clone());
         let result = function(&mut write).await.and_then(|value| {
             // The first attempt gets the result as later ones will, so a value that cannot be replayed fails now.

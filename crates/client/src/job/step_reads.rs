@@ -1,5 +1,5 @@
 //! Stores read positions with a step's result, so that its replay does not pass for a fresh read.
-use crate::reads::{Saved, StepReads, TaskReads};
+use crate::reads::{Redone, Saved, StepReads, TaskReads};
 use ringfence_protocol::{
     Reason,
     api::{HistoryEntry, HistoryOutcome},
@@ -47,11 +47,17 @@ impl JobReads {
     /// Returns whether a step runs again because of a 412.
     ///
     /// A retry of the job has not seen that 412. Without this, an earlier step's replay would make it recur.
-    pub(super) fn is_redone(&self, entry: &HistoryEntry, is_rerunnable: bool) -> bool {
+    pub(super) fn redone(&self, entry: &HistoryEntry, is_rerunnable: bool) -> Option<Redone> {
         let state = self.lock();
         let was_reset = is_rerunnable && state.stale.values().any(|stale| entry.number < *stale);
         // A draft that cannot run again may still be the basis of the write.
-        (was_reset || state.stale.contains_key(&entry.name)) && !state.has_fixed_draft
+        if state.has_fixed_draft {
+            None
+        } else if was_reset {
+            Some(Redone::Draft)
+        } else {
+            state.stale.contains_key(&entry.name).then_some(Redone::RejectedStep)
+        }
     }
 
     pub(super) fn note_end(&self, entry: &HistoryEntry) {

@@ -203,7 +203,8 @@ impl<'a> JobWrite<'a> {
 
         let target = format!("{} {scheme}://{host}{}", request.method(), uri.path());
         let location = Location::new(scheme.as_str(), uri.host().unwrap_or(host), uri.port_u16(), uri.path());
-        self.positions = self.task.as_ref().map(|task| task.begin_write(location, request.headers()));
+        self.positions =
+            self.task.as_ref().map(|task| task.begin_write(request.method(), location, request.headers()));
         self.dispatch(&request, Some(target)).await
     }
 

@@ -9,9 +9,9 @@ mod remembered;
 pub(crate) mod tests;
 
 use header::{DirectRead, PositionHeader, shorten_joined};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use ordered::Ordered;
-use remembered::{PendingWrite, Reader, RememberedReads};
+use remembered::{CURRENT_STEP, PendingWrite, Reader, RememberedReads};
 use ringfence_protocol::{ErrorCode, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER};
 use serde::Deserialize;
 use std::{
@@ -91,10 +91,18 @@ struct Task {
     step: Option<Step>,
 }
 
+/// A step that runs again because of a 412, so that all of its direct reads are renewals.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Redone {
+    /// Its new result replaces the old one, so they count for every later step.
+    Draft,
+    /// They count only for its own writes.
+    RejectedStep,
+}
+
 #[derive(Debug)]
 struct Step {
-    /// Whether the step runs again because of a 412, so that all of its direct reads are renewals.
-    is_redone: bool,
+    redone: Option<Redone>,
     renewed: Ordered<DirectRead>,
 }
 
@@ -113,8 +121,13 @@ impl TaskReads {
         self.with(|run, Task { reader, step }| {
             run.note_read(location, status.as_u16(), &header);
             for (name, read) in header.direct.entries() {
-                if step.as_ref().is_some_and(|step| step.is_redone && step.renewed.get(name).is_none()) {
-                    reader.await_read(name);
+                let unrenewed = step.as_ref().filter(|step| step.renewed.get(name).is_none());
+                match unrenewed.and_then(|step| step.redone) {
+                    Some(Redone::Draft) => reader.await_read(name),
+                    Some(Redone::RejectedStep) => {
+                        reader.await_retry(CURRENT_STEP, std::slice::from_ref(name))
+                    }
+                    None => {}
                 }
                 if reader.renew(name, read)
                     && let Some(step) = step.as_mut()
@@ -125,19 +138,19 @@ impl TaskReads {
         });
     }
 
-    pub(crate) fn begin_write(&self, location: Location, headers: &HeaderMap) -> WriteReads {
+    pub(crate) fn begin_write(&self, method: &Method, location: Location, headers: &HeaderMap) -> WriteReads {
         let positions = self.with(|run, task| {
             if OWN_CONDITIONS.iter().any(|name| headers.contains_key(*name)) {
                 run.note_own_condition(&location.origin);
                 return Positions::Own(positions_in(headers));
             }
-            Positions::Remembered(run.begin(&location, &mut task.reader))
+            Positions::Remembered(run.begin(method.as_str(), &location, &mut task.reader))
         });
         WriteReads { task: self.clone(), location, positions }
     }
 
-    pub(crate) fn begin_step(&self, is_redone: bool) -> StepReads {
-        lock(&self.task).step = Some(Step { is_redone, renewed: Ordered::default() });
+    pub(crate) fn begin_step(&self, redone: Option<Redone>) -> StepReads {
+        lock(&self.task).step = Some(Step { redone, renewed: Ordered::default() });
         StepReads(self.clone())
     }
 
@@ -156,15 +169,17 @@ impl StepReads {
     pub(crate) fn save(&self) -> [Saved; 2] {
         self.0.with(|run, Task { reader, step }| {
             let none = Ordered::default();
-            let renewed = step.as_ref().map_or(&none, |step| &step.renewed);
-            [run.save(reader, renewed), run.save(reader, &none)]
+            let renewed = reader.shared_of(step.as_ref().map_or(&none, |step| &step.renewed));
+            [run.save(reader, &renewed), run.save(reader, &none)]
         })
     }
 }
 
 impl Drop for StepReads {
     fn drop(&mut self) {
-        lock(&self.0.task).step = None;
+        let mut task = lock(&self.0.task);
+        task.step = None;
+        task.reader.use_up(CURRENT_STEP);
     }
 }
 
@@ -223,6 +238,9 @@ impl WriteReads {
             let origin = &self.location.origin;
             self.task
                 .with(|run, task| run.note_written(origin, &mut task.reader, &sent, &received, is_replay));
+            if let Positions::Remembered(write) = &self.positions {
+                self.task.with(|_, task| task.reader.use_up(&write.target));
+            }
             return false;
         }
 

@@ -28,11 +28,19 @@ impl<T> Ordered<T> {
 
     /// Makes a value the latest, and evicts the oldest beyond `limit`.
     pub(super) fn push(&mut self, name: &str, value: T, limit: usize) {
-        self.0.retain(|(key, _)| key != name);
+        self.remove(name);
         self.0.push((name.to_owned(), value));
         if self.0.len() > limit {
             self.0.remove(0);
         }
+    }
+
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut().map(|(_, value)| value)
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        self.0.retain(|(key, _)| key != name);
     }
 
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {

@@ -1,7 +1,8 @@
 //! Chooses the read positions of a write that has none of its own.
 //!
 //! The client cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read may
-//! be another task's, or a check whose content the program ignores. It therefore counts only after a 412.
+//! be another task's, or a check whose content the program ignores. It therefore counts only after a 412, and only for
+//! the retry of the rejected write.
 use super::{
     Location, Rejection, Saved,
     header::{DirectRead, FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, keep_oldest},
@@ -12,34 +13,70 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A read that is evicted must be made again.
 const MAX_SHOWN: usize = 10_000;
+/// Stands for the method and URL of every write of the running step.
+pub(super) const CURRENT_STEP: &str = "step";
+const MAX_RETRIES: usize = 1_000;
 const MAX_RENEWED: usize = 2 * MAX_DIRECT_READS;
+
+/// The resources that a 412 has named, each with the next direct read of it.
+type Named = Ordered<Option<DirectRead>>;
 
 /// A task. The reads that resolve its conflicts must not resolve those of another.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     writer: Option<String>,
-    /// The resources that a 412 has named, each with the next direct read of it.
-    renewed: Ordered<Option<DirectRead>>,
+    /// These count for all writes.
+    renewed: Named,
+    /// These count for the retry of one write, by method and URL. Other writes may be built on an earlier copy.
+    retries: Ordered<Named>,
 }
 
 impl Reader {
-    /// Lets the next direct read of a resource renew it.
+    /// Lets the next direct read of a resource renew it for all writes.
     pub(super) fn await_read(&mut self, resource: &str) {
         self.renewed.push(resource, None, MAX_RENEWED);
     }
 
-    /// Takes a read if it is awaited, and returns whether it was.
-    pub(super) fn renew(&mut self, resource: &str, read: &DirectRead) -> bool {
-        let is_awaited = matches!(self.renewed.get(resource), Some(None));
-        if is_awaited {
-            self.renewed.push(resource, Some(read.clone()), MAX_RENEWED);
+    pub(super) fn await_retry(&mut self, target: &str, resources: &[String]) {
+        let mut named = self.retries.get(target).cloned().unwrap_or_default();
+        for name in resources {
+            named.push(name, None, MAX_RENEWED);
         }
-        is_awaited
+        self.retries.push(target, named, MAX_RETRIES);
     }
 
-    fn renewals(&self) -> Ordered<DirectRead> {
+    /// Takes a read if it is awaited, and returns whether it was.
+    pub(super) fn renew(&mut self, resource: &str, read: &DirectRead) -> bool {
+        let mut was_awaited = false;
+        for named in self.retries.values_mut().chain([&mut self.renewed]) {
+            if matches!(named.get(resource), Some(None)) {
+                named.push(resource, Some(read.clone()), MAX_RENEWED);
+                was_awaited = true;
+            }
+        }
+        was_awaited
+    }
+
+    /// Takes note of a success. The next write to that URL may be other work, with an earlier copy.
+    pub(super) fn use_up(&mut self, target: &str) {
+        self.retries.remove(target);
+    }
+
+    /// Returns those of a step's renewals that count for all writes, as they do after its replay.
+    pub(super) fn shared_of(&self, renewed: &Ordered<DirectRead>) -> Ordered<DirectRead> {
+        let mut shared = Ordered::default();
+        for (name, _) in renewed.entries() {
+            if let Some(Some(read)) = self.renewed.get(name) {
+                shared.set(name, read.clone());
+            }
+        }
+        shared
+    }
+
+    fn renewals(&self, target: &str) -> Ordered<DirectRead> {
+        let retries = [CURRENT_STEP, target].into_iter().filter_map(|target| self.retries.get(target));
         let mut renewals = Ordered::default();
-        for (name, read) in self.renewed.entries() {
+        for (name, read) in self.renewed.entries().iter().chain(retries.flat_map(Ordered::entries)) {
             if let Some(read) = read {
                 renewals.set(name, read.clone());
             }
@@ -65,6 +102,8 @@ struct Service {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct PendingWrite {
+    /// The method and the URL.
+    pub(super) target: String,
     /// The positions at the start of the write. A later read cannot have influenced its body.
     pub(super) basis: PositionHeader,
     pub(super) sent: PositionHeader,
@@ -134,14 +173,17 @@ impl RememberedReads {
         }
     }
 
-    pub(super) fn begin(&self, location: &Location, reader: &mut Reader) -> PendingWrite {
-        let Some(service) = self.services.get(&location.origin) else { return PendingWrite::default() };
-        let mut basis = self.header(service, &reader.renewals());
+    pub(super) fn begin(&self, method: &str, location: &Location, reader: &mut Reader) -> PendingWrite {
+        let target = format!("{method} {}{}", location.origin, location.path);
+        let Some(service) = self.services.get(&location.origin) else {
+            return PendingWrite { target, ..PendingWrite::default() };
+        };
+        let mut basis = self.header(service, &reader.renewals(&target));
         if self.has_unknown_reads {
             basis.general = vec![FOREIGN.to_owned()];
         }
         let sent = PositionHeader { writer: reader.writer.clone(), ..PositionHeader::default() };
-        let mut write = PendingWrite { basis, sent };
+        let mut write = PendingWrite { target, basis, sent };
 
         // A row that the run has found gets a position at once. Its upsert after a deletion would get no 428.
         let found = service.found.get(&location.path);
@@ -171,7 +213,7 @@ impl RememberedReads {
     ) -> bool {
         let Rejection { error, resources } = rejection;
         if error == ErrorCode::StaleVersion.as_str() {
-            resources.iter().for_each(|name| reader.await_read(name));
+            reader.await_retry(&write.target, resources);
         }
         let Some(service) = self.services.get_mut(origin).filter(|_| !write.basis.general.is_empty()) else {
             return false;

@@ -111,7 +111,8 @@ impl Scenario {
         } else if let Some(headers) = event.get("restore") {
             reads.restore(reader, saved(headers).as_ref());
         } else {
-            let mut write = reads.begin(&at(&event["write"]), reader);
+            let method = event["method"].as_str().unwrap_or("PUT");
+            let mut write = reads.begin(method, &at(&event["write"]), reader);
             let sends = event["sends"].as_array().unwrap();
             for (index, send) in sends.iter().enumerate() {
                 assert_eq!(
@@ -123,6 +124,9 @@ impl Scenario {
                 let must_resend = reads.note_rejection(origin, reader, &mut write, &rejection);
                 assert_eq!(must_resend, index + 1 < sends.len(), "{name}");
 
+                if send.get("error").is_none() {
+                    reader.use_up(&write.target);
+                }
                 let received = PositionHeader::parse(&expanded(&send["received"]));
                 reads.note_written(origin, reader, &write.sent, &received, send["is_replay"] == true);
             }

@@ -88,6 +88,15 @@ def test_the_new_read_of_one_task_does_not_excuse_another(agent, row):
     assert (agent(row.post(160), task="b"), row.price) == (conflict(row), 180)
 
 
+def test_a_new_read_counts_once_and_only_for_the_rejected_write(agent, row):
+    agent(row.get())
+    row.edit()
+    assert agent(row.post(90)) == conflict(row)
+    agent(row.get())
+    assert agent(row.post(80, "launch")) == conflict(row)
+    assert [agent(row.post(180)), agent(row.post(70))] == [SAVED, conflict(row)]
+
+
 def test_a_replayed_draft_keeps_its_position_until_it_runs_again(shop, row):
     job = shop.client.assign_job(f"rust-{row.id}", f"product/{row.id}")
 
