@@ -106,6 +106,17 @@ impl Guard {
         version.get().copied()
     }
 
+    /// Raises the high-water marks for a grant in the store of the lookups.
+    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+    pub(crate) async fn raise_marks(&self, grant: VerifiedGrant) {
+        let Some(lookups) = &self.lookups else { return };
+        let task = StoreTask { guard: self.clone(), work: Work::Observe(grant) };
+        let result = tokio::time::timeout(TIMEOUT, (lookups.run)(task)).await;
+        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(%error, "failed to record the fence of a failed write");
+        }
+    }
+
     /// Takes a read position from the store of the lookups. That of a `direct` read names its resource and version.
     #[doc(hidden)]
     pub async fn read_position(&self, direct: Option<ResourceId>) -> Option<String> {

@@ -36,6 +36,8 @@ pub(super) enum Work {
     ReadReceipts(Arc<OnceLock<String>>),
     Acknowledge(u64),
     LookUp(Arc<PendingLookup>),
+    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+    Observe(crate::VerifiedGrant),
     ReadId,
     ReadPosition(Option<ResourceId>, Arc<OnceLock<Option<String>>>),
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
@@ -64,6 +66,8 @@ impl StoreTask {
                 }
             }
             Work::LookUp(lookup) => lookup.run(&self.guard, transaction).await?,
+            #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+            Work::Observe(grant) => self.guard.observe_in(transaction, grant).await?,
             Work::ReadId => {
                 let id = transaction.database_id().await?;
                 transaction.commit().await?;

@@ -13,9 +13,10 @@ use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, HeaderValue, Method, header::ETAG, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header::ETAG, request::Parts};
 use ringfence_protocol::{
-    Action, ErrorCode, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER, api::Lookup,
+    Action, ErrorCode, GRANT_HEADER, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER,
+    api::Lookup,
 };
 use std::{
     convert::Infallible,
@@ -274,9 +275,21 @@ impl ProtectLayer {
         let request = Request::from_parts(head, body);
         let Caller::Agent(agent) = caller else { return Ok(call(inner, request).await) };
 
-        let layer = GuardLayer::new(agent.guard).with_routes(Routes([agent.route].into()));
+        let Agent { guard, route, .. } = *agent;
+        let grant = request.headers().get(GRANT_HEADER).cloned();
+        let layer = GuardLayer::new(guard.clone()).with_routes(Routes([route].into()));
         let response = call(layer.layer(inner), request).await;
-        if response.status().is_success() && !response.headers().contains_key(OUTCOME_HEADER) {
+        if response.headers().contains_key(OUTCOME_HEADER) {
+            return Ok(response);
+        }
+
+        // A commit that fails, as on a deferred constraint, also rolls back the fence. A former holder could then write.
+        if response.status() == StatusCode::INTERNAL_SERVER_ERROR
+            && let Some(grant) = grant.and_then(|it| guard.authenticate_cached(it.to_str().ok()?).ok())
+        {
+            guard.raise_marks(grant).await;
+        }
+        if response.status().is_success() {
             let cause = "the handler of a guarded route must return the response of `Writer::write`; its write was not checked";
             tracing::error!("{cause}");
             return Err(reject(ErrorCode::Internal, cause));

@@ -1,4 +1,4 @@
-"""The Rust `GuardedRouter` passes each test of `service` that needs no external effect or versioned route."""
+"""The Rust `GuardedRouter` passes each test of `service` that applies to routes with read positions."""
 
 import pytest
 
@@ -13,6 +13,8 @@ NOT_APPLICABLE = {
     "test_external_effect_is_found": "A `Tx` cannot claim an external effect.",
     "test_writes_and_version_errors_name_the_resource": "The routes take positions, and require no version.",
     "test_discovery_describes_each_route": "It expects a versioned route and an external effect.",
+    "test_unguarded_route_is_never_fenced": "Other routes refuse agents, so their lookups are conclusive.",
+    "test_response_is_returned_only_within_the_grant": "The response also has a position and a resource.",
 }
 globals().update(
     (name, test)

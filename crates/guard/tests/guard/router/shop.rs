@@ -118,7 +118,11 @@ impl Shop {
 
     /// Returns the headers of an agent's new write, under a lease on `scope` and without any read.
     pub(super) fn agent_of(&self, scope: &str) -> Headers {
-        let mut grant = json!(self.cluster.claims(5, &[(scope, Mode::Exclusive)]));
+        self.holder_of(scope, 5)
+    }
+
+    pub(super) fn holder_of(&self, scope: &str, fence: u64) -> Headers {
+        let mut grant = json!(self.cluster.claims(fence, &[(scope, Mode::Exclusive)]));
         grant["denials"] = true.into();
         grant["scopes"][0]["apr"] = json!(self.held);
 

@@ -73,6 +73,25 @@ async fn commits_only_on_ok_with_a_status_below_400() {
 }
 
 #[tokio::test]
+async fn a_commit_that_fails_still_fences_out_the_former_holder() {
+    async fn link(mut tx: Tx, Json(product): Json<i32>) -> Result<(), StatusCode> {
+        query("INSERT INTO links VALUES ($1)").bind(product).execute(&mut *tx).await.unwrap();
+        Ok(())
+    }
+
+    let shop = Shop::start(products().post("/links", link)).await;
+    let table = "CREATE TABLE links (product integer REFERENCES products DEFERRABLE INITIALLY DEFERRED)";
+    query(table).execute(&shop.pool).await.unwrap();
+    let position = shop.after_reading("/products/1").await.pop().unwrap();
+    let holder = |fence| [shop.holder_of("shop/**", fence), vec![position.clone()]].concat();
+
+    assert_eq!(shop.send("POST /links", &holder(5), "1").await.status, 200);
+    assert_eq!(shop.send("POST /links", &holder(6), "404").await.status, 500);
+    assert_eq!(shop.send("POST /links", &holder(5), "1").await.body["error"], "stale_fence");
+    assert_eq!(shop.send("POST /links", &holder(6), "1").await.status, 200);
+}
+
+#[tokio::test]
 async fn a_tx_that_outlives_its_handler_saves_nothing() {
     let (sender, mut kept) = mpsc::unbounded_channel();
     let keep = move |mut tx: Tx| async move {
