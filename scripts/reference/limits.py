@@ -33,7 +33,8 @@ SECTIONS: dict[str, dict[str, list[str]]] = {
         f"{PROTOCOL}/idempotency.rs": ["MAX_KEY_BYTES"],
         f"{PROTOCOL}/name.rs": ["MAX_LINE_BYTES"],
         f"{PROTOCOL}/jws.rs": ["MAX_TOKEN_BYTES"],
-        f"{PROTOCOL}/api/lease.rs": ["MAX_WRITE_SET", "MAX_ACTIONS"],
+        f"{PROTOCOL}/api/lease.rs": ["MAX_WRITE_SET", "MAX_POOL", "MAX_ACTIONS"],
+        f"{PROTOCOL}/api/poll.rs": ["MAX_POLLED_LEASES"],
         f"{PROTOCOL}/api/run.rs": ["MAX_LABELS"],
         f"{PROTOCOL}/api/operation.rs": ["MAX_STEPS"],
         f"{PROTOCOL}/api/policy.rs": ["MAX_RULES", "MAX_REGISTERED", "MAX_POINTERS"],
@@ -65,7 +66,9 @@ def quantity(name: str, value: int) -> str:
 def rows(file: str, names: list[str]) -> Iterator[list[str]]:
     source = rust.read(file)
     own = rust.constants(source)
-    scope = rust.constants(rust.read(f"{PROTOCOL}/api/*.rs")) | own
+    # A constant that only repeats the protocol's of the same name must not hide its value.
+    defined = {name: value for name, value in own.items() if not value.endswith(f"::{name}")}
+    scope = rust.constants(rust.read(f"{PROTOCOL}/api/*.rs")) | defined
     for name in names or own:
         summary = rust.summary(source, f"const {name}")
         # Such a limit applies only until an upgrade is complete.
