@@ -30,6 +30,7 @@ mod response;
 mod router;
 mod routes;
 mod signing;
+mod statements;
 mod write_grant;
 
 pub use crate::config::limits::Limits;

@@ -1,11 +1,11 @@
-//! Signing of run credentials, grants and approval statements.
+//! Signing of run credentials and grants.
 //!
 //! A grant's `exp` is calculated from the request's arrival time plus its queue time, not from the response
 //! time. The lease's TTL starts later, so the grant never overstates the lease's remaining time, whatever the
 //! commit latency. Checking `exp` is optional for targets: safety depends on the fencing token.
 use super::{
     app::{App, ClusterIncarnation},
-    extract::call::{Call, Consistency},
+    extract::call::Call,
     middleware::RequestMetadata,
     response::ApiError,
     write_grant::WriteGrant,
@@ -13,13 +13,9 @@ use super::{
 use crate::{ids, stages::Stage};
 use ringfence_core::{Now, PolicyEvaluator, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
 use ringfence_protocol::{
-    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
-    api::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
-    claims::{
-        APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantScope, RUN_TYPE,
-        RunClaims, StatementPayload,
-    },
-    name::Version,
+    Action, LeaseId, MAX_PORTABLE_GRANT_BYTES, Timestamp,
+    api::{Lease, Run},
+    claims::{GRANT_TYPE, GrantClaims, GrantPayload, GrantScope, RUN_TYPE, RunClaims},
 };
 use serde::Serialize;
 use std::sync::Arc;
@@ -149,79 +145,6 @@ pub(crate) fn sign_grant(
     Ok(token)
 }
 
-fn add_extent(claims: &mut StatementPayload, operation: &ringfence_protocol::api::Operation) {
-    claims.further_actions.clone_from(&operation.further_actions);
-    claims.covers.clone_from(&operation.covers);
-    claims.read_positions.clone_from(&operation.read_positions);
-
-    if let Some(summary) = &operation.summary {
-        let (claim, fingerprint) = summary.bind(claims.base.fingerprint);
-        (claims.summary, claims.base.fingerprint) = (Some(claim), fingerprint);
-    }
-}
-
-/// Adds the signed statements, if the approval can still be used by the caller.
-pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, ApiError> {
-    let given = matches!(approval.state, ApprovalState::Approved | ApprovalState::Consumed);
-    let (Some(operation), Some(requested_by), Some(approved_by), Some(key)) =
-        (approval.operation_id, &approval.requested_by, &approval.approved_by, &approval.idempotency_token)
-    else {
-        return Ok(approval);
-    };
-    if !given {
-        return Ok(approval);
-    }
-    let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        Ok(state.signable(approval.id, subject.run, now.log_ms))
-    });
-    let (Some(signable), _) = read.await? else { return Ok(approval) };
-    let claims =
-        |key: &str, resource: &ResourceId, action: &Action, version: Option<&Version>, fingerprint| {
-            let claims = ApprovalClaims {
-                iss: call.cluster_incarnation().cluster,
-                tenant: approval.tenant.clone(),
-                operation,
-                key: key.to_owned(),
-                fingerprint,
-                expected_version: version.map(|version| version.as_str().to_owned()),
-                resource: resource.clone(),
-                action: action.clone(),
-                requested_by: requested_by.clone(),
-                approved_by: approved_by.clone(),
-                exp: seconds(approval.expires_at),
-            };
-            let mut claims = StatementPayload::from(claims);
-            (claims.approval, claims.run) = (Some(approval.id), signable.run);
-            add_extent(&mut claims, &signable.operation);
-            sign(&call.app, APPROVAL_TYPE, &claims)
-        };
-    let mut steps = Vec::with_capacity(2 * approval.steps.len());
-    for (at, step) in approval.steps.iter().enumerate() {
-        let Step { resource, action, command, expected_version, compensation } = step;
-        let StepKeys { key, compensation_key } = StepKeys::of(operation, at + 1);
-        // A compensation replaces the version that its step will produce. That version is not known yet, so
-        // the guard checks it.
-        let parts = [
-            (key, action, command, expected_version.as_ref()),
-            (compensation_key, &compensation.action, &compensation.command, None),
-        ];
-        for (key, action, command, version) in parts {
-            let fingerprint = Fingerprint::of(&approval.tenant, resource, action, &command.value())
-                .ok_or_else(|| ApiError::internal("signing", "a step has no fingerprint"))?;
-            let statement = claims(&key, resource, action, version, fingerprint)?;
-            steps.push(StepStatement { key, statement });
-        }
-    }
-    if let (Some(resource), Some(action), Some(fingerprint), true) =
-        (&approval.resource, &approval.action, approval.fingerprint, steps.is_empty())
-    {
-        approval.statement =
-            Some(claims(key, resource, action, approval.expected_version.as_ref(), fingerprint)?);
-    }
-    approval.step_statements = steps;
-    Ok(approval)
-}
-
 /// Returns the run with its signed credential.
 pub(crate) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError> {
     let claims = RunClaims {
@@ -238,11 +161,11 @@ pub(crate) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError
     Ok(run)
 }
 
-fn sign(app: &App, typ: &str, claims: &impl Serialize) -> Result<String, ApiError> {
+pub(super) fn sign(app: &App, typ: &str, claims: &impl Serialize) -> Result<String, ApiError> {
     Stage::Sign.timed(|| app.signer().sign(typ, claims)).map_err(|error| ApiError::internal("signing", error))
 }
 
 /// Converts to Unix seconds (RFC 7519 §2), rounding down so that expiry is never extended.
-const fn seconds(at: Timestamp) -> u64 {
+pub(super) const fn seconds(at: Timestamp) -> u64 {
     at.unix_ms() / 1000
 }

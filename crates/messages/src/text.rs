@@ -4,7 +4,7 @@ use alloc::{
     string::{String, ToString},
 };
 use ringfence_protocol::{
-    LeaseId, OperationState, Reason, ResourceId, Scope,
+    LeaseId, OperationState, Reason, ResourceId, RunId, Scope,
     api::{ChangeOrigin, UnseenChange},
     api::{Conflict, LeaseState},
     problem::{WaitsFor, conflict_detail},
@@ -49,7 +49,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
                 .into()
         }
         Refusal::CredentialRevoked => "the token or run was revoked; obtain a new credential".into(),
-        Refusal::RunEnded(run) => format!("{run} has ended; create a new run"),
+        Refusal::RunEnded(run) => of_ended_run(*run),
         Refusal::ScopeTooBroad(scope) => of_broad_scope(scope),
         Refusal::OutsideAllowance(scope) => {
             format!("{scope} is outside the run's `allow` list; use a run that allows it")
@@ -103,6 +103,12 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         }
         Refusal::Deadlock(cycle) => of_deadlock(cycle),
     }
+}
+
+fn of_ended_run(run: RunId) -> String {
+    format!(
+        "{run} has ended; create a new run, with a longer lifetime if this one has expired, or continue its job"
+    )
 }
 
 fn of_broad_scope(scope: &Scope) -> String {

@@ -11,7 +11,7 @@ use crate::{
             path,
         },
         response::{ApiError, ApiResponse, large::EncodedResponse},
-        signing,
+        statements,
     },
     ids,
 };
@@ -94,7 +94,7 @@ pub(crate) async fn show(
     let (mut approval, index) = read.await?;
     archive::complete_approval(&call, &mut approval).await?;
     add_last_writes_to_pending(&call, slice::from_mut(&mut approval), index).await?;
-    let approval = match signing::with_statement(&call, approval.clone()).await {
+    let approval = match statements::with_statement(&call, approval.clone()).await {
         // A node without a quorum serves stale reads, but cannot know whether it may still sign.
         Err(_) if consistency == Consistency::Stale => approval,
         signed => signed?,
@@ -210,7 +210,7 @@ async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<Appr
         return Err(ApiError::unexpected(&Reply::Intent(reply)));
     };
     archive::complete_approval(call, &mut approval).await?;
-    let signed = signing::with_statement(call, approval).await;
+    let signed = statements::with_statement(call, approval).await;
     Ok(ApiResponse::ok(
         signed.map_err(|failure| failure.applied(ringfence_protocol::problem::Applied::Unknown))?,
         index,

@@ -12,6 +12,7 @@ use crate::{
         middleware::auth,
         response::{ApiError, ApiResponse},
         signing::{self, GrantInput},
+        statements,
         write_grant::WriteGrant,
     },
     ids,
@@ -235,7 +236,7 @@ pub(crate) async fn statement(
     };
     approval.fingerprint =
         Some(guard.and_then(|guard| guard.fingerprint).or_else(of_command).ok_or_else(inexact)?);
-    let token = signing::with_statement(&call, approval).await?.statement;
+    let token = statements::with_statement(&call, approval).await?.statement;
     Ok(ApiResponse::ok(GatewayStatus { token, ..GatewayStatus::default() }, index))
 }
 
