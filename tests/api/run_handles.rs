@@ -65,11 +65,11 @@ async fn a_run_ends_when_its_future_or_its_last_handle_is_dropped() {
 async fn a_conflict_and_a_lost_lease_have_their_kinds() {
     let (_world, client) = start().await;
     let (a, b) = (client.start_run("a").await.unwrap(), client.start_run("b").await.unwrap());
-    let held = a.lease(WriteSet::from("gpu/0").shared("config/**")).await.unwrap();
+    let held = a.lease(WriteSet::from("gpu/0").shared("config/eu/**")).await.unwrap();
     let conflict = b.lease("config/eu").wait(Duration::from_millis(50)).await.unwrap_err();
     assert_eq!(ErrorKind::of(&*anyhow::Error::from(conflict).context("to train")), ErrorKind::Conflict);
 
-    let pool = WriteSet::new().shared("config/**").one_of(Mode::Exclusive, ["gpu/0", "gpu/1"]);
+    let pool = WriteSet::new().shared("config/eu/**").one_of(Mode::Exclusive, ["gpu/0", "gpu/1"]);
     assert_eq!(b.lease(pool).await.unwrap().chosen().unwrap().as_str(), "gpu/1");
 
     client.api().revoke_run(a.id(), "stop".parse().unwrap(), None).await.unwrap();
