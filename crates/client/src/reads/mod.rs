@@ -125,7 +125,7 @@ impl TaskReads {
                 match unrenewed.and_then(|step| step.redone) {
                     Some(Redone::Draft) => reader.await_read(name),
                     Some(Redone::RejectedStep) => {
-                        reader.await_retry(CURRENT_STEP, std::slice::from_ref(name))
+                        reader.await_retry(CURRENT_STEP, std::slice::from_ref(name));
                     }
                     None => {}
                 }
