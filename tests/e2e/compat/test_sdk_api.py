@@ -77,6 +77,7 @@ ACCEPTED_0_1_7 = {
 ACCEPTED_0_1_8 = {
     "Client: removed or changed: assign*": "`scopes` can also have a pool.",
     "Run: removed or changed: lease*": "`scopes` can also have a pool.",
+    "GatewayOptions: *: interface GatewayOptions extends Omit<FetchOptions, *": "It omits a new option.",
     "FinishOptions: removed or changed: dismiss?: *": "It can also return a promise.",
     "OnceOptions: removed or changed: noEffect?: *": "It can also return a promise.",
 }
