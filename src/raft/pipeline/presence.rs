@@ -218,7 +218,7 @@ pub(super) async fn report(consensus: &Consensus, waits: &WaiterRegistry) {
                 continue;
             }
             Ok((Err(_), _)) => {
-                tracing::debug!("the cluster has evicted this node's waiters; reporting all of them")
+                tracing::debug!("the cluster has evicted this node's waiters; reporting all of them");
             }
             Err(Unavailable::ShuttingDown) => return,
             Err(error) if clock::since(succeeded) > FAILURE_TIMEOUT => {

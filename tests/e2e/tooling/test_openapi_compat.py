@@ -37,6 +37,14 @@ ACCEPTED_0_1_2 = {
 ACCEPTED_0_1_3 = {
     "* /v1/policies 200 * .when items: enum changed * 'conflict', 'discard']": "Sent only if it is used."
 }
+# These hold for every release up to 0.1.8.
+ACCEPTED_0_1_8 = {
+    f"POST /v1/{path} body application/json: {keyword} changed from None to *": (
+        "It concerns only an empty write set, which every release has rejected."
+    )
+    for path in ("leases", "assignments")
+    for keyword in ("if", "then")
+} | {"POST /v1/assignments*: new status 202": "Sent only to a client that asks with `Prefer: batch-poll`."}
 ACCEPTED = {
     "0.1.0": ACCEPTED_0_1_0 | ACCEPTED_0_1_2,
     "0.1.1": ACCEPTED_0_1_2,
@@ -90,6 +98,7 @@ def test_a_running_node_is_compatible_with_the_release(make_cluster, release):
     old = corrected_baseline() if release.version == "0.1.0" else release.read_json("openapi.json")
     old = with_later_rules(old)
     changes, accepted = breaking_changes(old, current, EXTENSIBLE), ACCEPTED.get(release.version, {})
+    accepted = accepted | ACCEPTED_0_1_8
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 
