@@ -27,6 +27,11 @@ const EXTENDED_STATE_VERSION: u8 = 16;
 /// Version 16 followed by the keys of evicted leases. Written only if there are any. As a tagged table, they would be
 /// copied twice.
 const FINISHED_KEYS_STATE_VERSION: u8 = 17;
+/// The feature level, followed by version 17 with optional keys. Written from feature level 16.
+///
+/// An older build must learn that it is too old before it meets a record that it cannot decode. Otherwise its
+/// `cluster backup` takes the state for corrupt, and discards a good backup.
+const LEVEL_FIRST_STATE_VERSION: u8 = 18;
 
 /// An error decoding a command or state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +116,11 @@ fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, Decod
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
 }
 
+fn check_level(found: u32) -> Result<(), DecodeError> {
+    let known = level::supported();
+    if found > known { Err(DecodeError::UnknownLevel { found, known }) } else { Ok(()) }
+}
+
 impl Command {
     /// Encodes the command as a log entry.
     #[must_use]
@@ -145,7 +155,13 @@ impl State {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let (fields, finished_keys) = (state::tagged_tables(self), self.access.tables().finished_keys);
-        if finished_keys.len() > 0 {
+        if self.level() >= level::QUEUE {
+            let keys = Some(finished_keys).filter(|keys| keys.len() > 0);
+            let spare_bytes = 1 + finished_keys.encoded_bytes();
+            let bytes =
+                encode_large(&[LEVEL_FIRST_STATE_VERSION], &(self.level(), self, fields), spare_bytes);
+            postcard::to_extend(&keys, bytes).expect("encoding to memory cannot fail")
+        } else if finished_keys.len() > 0 {
             let bytes =
                 encode_large(&[FINISHED_KEYS_STATE_VERSION], &(self, fields), finished_keys.encoded_bytes());
             postcard::to_extend(finished_keys, bytes).expect("encoding to memory cannot fail")
@@ -159,7 +175,10 @@ impl State {
     /// Passes the bytes of [`Self::to_bytes`] to `consume` in order, without keeping them all in memory.
     pub fn encode_in_chunks(&self, consume: &mut dyn FnMut(&[u8])) {
         let (fields, finished_keys) = (state::tagged_tables(self), self.access.tables().finished_keys);
-        if finished_keys.len() > 0 {
+        if self.level() >= level::QUEUE {
+            let keys = Some(finished_keys).filter(|keys| keys.len() > 0);
+            chunks::encode(&(LEVEL_FIRST_STATE_VERSION, self.level(), self, fields, keys), consume);
+        } else if finished_keys.len() > 0 {
             chunks::encode(&(FINISHED_KEYS_STATE_VERSION, self, fields, finished_keys), consume);
         } else if fields.first_tag().is_none() {
             chunks::encode(&(STATE_VERSION, self), consume);
@@ -180,16 +199,19 @@ impl State {
                 decode(FINISHED_KEYS_STATE_VERSION, bytes)?;
             *state.access.tables_mut().finished_keys = finished_keys;
             (state, fields)
+        } else if let Some(body) = bytes.strip_prefix(&[LEVEL_FIRST_STATE_VERSION]) {
+            check_level(postcard::take_from_bytes(body).map_err(DecodeError::Malformed)?.0)?;
+            let (_, mut state, fields, keys): (u32, Self, _, Option<_>) =
+                decode(LEVEL_FIRST_STATE_VERSION, bytes)?;
+            *state.access.tables_mut().finished_keys = keys.unwrap_or_default();
+            (state, fields)
         } else {
             decode(EXTENDED_STATE_VERSION, bytes)?
         };
         if planted::has(Bug::SnapshotForgetsCounter) {
             state.lessor.derive_counter_from_leases();
         }
-        let (found, known) = (state.level(), level::supported());
-        if found > known {
-            return Err(DecodeError::UnknownLevel { found, known });
-        }
+        check_level(state.level())?;
         state::restore_tables(&mut state, fields)?;
         Ok(state)
     }
