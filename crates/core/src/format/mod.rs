@@ -27,7 +27,8 @@ const EXTENDED_STATE_VERSION: u8 = 16;
 /// Version 16 followed by the keys of evicted leases. Written only if there are any. As a tagged table, they would be
 /// copied twice.
 const FINISHED_KEYS_STATE_VERSION: u8 = 17;
-/// The feature level, followed by version 17 with optional keys. Written from feature level 16.
+/// The feature level, followed by version 17 with optional keys. Written only if the tables of 0.1.0 have a record
+/// that release 0.1.8 cannot decode.
 ///
 /// An older build must learn that it is too old before it meets a record that it cannot decode. Otherwise its
 /// `cluster backup` takes the state for corrupt, and discards a good backup.
@@ -151,11 +152,15 @@ impl Command {
 }
 
 impl State {
+    fn needs_level_first(&self) -> bool {
+        self.level() > level::QUEUE || (self.level() == level::QUEUE && self.lessor.has_level_16_records())
+    }
+
     /// Encodes the state as a snapshot. Equal states produce identical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let (fields, finished_keys) = (state::tagged_tables(self), self.access.tables().finished_keys);
-        if self.level() >= level::QUEUE {
+        if self.needs_level_first() {
             let keys = Some(finished_keys).filter(|keys| keys.len() > 0);
             let spare_bytes = 1 + finished_keys.encoded_bytes();
             let bytes =
@@ -175,7 +180,7 @@ impl State {
     /// Passes the bytes of [`Self::to_bytes`] to `consume` in order, without keeping them all in memory.
     pub fn encode_in_chunks(&self, consume: &mut dyn FnMut(&[u8])) {
         let (fields, finished_keys) = (state::tagged_tables(self), self.access.tables().finished_keys);
-        if self.level() >= level::QUEUE {
+        if self.needs_level_first() {
             let keys = Some(finished_keys).filter(|keys| keys.len() > 0);
             chunks::encode(&(LEVEL_FIRST_STATE_VERSION, self.level(), self, fields, keys), consume);
         } else if finished_keys.len() > 0 {

@@ -101,16 +101,3 @@ fn an_unknown_table_or_a_dangling_side_table_is_rejected() {
     let tokens = postcard::to_allocvec(&vec![TokenId::from_bits(1)]).unwrap();
     assert!(matches!(with_table(5, tokens), Err(DecodeError::Malformed(_))));
 }
-
-#[test]
-fn a_later_level_is_reported_before_any_record_is_decoded() {
-    let mut state = State::new();
-    state.raise_level(level::QUEUE);
-    let (bytes, mut chunked) = (state.to_bytes(), Vec::new());
-    state.encode_in_chunks(&mut |chunk| chunked.extend_from_slice(chunk));
-    assert_eq!((&bytes[..2], &chunked), (&[18, 16][..], &bytes));
-    assert_eq!(State::from_bytes(&bytes), Ok(state));
-
-    let later = State::from_bytes(&[18, 99, 0xFF, 0xFF]);
-    assert_eq!(later, Err(DecodeError::UnknownLevel { found: 99, known: level::supported() }));
-}

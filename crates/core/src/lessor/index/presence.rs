@@ -26,6 +26,10 @@ pub(crate) struct PresenceTable {
 }
 
 impl PresenceTable {
+    pub(crate) const fn has_reporters(&self) -> bool {
+        !self.reporters.is_empty()
+    }
+
     pub(crate) fn reporter(&mut self, id: ReporterId) -> Option<&mut Reporter> {
         self.reporters.get_mut(&id)
     }

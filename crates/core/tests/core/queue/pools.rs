@@ -158,3 +158,22 @@ fn a_job_that_no_worker_has_taken_chooses_again_and_another_pool_is_another_assi
     stage.assign_strict(&other).unwrap();
     assert_eq!(chosen(&stage.take_strict(other.id, 1000)), "staging/b");
 }
+
+#[test]
+fn a_state_with_new_records_starts_with_its_level_so_that_older_builds_stop_there() {
+    let check = |stage: &Stage, start: &[u8]| {
+        let (bytes, mut chunked) = (stage.world.state.to_bytes(), Vec::new());
+        stage.world.state.encode_in_chunks(&mut |chunk| chunked.extend_from_slice(chunk));
+        assert!(bytes.starts_with(start) && bytes == chunked);
+        assert_eq!(State::from_bytes(&bytes).unwrap(), stage.world.state);
+    };
+    let (mut pooled, mut reported) = (current_stage(1), current_stage(1));
+    check(&pooled, &[15]);
+    pooled.any_of(0, &[], STAGING, 0).unwrap();
+    check(&pooled, &[18, 16]);
+    Node::new(1).report(&mut reported, &[]);
+    check(&reported, &[18, 16]);
+
+    let later = State::from_bytes(&[18, 99, 0xFF, 0xFF]);
+    assert!(matches!(later, Err(ringfence_core::DecodeError::UnknownLevel { found: 99, .. })), "{later:?}");
+}
