@@ -168,7 +168,7 @@ fn a_state_with_new_records_starts_with_its_level_so_that_older_builds_stop_ther
         assert_eq!(State::from_bytes(&bytes).unwrap(), stage.world.state);
     };
     let (mut pooled, mut reported) = (current_stage(1), current_stage(1));
-    check(&pooled, &[15]);
+    check(&pooled, &[16]);
     pooled.any_of(0, &[], STAGING, 0).unwrap();
     check(&pooled, &[18, 16]);
     Node::new(1).report(&mut reported, &[]);
