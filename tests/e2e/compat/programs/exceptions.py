@@ -43,6 +43,13 @@ EXCEPTIONS = [
         )
         for agent in ("langgraph", "openai", "pydantic")
     ),
+    ExpectedFailure(
+        "0.1.8",
+        "sdk/python/tests",
+        "tests.test_layers.test_every_folder_has_a_layer",
+        "dict_keys",
+        "It lists the SDK's private folders, and `agents` has new ones. No program imports them.",
+    ),
 ]
 
 
