@@ -11,7 +11,8 @@ impl State {
     pub fn check_invariants(&self) -> Result<(), String> {
         self.lessor.check_invariants(self.log_ms, &self.deadlines)?;
         self.access.check_invariants(&self.lessor)?;
-        self.check_transparent_writes()?;
-        self.check_operation_tables()
+        self.operations.check_invariants(&self.lessor)?;
+        self.jobs.check_invariants(&self.lessor)?;
+        self.gateway.check_invariants(&self.lessor, &self.operations, &self.deadlines)
     }
 }

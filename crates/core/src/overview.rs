@@ -60,14 +60,11 @@ pub struct Backlog {
 impl State {
     /// Returns the backlog of each tenant that has operations or approvals.
     pub fn backlogs(&self) -> impl Iterator<Item = (&ringfence_protocol::Tenant, Backlog)> {
-        self.operations.tables.bytes_of.keys().map(|tenant| {
-            let unknown = self
-                .operations
-                .tables
-                .listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        self.operations.tenants().map(|tenant| {
+            let unknown =
+                self.operations.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
             let pending = || {
                 self.operations
-                    .tables
                     .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Pending), None)
                     .take(MAX_SUMMARY_COUNT)
             };
@@ -94,13 +91,11 @@ impl State {
     pub fn read_summary(&self, subject: &Subject) -> Result<TenantSummary, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let pending = ApprovalIndex::State(tenant.clone(), ApprovalState::Pending);
-        let pending = self.operations.tables.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
+        let pending = self.operations.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
         let (pending_approvals, newest_pending_approval) =
             pending.fold((0, None), |(count, _), (id, _)| (count + 1, Some(id)));
-        let unknown = self
-            .operations
-            .tables
-            .listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        let unknown =
+            self.operations.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
         let usage = record.map(|record| record.uses).unwrap_or_default();
         Ok(TenantSummary {
             pending_approvals,

@@ -45,20 +45,19 @@ impl State {
     /// Returns the name, size and limit of each table that rejects requests when it is full.
     #[must_use]
     pub fn table_usage(&self) -> [(&'static str, u64, u64); 10] {
-        let archived =
-            if self.level < crate::level::ARCHIVE { self.operations.tables.archive.len() } else { 0 };
+        let archived = if self.level < crate::level::ARCHIVE { self.operations.archive().len() } else { 0 };
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
             ("leases", self.lessor.live_leases(), limits::MAX_LIVE_LEASES),
             ("lease_entries", self.lessor.live_entries(), limits::MAX_LIVE_ENTRIES),
-            ("operation_bytes", self.operations.tables.bytes, limits::MAX_OPERATION_BYTES),
-            ("job_history_bytes", self.jobs.records.unfinished_bytes, limits::MAX_HISTORY_BYTES),
-            counted("paused_and_stuck_jobs", self.jobs.index.kept_len(), limits::MAX_KEPT_JOBS),
+            ("operation_bytes", self.operations.bytes(), limits::MAX_OPERATION_BYTES),
+            ("job_history_bytes", self.jobs.records().unfinished_bytes(), limits::MAX_HISTORY_BYTES),
+            counted("paused_and_stuck_jobs", self.jobs.index().kept_len(), limits::MAX_KEPT_JOBS),
             counted("waiters", self.lessor.waiters().len(), limits::MAX_WAITERS),
             counted("idempotency_keys", self.access.key_count(), limits::MAX_REQUEST_RECORDS),
-            counted("operations", self.operations.tables.operations.len(), limits::MAX_OPERATIONS),
+            counted("operations", self.operations.count(), limits::MAX_OPERATIONS),
             counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
-            counted("approvals", self.operations.tables.approvals.len(), limits::MAX_APPROVALS),
+            counted("approvals", self.operations.approval_count(), limits::MAX_APPROVALS),
         ]
     }
 

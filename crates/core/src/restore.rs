@@ -108,7 +108,7 @@ impl State {
         self.invalidate_gateway_versions();
         self.retired = OrdSet::default();
         // A session may have ended after the backup, and the new incarnation starts a new audit journal.
-        (self.access.sessions, self.webhook_cursors) = Default::default();
+        (*self.access.sessions_mut(), self.webhook_cursors) = Default::default();
         self.keeping_run_names(|state| state.end_everything(restore.wall));
         if !restore.keep_tokens {
             self.revoke_all_tokens();
@@ -128,8 +128,7 @@ impl State {
     /// A lost entry may have started a write to any resource.
     fn invalidate_gateway_versions(&mut self) {
         if self.level >= crate::level::GATEWAY {
-            self.gateway.versions.invalidate(MIN_SKIP, self.lessor.last_fence());
-            self.gateway.changes.invalidate(MIN_SKIP);
+            self.gateway.invalidate_versions(MIN_SKIP, self.lessor.last_fence());
         }
     }
 
@@ -160,8 +159,8 @@ impl State {
     pub fn freeze_all(&mut self, reason: &Reason) {
         let of_tokens = self.access.tokens().values().map(|token| &token.tenant);
         for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
-            if self.level >= crate::level::GATEWAY && self.gateway.freezes.get(tenant).is_none() {
-                self.gateway.freezes.insert(tenant.clone(), reason.clone());
+            if self.level >= crate::level::GATEWAY && self.gateway.freezes().get(tenant).is_none() {
+                self.gateway.freeze(tenant.clone(), reason.clone());
             }
         }
     }

@@ -88,11 +88,9 @@ impl State {
         }
         while left > 0
             && self.level < level::JOBS
-            && let Some((_, run)) = self.jobs.records.next_eviction().filter(|(at, _)| *at <= self.log_ms)
+            && let Some((_, run)) = self.jobs.records().next_eviction().filter(|(at, _)| *at <= self.log_ms)
         {
-            left = left.saturating_sub(
-                1 + self.jobs.records.history(run).map_or(0, |history| history.entries.len()),
-            );
+            left = left.saturating_sub(1 + self.jobs.history(run).map_or(0, |history| history.entries.len()));
             self.evict_run(run);
         }
     }
@@ -155,8 +153,7 @@ impl State {
     }
 
     pub(crate) fn evict_run(&mut self, run: RunId) {
-        self.jobs.assignments.evict(run);
-        self.jobs.records.remove(run);
+        self.jobs.evict_run(run);
         self.lessor.evict_run(run);
     }
 

@@ -23,11 +23,11 @@ impl State {
             self.index_open_jobs();
         }
         if (self.level + 1..=to).contains(&level::JOB_IDENTITY) {
-            self.jobs.index.renew_all();
+            self.jobs.renew_kept();
             self.link_earlier_assignments();
         }
         if (self.level + 1..=to).contains(&level::CONTINUATION) {
-            self.index_unapproved();
+            self.operations.index_unapproved();
         }
         if (self.level + 1..=to).contains(&level::POSITIONS) {
             self.exclude_runs_from_positions();

@@ -28,11 +28,8 @@ impl State {
     #[must_use]
     pub fn approval_title(&self, approval: &Approval) -> Option<String> {
         // A later request for the same operation has replaced its summary.
-        let operation = self
-            .operations
-            .tables
-            .operation(approval.operation_id?)
-            .filter(|it| it.approval == Some(approval.id))?;
+        let operation =
+            self.operations.get(approval.operation_id?).filter(|it| it.approval == Some(approval.id))?;
         Some(operation.summary.as_ref()?.content().title)
     }
 

@@ -93,7 +93,7 @@ impl State {
             holds: Vec::new(),
             by_default: ApprovalRule::None,
         };
-        self.operations.tables.keys.insert(key_of(&operation), operation.id);
+        self.operations.bind_key(key_of(&operation), operation.id);
         self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);
     }
 
@@ -145,9 +145,6 @@ impl State {
     fn take_admission(&mut self, run: RunId) -> Option<Operation> {
         self.awaits_admission(run).then_some(())?;
         self.lessor.admit_run(run);
-        self.operations
-            .tables
-            .operation(OperationId::from_bits(run.bits()))
-            .map(|operation| operation.as_ref().clone())
+        self.operations.get(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
     }
 }

@@ -117,19 +117,18 @@ impl State {
 
     /// Applies allowances to the run's pending approvals, in request order.
     fn apply_allowances(&mut self, run: RunId, apply: &mut ApplyContext) {
-        let waiting = self.operations.tables.approvals_listed(ApprovalIndex::Run(run), None);
+        let waiting = self.operations.approvals_listed(ApprovalIndex::Run(run), None);
         let waiting: Vec<_> = waiting
             .filter(|(_, record)| record.state == ApprovalState::Pending)
             .filter_map(|(id, record)| match record.about {
                 ApprovalSubject::Operation(operation, _) => {
-                    Some((id, self.operations.tables.operation(operation)?.clone()))
+                    Some((id, self.operations.get(operation)?.clone()))
                 }
                 ApprovalSubject::Run(_) => None,
             })
             .collect();
         for (id, operation) in waiting {
-            if self.operations.tables.approvals_listed(ApprovalIndex::Allowances(run), None).next().is_none()
-            {
+            if self.operations.approvals_listed(ApprovalIndex::Allowances(run), None).next().is_none() {
                 return;
             }
             let rule = self.requirements_of(&operation).map(|requirements| requirements.approval);
@@ -137,7 +136,7 @@ impl State {
                 continue;
             }
             let Some(yes) = self.spend_allowance(&operation, apply) else { continue };
-            if let Some(record) = self.operations.tables.approvals.get(&id) {
+            if let Some(record) = self.operations.approval(id) {
                 let record = record.as_ref().clone();
                 self.store_approval(id, record.approved(yes), apply);
             }
@@ -177,8 +176,7 @@ impl State {
                         && allowance.scopes.iter().any(|scope| scope.covers(part.resource))
                 })
         };
-        let mut open =
-            self.operations.tables.approvals_listed(ApprovalIndex::Allowances(operation.run?), None);
+        let mut open = self.operations.approvals_listed(ApprovalIndex::Allowances(operation.run?), None);
         let (id, record) = open.find(|(_, record)| match &record.about {
             ApprovalSubject::Run(allowance) => {
                 record.state == ApprovalState::Approved

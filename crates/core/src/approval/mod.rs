@@ -15,7 +15,7 @@ use crate::{
     policy::Requirements,
     state::{
         ApplyContext, State,
-        operations::tables::{ApprovalRecord, ApprovalSubject, ApprovalTimer, Decision},
+        operations::tables::{ApprovalRecord, ApprovalSubject, Decision},
     },
 };
 use alloc::{
@@ -105,7 +105,7 @@ impl State {
             operation,
             run,
             resources: operation
-                .and_then(|id| self.operations.tables.operation(id))
+                .and_then(|id| self.operations.get(id))
                 .map_or_else(Arc::default, |operation| operation.resources().cloned().collect()),
             state: record.state,
         });
@@ -116,14 +116,14 @@ impl State {
             record.state == ApprovalState::Superseded || (operation.is_none() && !record.is_open());
         if is_spare {
             let at = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
-            self.operations.tables.due.insert((at, ApprovalTimer::ForgetApproval(id)));
+            self.operations.schedule_approval_eviction(id, at);
         }
-        self.operations.tables.put_approval(id, record);
+        self.operations.put_approval(id, record);
     }
 
     /// Looks up an approval in the caller's tenant.
     fn approval_of(&self, tenant: &Tenant, id: ApprovalId) -> Result<Arc<ApprovalRecord>, Refusal> {
-        let record = self.operations.tables.approvals.get(&id).filter(|record| record.tenant == *tenant);
+        let record = self.operations.approval(id).filter(|record| record.tenant == *tenant);
         record.cloned().ok_or(Refusal::NotFound(ObjectKind::Approval))
     }
 
@@ -140,7 +140,7 @@ impl State {
                 format!("{id} is an allowance and cannot be approved or denied").into(),
             ));
         };
-        let known = self.operations.tables.operation(operation).map(|operation| operation.as_ref().clone());
+        let known = self.operations.get(operation).map(|operation| operation.as_ref().clone());
         Ok((record, operation, known))
     }
 
@@ -232,7 +232,7 @@ impl State {
         apply: &mut ApplyContext,
     ) {
         let Some(id) = operation.approval else { return };
-        if let Some(record) = self.operations.tables.approvals.get(&id).filter(|record| record.is_open()) {
+        if let Some(record) = self.operations.approval(id).filter(|record| record.is_open()) {
             let changed = change(record.as_ref().clone());
             self.store_approval(id, changed, apply);
         }
@@ -245,7 +245,7 @@ impl State {
         let Some(id) = operation.approval else {
             return operation.state == OperationState::Queued && wanted == ApprovalRule::None;
         };
-        let Some(record) = self.operations.tables.approvals.get(&id) else { return false };
+        let Some(record) = self.operations.approval(id) else { return false };
         match record.state {
             ApprovalState::Pending => true,
             ApprovalState::Approved => self.still_approves(record, wanted),
@@ -276,7 +276,7 @@ impl State {
 
     /// Returns whether the operation was approved through another run's allowance.
     pub(crate) fn uses_other_runs_allowance(&self, operation: &Operation, run: RunId) -> bool {
-        let record = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+        let record = operation.approval.and_then(|id| self.operations.approval(id));
         let decision = record.and_then(|record| record.decision.as_ref());
         decision.is_some_and(|decision| decision.beforehand) && operation.run != Some(run)
     }
@@ -290,7 +290,7 @@ impl State {
         if requirements.needs_no_approval() && operation.state == OperationState::Queued {
             return Ok(());
         }
-        let record = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+        let record = operation.approval.and_then(|id| self.operations.approval(id));
         let Some(record) = record else { return Err(ApprovalRefusal::Required.into()) };
         let why = match record.state {
             ApprovalState::Approved if self.still_approves(record, requirements.approval) => return Ok(()),
@@ -306,13 +306,13 @@ impl State {
 
     /// Expires an approval that was not decided or used in time, and cancels its operation.
     pub(crate) fn expire_approval(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
-        let Some(record) = self.operations.tables.approvals.get(&id).filter(|record| record.is_open()) else {
+        let Some(record) = self.operations.approval(id).filter(|record| record.is_open()) else {
             return;
         };
         let mut record = record.as_ref().clone();
         record.state = ApprovalState::Expired;
         let about = match record.about {
-            ApprovalSubject::Operation(operation, _) => self.operations.tables.operation(operation).cloned(),
+            ApprovalSubject::Operation(operation, _) => self.operations.get(operation).cloned(),
             ApprovalSubject::Run(_) => None,
         };
         self.store_approval(id, record, apply);

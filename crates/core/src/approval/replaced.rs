@@ -74,8 +74,7 @@ impl State {
         text::append_unused_approval(effect, &decision.by, cause);
 
         // A retried claim has replaced the summary in `operation`, but is not stored yet.
-        let approved =
-            self.operations.tables.operation(earlier.id).and_then(|stored| stored.summary.as_ref());
+        let approved = self.operations.get(earlier.id).and_then(|stored| stored.summary.as_ref());
         if let Some((summary, approved)) = operation.summary.as_ref().zip(approved) {
             text::append_differences(effect, &summary.differences(approved));
         }
@@ -101,7 +100,7 @@ impl State {
 
     /// Returns the approval of an operation, if a person has looked at it and decided.
     fn decision_on(&self, operation: &Operation) -> Option<(&ApprovalRecord, &Decision)> {
-        let record: &ApprovalRecord = self.operations.tables.approvals.get(&operation.approval?)?;
+        let record: &ApprovalRecord = self.operations.approval(operation.approval?)?;
         Some((record, record.decision.as_ref().filter(|decision| !decision.beforehand)?))
     }
 
@@ -116,7 +115,7 @@ impl State {
     /// Returns the operations with the same resource and action that have had an approval, newest first.
     fn earlier_requests<'a>(&'a self, operation: &'a Operation) -> impl Iterator<Item = &'a Operation> {
         let index = OperationIndex::Resource(operation.tenant.clone(), operation.resource.clone());
-        let latest = self.operations.tables.listed_backwards(index, None).take(MAX_SEARCHED).map(|it| &**it);
+        let latest = self.operations.listed_backwards(index, None).take(MAX_SEARCHED).map(|it| &**it);
         latest.filter(move |it| it.approval.is_some() && it.action == operation.action)
     }
 

@@ -1,6 +1,5 @@
 //! Approval statements: when one may be signed, and the withdrawal of those already signed.
 use crate::{
-    limits,
     outcome::Event,
     state::{
         ApplyContext, State,
@@ -8,7 +7,7 @@ use crate::{
     },
 };
 use alloc::{sync::Arc, vec::Vec};
-use core::ops::Bound;
+
 use ringfence_protocol::{
     ApprovalId, OperationState, RunId, Tenant,
     api::{ApprovalState, Operation, RunState, StatementRule, Withdrawal},
@@ -30,10 +29,9 @@ impl State {
     /// Decides whether an approval can still be used, by the run `reader` if one is given.
     #[must_use]
     pub fn signable(&self, id: ApprovalId, reader: Option<RunId>, log_ms: u64) -> Option<Signable> {
-        let record = self.operations.tables.approvals.get(&id)?;
+        let record = self.operations.approval(id)?;
         let ApprovalSubject::Operation(operation, _) = record.about else { return None };
-        let operation =
-            self.operations.tables.operation(operation).filter(|operation| operation.approval == Some(id))?;
+        let operation = self.operations.get(operation).filter(|operation| operation.approval == Some(id))?;
         let run = match (record.state, operation.state) {
             (ApprovalState::Approved, OperationState::Queued) => {
                 let requirements = self.requirements_of(operation).ok()?;
@@ -66,23 +64,23 @@ impl State {
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
     pub(crate) fn withdraw(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
-        let Some(record) = self.operations.tables.approvals.get(&id).filter(|_| self.is_strict()) else {
+        let Some(record) = self.operations.approval(id).filter(|_| self.is_strict()) else {
             return;
         };
         let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
-        let key = (record.tenant.clone(), id);
+        let tenant = record.tenant.clone();
         if !was_given
             || matches!(record.about, ApprovalSubject::Run(_))
-            || self.operations.withdrawals.contains_key(&key)
+            || self.operations.is_withdrawn(&tenant, id)
         {
             return;
         }
         let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
         let withdrawal =
             Withdrawal::new(id, apply.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
-        self.operations.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
-        self.operations.withdrawal_deadlines.insert((self.log_ms.saturating_add(retention_ms), key));
-        apply.events.push(Event::Withdrawn { tenant: record.tenant.clone(), withdrawal });
+        let evict_at_ms = self.log_ms.saturating_add(retention_ms);
+        self.operations.insert_withdrawal(&tenant, id, withdrawal.until_unix_ms, evict_at_ms);
+        apply.events.push(Event::Withdrawn { tenant, withdrawal });
     }
 
     /// Supersedes the unused approvals whose approver has no token left, or that policy no longer accepts.
@@ -92,7 +90,7 @@ impl State {
         }
         let unbacked = |record: &ApprovalRecord| {
             let ApprovalSubject::Operation(operation, _) = record.about else { return None };
-            let operation = self.operations.tables.operation(operation)?;
+            let operation = self.operations.get(operation)?;
             let is_backed = self
                 .requirements_of(operation)
                 .is_ok_and(|requirements| self.still_approves(record, requirements.approval));
@@ -100,36 +98,16 @@ impl State {
         };
         let approved = self
             .operations
-            .tables
             .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Approved), None);
         for operation in approved.filter_map(|(_, record)| unbacked(record)).collect::<Vec<_>>() {
             self.require_reapproval(&operation, None, apply);
         }
     }
 
-    pub(crate) fn evict_withdrawals(&mut self) {
-        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            if self.operations.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
-                return;
-            }
-            if let Some((_, key)) = self.operations.withdrawal_deadlines.pop_first() {
-                self.operations.withdrawals.remove(&key);
-            }
-        }
-    }
-
     /// Returns one page of a tenant's withdrawals, in order of approval ID.
     #[must_use]
     pub fn withdrawals(&self, tenant: &Tenant, after: Option<ApprovalId>, limit: usize) -> Vec<Withdrawal> {
-        let start = after
-            .map_or(Bound::Included(ApprovalId::from_bits(0)), Bound::Excluded)
-            .map(|id| (tenant.clone(), id));
-        let page = self
-            .operations
-            .withdrawals
-            .range::<(Tenant, ApprovalId), _>((start, Bound::Unbounded))
-            .take_while(|((owner, _), _)| owner == tenant);
-        page.take(limit).map(|((_, id), until)| Withdrawal::new(*id, *until)).collect()
+        self.operations.withdrawals(tenant, after).take(limit).collect()
     }
 }
 

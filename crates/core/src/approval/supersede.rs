@@ -4,7 +4,7 @@
 //! succeeds on the resource, or a target reports a write that replaced that version.
 use crate::state::{
     ApplyContext, State,
-    operations::tables::{ApprovalRecord, ApprovalTimer, OperationIndex, StaleResource},
+    operations::tables::{ApprovalRecord, OperationIndex, StaleResource},
 };
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::{iter::once, mem::replace};
@@ -42,7 +42,7 @@ impl State {
         changed: &Operation,
         resource: &ResourceId,
     ) -> bool {
-        let approval = other.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+        let approval = other.approval.and_then(|id| self.operations.approval(id));
         let asked_at = approval.map(|record| record.requested_at);
         asked_at <= changed.started_at || changed.versions_seen().any(|seen| seen == (resource, version))
     }
@@ -68,10 +68,9 @@ impl State {
 
     /// Returns the operations with an open approval and an expected version of `resource`, in ID order.
     fn waiting_on(&self, tenant: &Tenant, resource: &ResourceId) -> Vec<(Arc<Operation>, Version)> {
-        let judged =
-            self.operations.tables.listed(OperationIndex::Judged(tenant.clone(), resource.clone()), None);
+        let judged = self.operations.listed(OperationIndex::Judged(tenant.clone(), resource.clone()), None);
         let waiting = judged.filter(|operation| {
-            let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+            let approval = operation.approval.and_then(|id| self.operations.approval(id));
             approval.is_some_and(|record| record.is_open())
         });
         let seen = |operation: &Arc<Operation>| {
@@ -94,7 +93,7 @@ impl State {
         let within_ms = self.requirements_of(&waits).map_or(0, |requirements| requirements.approve_within_ms);
         if let Some(approval) = waits.approval {
             let at = self.log_ms.saturating_add(within_ms);
-            self.operations.tables.due.insert((at, ApprovalTimer::CallOff(waits.id, approval)));
+            self.operations.schedule_cancellation(waits.id, approval, at);
         }
         self.store_operation(waits, apply);
     }
@@ -119,8 +118,7 @@ impl State {
     ) {
         let waits = self
             .operations
-            .tables
-            .operation(id)
+            .get(id)
             .filter(|operation| operation.approval == Some(approval) && operation.has_not_begun());
         if let Some(operation) = waits.cloned() {
             self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalSuperseded, None, apply);

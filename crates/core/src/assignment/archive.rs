@@ -77,27 +77,27 @@ impl State {
     /// Whether the archive has ever received a job.
     #[must_use]
     pub const fn has_archived_jobs(&self) -> bool {
-        self.jobs.index.has_archived
+        self.jobs.index().has_archived()
     }
 
     fn next_job_to_archive(&self) -> Option<(u64, RunId)> {
         self.jobs
-            .records
+            .records()
             .next_to_archive(self.log_ms)
             .into_iter()
-            .chain(self.jobs.index.loaded.first().copied())
+            .chain(self.jobs.index().next_loaded())
             .min()
     }
 
     pub(crate) fn next_job_deadline_ms(&self) -> Option<u64> {
         if self.level < level::JOBS {
-            return self.jobs.records.next_eviction().map(|(at, _)| at);
+            return self.jobs.records().next_eviction().map(|(at, _)| at);
         }
 
-        let index = &self.jobs.index;
-        let mut next = [self.next_job_to_archive(), index.ended_runs.first().copied(), None, None];
+        let index = self.jobs.index();
+        let mut next = [self.next_job_to_archive(), index.next_ended_run(), None, None];
         if self.level < level::JOB_IDENTITY {
-            (next[2], next[3]) = (index.paused.oldest(), index.stuck.oldest());
+            (next[2], next[3]) = (index.paused().oldest(), index.stuck().oldest());
         }
         next.into_iter().flatten().map(|(at, _)| at).min()
     }
@@ -112,66 +112,41 @@ impl State {
             && let Some((at, id)) = self.next_job_to_archive().filter(|(at, _)| *at <= self.log_ms)
         {
             // A loaded job that was assigned again has left this ID.
-            self.jobs.index.loaded.remove(&(at, id));
-            if let Some(history) = self.jobs.records.history(id) {
+            self.jobs.cancel_unloading(id, at);
+            if let Some(history) = self.jobs.history(id) {
                 bytes += history.bytes();
                 self.archive_job(id, apply).expect("a job has an assignment and a run");
             }
         }
 
+        let lists_expire = self.level < level::JOB_IDENTITY;
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            if !self.evict_from_job_index() {
-                break;
+            if self.jobs.evict_from_index(self.log_ms, self.archive_cutoff_ms(), lists_expire) {
+                continue;
             }
-        }
-    }
-
-    /// Evicts one record that is due, and returns whether there was one.
-    fn evict_from_job_index(&mut self) -> bool {
-        let (log_ms, cutoff_ms) = (self.log_ms, self.archive_cutoff_ms());
-        let (index, lists_expire) = (&mut self.jobs.index, self.level < level::JOB_IDENTITY);
-        let is_due = |(at, _): &(u64, RunId)| *at <= log_ms;
-        let abandoned = index.loading.iter().find(|(_, it)| it.until_ms <= log_ms).map(|(job, _)| *job);
-
-        if let Some(job) = abandoned {
-            index.loading.remove(&job);
-        } else if lists_expire && let Some((_, id)) = index.paused.oldest().filter(is_due) {
-            index.paused.remove(id);
-        } else if lists_expire && let Some((_, id)) = index.stuck.oldest().filter(is_due) {
-            index.stuck.remove(id);
-        } else if index.late_by_age.first().is_some_and(|(at, _)| *at < cutoff_ms)
-            && let Some((_, operation)) = index.late_by_age.pop_first()
-        {
-            index.late_outcomes.remove(&operation);
-        } else if (index.ended_runs.len() > limits::MAX_ENDED_JOB_RUNS
-            || index.ended_runs.first().is_some_and(is_due))
-            && let Some((_, run)) = index.ended_runs.pop_first()
-        {
+            let Some(run) = self.jobs.pop_ended_run(self.log_ms) else { break };
             self.evict_run(run);
-        } else {
-            return false;
         }
-        true
     }
 
     fn archive_job(&mut self, id: RunId, apply: &mut ApplyContext) -> Option<()> {
-        let tenant = self.jobs.records.get(id)?.tenant.clone();
+        let tenant = self.jobs.record(id)?.tenant.clone();
         let view = self.job_view(&tenant, id)?;
         let until_ms = self.retention_of(&tenant).until_ms(self.log_ms);
         self.index_job(id, Some(if self.level < level::JOB_IDENTITY { until_ms } else { self.log_ms }));
-        let earlier_ids = self.unindex_earlier_ids(id);
+        let earlier_ids = self.jobs.unindex_earlier_ids(id);
 
         // The view has the reasons from the workers' runs, which are evicted sooner.
         let record = JobRecord {
             attempts: view.attempts.clone(),
             retained_until_ms: None,
-            ..self.jobs.records.remove(id)?
+            ..self.jobs.remove_record(id)?
         };
         let stored = StoredJob {
             id,
             incarnation: self.genesis.as_ref().map(|genesis| genesis.incarnation),
             run: self.lessor.run(id)?.clone(),
-            assignment: self.jobs.assignments.records.get(&id)?.clone(),
+            assignment: self.jobs.assignment(id)?.clone(),
             record,
         };
         self.evict_run(id);
@@ -191,27 +166,26 @@ impl State {
                 id: OperationId::from_bits(id.bits()),
                 tenant: tenant.clone(),
                 ended_ms: self.log_ms,
-                summary: self.operations.tables.archive.next_job_summary(&tenant, key_of_job(job)),
+                summary: self.operations.next_job_summary(&tenant, key_of_job(job)),
                 requests: Vec::new(),
                 approval: None,
                 earlier_ids: if view.is_some() { earlier_ids.clone() } else { Vec::new() },
                 job: Some(part),
             });
-            self.operations.archive_cache.insert(Arc::clone(&entry), until_ms);
+            self.operations.cache_entry(Arc::clone(&entry), until_ms);
             apply.archived.push(ArchiveRecord::Job(Box::new(ArchivedJob {
                 entry,
                 view,
                 bytes: bytes.to_vec(),
             })));
         }
-        self.jobs.index.has_archived = true;
+        self.jobs.mark_archive_used();
         Some(())
     }
 
     /// The run of an earlier assignment can stay in memory for longer than its job.
     fn may_be_archived(&self, id: RunId) -> bool {
-        let has_left =
-            || self.jobs.assignments.records.contains_key(&id) && self.jobs.assignments.of_run(id).is_none();
+        let has_left = || self.jobs.is_assignment(id) && self.jobs.assignment_of(id).is_none();
         !self.lessor.runs().contains_key(&id) || (self.level >= level::JOB_IDENTITY && has_left())
     }
 
@@ -229,7 +203,7 @@ impl State {
         match &**assignment {
             AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } => {
                 let job = job_digest(&self.subject(&request.actor).ok()?, &new.job).ok()?;
-                (!self.jobs.assignments.by_job.contains_key(&job)).then(|| key_of_job(job).into())
+                self.jobs.latest_assignment(job).is_none().then(|| key_of_job(job).into())
             }
             AssignmentRequest::Take(takeover) | AssignmentRequest::TakeStrict(takeover, _) => {
                 of_id(&takeover.assignment)
@@ -256,11 +230,11 @@ impl State {
     #[must_use]
     pub fn locate_job(&self, tenant: &Tenant, key: LookupKey) -> Option<JobLocation> {
         let (entry, summary) = self.archived_job(tenant, key)?;
-        let last = self.operations.tables.archive.on_disk(entry.summary.number);
+        let last = self.operations.archive().on_disk(entry.summary.number);
         (last > summary.leading_parts).then(|| JobLocation {
             name: entry.summary.key.into(),
             numbers: last - summary.leading_parts..last + 1,
-            is_in_memory: self.jobs.assignments.by_job.contains_key(&summary.job),
+            is_in_memory: self.jobs.latest_assignment(summary.job).is_some(),
         })
     }
 
@@ -304,8 +278,7 @@ impl State {
             }
         }
 
-        let is_retired =
-            self.archive_entry(key).is_some() || self.operations.tables.archive.by_key(key).is_err();
+        let is_retired = self.archive_entry(key).is_some() || self.operations.archive().by_key(key).is_err();
         if is_retired && strictness == Strictness::Strict {
             return Err(Refusal::Assignment(id, AssignmentRefusal::Retired));
         }
@@ -334,21 +307,13 @@ impl State {
     pub(super) fn add_job_part(
         &mut self,
         JobLocation { name, numbers, .. }: JobLocation,
-        (number, bytes): (u64, Vec<u8>),
+        part: (u64, Vec<u8>),
         stay_ms: u64,
     ) -> Result<Success, Refusal> {
         let (key, until_ms) = (Digest::of(&name), self.log_ms.saturating_add(LOAD_GRACE_MS));
-        let mut loading = self.jobs.index.loading.remove(&key).unwrap_or_default();
-        if number == numbers.start + loading.parts.len() as u64 {
-            loading.parts.push(bytes.into());
-            loading.until_ms = until_ms;
-        }
-
-        if numbers.start + (loading.parts.len() as u64) < numbers.end {
-            self.jobs.index.loading.insert(key, loading);
-        } else {
-            let id = self.insert_archived_job(name, &loading.parts.concat())?;
-            self.jobs.index.loaded.insert((self.log_ms.saturating_add(stay_ms), id));
+        if let Some(bytes) = self.jobs.add_part(key, numbers, part, until_ms) {
+            let id = self.insert_archived_job(name, &bytes)?;
+            self.jobs.schedule_unloading(id, self.log_ms.saturating_add(stay_ms));
         }
         Ok(empty_reply())
     }
@@ -356,10 +321,11 @@ impl State {
     /// Returns the key of the next archived job that a read of an assignment needs: its own, and then its job's latest.
     #[must_use]
     pub fn missing_job_key(&self, id: RunId) -> Option<LookupKey> {
-        let key = match self.jobs.assignments.records.get(&id) {
-            Some(record) => (!self.jobs.assignments.by_job.contains_key(&record.job))
-                .then(|| key_of_job(record.job).into()),
-            None => (!self.lessor.runs().contains_key(&id) && !self.jobs.earlier_ids.contains_key(&id))
+        let key = match self.jobs.assignment(id) {
+            Some(record) => {
+                self.jobs.latest_assignment(record.job).is_none().then(|| key_of_job(record.job).into())
+            }
+            None => (!self.lessor.runs().contains_key(&id) && self.jobs.job_of_earlier_id(id).is_none())
                 .then(|| id.into()),
         };
         key.filter(|_| self.has_archived_jobs())
@@ -373,27 +339,23 @@ impl State {
     pub fn insert_archived_job(&mut self, key: LookupKey, bytes: &[u8]) -> Result<RunId, Refusal> {
         let StoredJob { id, incarnation, run, assignment, record } =
             postcard::from_bytes(bytes).map_err(|_| Refusal::NotFound(ObjectKind::Run))?;
-        let job = assignment.job;
-
         self.lessor.reinsert_run(id, run);
-        self.jobs.assignments.records.insert(id, assignment);
-        self.jobs.assignments.jobs.insert(id, job);
-        if key != key_of_job(job).into() {
+        if key != key_of_job(assignment.job).into() {
+            self.jobs.reinsert_assignment(id, assignment, None);
             return Ok(id);
         }
 
         // The job may have continued after the backup from which this cluster was restored.
         let is_restored = incarnation != self.genesis.as_ref().map(|genesis| genesis.incarnation);
         let may_have_continued = is_restored && !record.is_finished;
-        self.jobs.assignments.by_job.insert(job, id);
-        self.jobs.records.insert(id, record);
+        self.jobs.reinsert_assignment(id, assignment, Some(record));
         if may_have_continued {
-            self.jobs.records.update_history(id, |history| history.incomplete_since = Some(0));
+            self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
             if self.level >= level::JOB_IDENTITY {
                 self.cancel_restored_job(id);
             }
         }
-        self.index_earlier_ids(id);
+        self.jobs.index_earlier_ids(id);
 
         self.refresh_job_entries(id);
         self.index_job(id, None);

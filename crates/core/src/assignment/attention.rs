@@ -27,38 +27,23 @@ impl History {
 
 impl State {
     pub(crate) fn is_paused(&self, id: RunId) -> bool {
-        self.jobs
-            .assignments
-            .records
-            .get(&id)
-            .is_some_and(|record| matches!(record.phase, Phase::Paused { .. }))
+        self.jobs.assignment(id).is_some_and(|record| matches!(record.phase, Phase::Paused { .. }))
             && self.lessor.run(id).is_some_and(|run| run.state == RunState::Expired)
     }
 
     pub(crate) fn index_open_jobs(&mut self) {
-        let ids = self.jobs.assignments.records.iter().map(|(id, _)| *id);
+        let ids = self.jobs.assignments().iter().map(|(id, _)| *id);
         let open: Vec<_> =
             ids.filter(|id| self.lessor.run(*id).is_some_and(|run| run.state == RunState::Active)).collect();
-        self.jobs.index.open.extend(open);
+        for id in open {
+            self.jobs.list_as_open(id);
+        }
     }
 
     /// Updates the sets of paused and stuck jobs. `until_ms` is the time that they store for a job that is being archived.
     pub(super) fn index_job(&mut self, id: RunId, until_ms: Option<u64>) {
-        self.jobs.index.paused.remove(id);
-        self.jobs.index.stuck.remove(id);
-        let Some((record, history)) = self.jobs.records.get(id).zip(self.jobs.records.history(id)) else {
-            self.jobs.waits.remove(&id);
-            return;
-        };
-
         let is_paused = self.is_paused(id) || self.awaits_continuation(id);
-        if is_paused {
-            self.jobs.index.paused.insert(id, record.tenant.clone(), until_ms);
-        }
-        // An abandoned job that has done nothing must not be kept for ever.
-        if history.attention.is_some() || (history.is_idle() && (is_paused || until_ms.is_none())) {
-            self.jobs.index.stuck.insert(id, record.tenant.clone(), until_ms);
-        }
+        self.jobs.reindex(id, is_paused, until_ms);
     }
 
     pub(super) fn emit_job_change(&self, assignment: RunId, change: JobChange, apply: &mut ApplyContext) {
@@ -69,7 +54,7 @@ impl State {
 
     /// Stores the calls that a finishing job has not applied, so that they outlast its worker.
     pub(super) fn store_unapplied(&mut self, id: RunId, unapplied: &Unapplied, apply: &mut ApplyContext) {
-        self.jobs.records.update_history(id, |history| history.unapplied = Some(unapplied.clone().into()));
+        self.jobs.update_history(id, |history| history.unapplied = Some(unapplied.clone().into()));
         if unapplied.count > 0 {
             self.emit_job_change(id, JobChange::Unapplied(unapplied.count), apply);
         }
@@ -83,29 +68,27 @@ impl State {
         step: Option<Reason>,
         apply: &mut ApplyContext,
     ) {
-        if self.level < level::JOBS
-            || self.jobs.records.history(id).is_none_or(|history| history.attention.is_some())
+        if self.level < level::JOBS || self.jobs.history(id).is_none_or(|history| history.attention.is_some())
         {
             return;
         }
 
         let attention = JobAttention::new(cause, step);
-        self.jobs.records.update_history(id, |history| history.attention = Some(attention.clone()));
+        self.jobs.update_history(id, |history| history.attention = Some(attention.clone()));
         self.index_job(id, None);
         self.emit_job_change(id, JobChange::Stuck(attention), apply);
     }
 
     pub(super) fn clear_attention(&mut self, id: RunId, is_solved: impl FnOnce(&JobAttention) -> bool) {
-        if self.jobs.records.history(id).and_then(|history| history.attention.as_ref()).is_some_and(is_solved)
-        {
-            self.jobs.records.update_history(id, |history| history.attention = None);
+        if self.jobs.history(id).and_then(|history| history.attention.as_ref()).is_some_and(is_solved) {
+            self.jobs.update_history(id, |history| history.attention = None);
             self.index_job(id, None);
         }
     }
 
     /// Handles the end of a run, if it is that of an assignment.
     pub(crate) fn note_job_end(&mut self, id: RunId, apply: &mut ApplyContext) {
-        if self.level < level::JOBS || !self.jobs.assignments.records.contains_key(&id) {
+        if self.level < level::JOBS || !self.jobs.is_assignment(id) {
             return;
         }
         let Some(state) = self.lessor.run(id).and_then(|run| self.job_state(&run.tenant, id)) else { return };
@@ -114,9 +97,7 @@ impl State {
         if state != JobState::Expired {
             self.clear_attention(id, |_| true);
             self.close_job(id);
-        } else if change != JobChange::Paused
-            && self.jobs.records.history(id).is_some_and(History::is_half_done)
-        {
+        } else if change != JobChange::Paused && self.jobs.history(id).is_some_and(History::is_half_done) {
             self.raise_attention(id, AttentionCause::Expired, None, apply);
         }
 
@@ -125,7 +106,7 @@ impl State {
             self.withdraw_requests(id, state, apply);
         }
 
-        self.jobs.index.open.remove(&id);
+        self.jobs.unlist_as_open(id);
         self.index_job(id, None);
         self.emit_job_change(id, change, apply);
     }

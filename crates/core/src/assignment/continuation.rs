@@ -8,10 +8,7 @@ use crate::{
     level,
     outcome::{Refusal, Success},
     permission::Caller,
-    state::{
-        ApplyContext, State,
-        jobs::{index::JobWait, records::JobOptions},
-    },
+    state::{ApplyContext, State, jobs::records::JobOptions},
 };
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -22,9 +19,9 @@ use ringfence_protocol::{
 
 impl State {
     pub(super) fn store_options(&mut self, new: &NewAssignment) {
-        if self.level >= level::CONTINUATION && self.jobs.records.history(new.id).is_some() {
+        if self.level >= level::CONTINUATION && self.jobs.history(new.id).is_some() {
             let options = JobOptions::new(new.write_set.clone(), &new.pool, new.lifetime_ms);
-            self.jobs.records.update_history(new.id, |history| {
+            self.jobs.update_history(new.id, |history| {
                 (history.options, history.pool) = (Some(Arc::new(options)), new.pool.clone());
                 // A job that is redone is no longer finished.
                 history.unapplied = None;
@@ -32,27 +29,11 @@ impl State {
         }
     }
 
-    /// Replaces the approvals of the job's last pause.
-    pub(super) fn wait_for(&mut self, id: RunId, approvals: &[ApprovalId]) {
-        if approvals.is_empty() {
-            self.jobs.waits.remove(&id);
-        } else {
-            self.jobs.waits.insert(id, JobWait { approvals: approvals.into(), is_taken: false });
-        }
-    }
-
-    /// Keeps a job ready under its new ID, because its orchestrator can die before it has queued the job.
-    pub(super) fn move_wait(&mut self, earlier: Option<RunId>, id: RunId) {
-        if let Some(wait) = earlier.and_then(|earlier| self.jobs.waits.remove(&earlier)) {
-            self.jobs.waits.insert(id, JobWait { is_taken: false, ..wait });
-        }
-    }
-
     /// Drops what only a job that can continue needs.
     pub(super) fn close_job(&mut self, id: RunId) {
         if self.level >= level::CONTINUATION {
-            self.jobs.waits.remove(&id);
-            self.jobs.records.update_history(id, |history| {
+            self.jobs.end_wait(id);
+            self.jobs.update_history(id, |history| {
                 (history.options, history.pool, history.idle_attempts) = Default::default();
             });
         }
@@ -61,16 +42,16 @@ impl State {
     /// Whether a job has paused for approvals, and no worker will get it unless it is continued.
     pub(super) fn awaits_continuation(&self, id: RunId) -> bool {
         // A job that is archived with a wait has paused or expired.
-        self.jobs.waits.contains_key(&id)
+        self.jobs.waits().contains_key(&id)
             && self.lessor.run(id).is_none_or(|run| run.state == RunState::Expired)
     }
 
     pub(super) fn is_ready(&self, tenant: &Tenant, id: RunId) -> bool {
         let is_pending = |approval: &ApprovalId| {
-            let record = self.operations.tables.approvals.get(approval);
+            let record = self.operations.approval(*approval);
             record.is_some_and(|record| record.tenant == *tenant && record.state == ApprovalState::Pending)
         };
-        self.jobs.waits.get(&id).is_some_and(|wait| {
+        self.jobs.waits().get(&id).is_some_and(|wait| {
             (!wait.is_taken || self.awaits_continuation(id)) && !wait.approvals.iter().all(is_pending)
         })
     }
@@ -79,11 +60,11 @@ impl State {
     #[must_use]
     pub fn ready_jobs(&self) -> Vec<ApprovalId> {
         let tenant_of = |id: RunId| {
-            self.lessor.run(id).map(|run| &run.tenant).or_else(|| self.jobs.index.paused.tenant_of(id))
+            self.lessor.run(id).map(|run| &run.tenant).or_else(|| self.jobs.index().paused().tenant_of(id))
         };
         let is_ready = |id: RunId| tenant_of(id).is_some_and(|tenant| self.is_ready(tenant, id));
         self.jobs
-            .waits
+            .waits()
             .iter()
             .filter(|(id, _)| is_ready(**id))
             .filter_map(|(_, wait)| wait.approvals.first().copied())
@@ -93,7 +74,8 @@ impl State {
     /// Adds what a job waits for to its view. The archive does not store that, because it changes meanwhile.
     #[must_use]
     pub fn with_readiness(&self, tenant: &Tenant, mut job: AssignedJob) -> AssignedJob {
-        job.waits_for = self.jobs.waits.get(&job.id).map(|wait| wait.approvals.to_vec()).unwrap_or_default();
+        job.waits_for =
+            self.jobs.waits().get(&job.id).map(|wait| wait.approvals.to_vec()).unwrap_or_default();
         job.is_ready = self.is_ready(tenant, job.id);
         job
     }
@@ -139,9 +121,9 @@ impl State {
     }
 
     fn next_assignment(&self, latest: RunId, continuation: Continuation) -> Result<NewAssignment, Refusal> {
-        let options = self.jobs.records.history(latest).and_then(|history| history.options.as_ref());
+        let options = self.jobs.history(latest).and_then(|history| history.options.as_ref());
         let (Some(options), Some(record), Some(run)) =
-            (options, self.jobs.assignments.records.get(&latest), self.lessor.run(latest))
+            (options, self.jobs.assignment(latest), self.lessor.run(latest))
         else {
             let detail = format!(
                 "{latest} has no stored write set, because it was redone, is not strict, or was assigned below feature \
@@ -155,7 +137,7 @@ impl State {
             reservation: continuation.reservation,
             job: run.name.clone(),
             write_set: options.write_set.clone(),
-            pool: self.jobs.records.history(latest).map(|history| history.pool.clone()).unwrap_or_default(),
+            pool: self.jobs.history(latest).map(|history| history.pool.clone()).unwrap_or_default(),
             workers: record.workers.clone(),
             allow: run.allow.as_ref().map(|scopes| scopes.to_vec()),
             expires_in_ms: record.expires_in_ms,

@@ -7,7 +7,7 @@ use crate::{
     outcome::Refusal,
     state::{State, jobs::records::EarlierId},
 };
-use alloc::{collections::BTreeSet, format, vec::Vec};
+use alloc::{collections::BTreeSet, format};
 use ringfence_protocol::{RunId, Tenant, api::RunState};
 
 /// The runs whose writes count as those of one job.
@@ -22,9 +22,8 @@ pub struct JobRuns {
 impl State {
     /// Returns the latest assignment of the job in memory for which `id` is an earlier ID.
     pub(super) fn continuation_of(&self, tenant: &Tenant, id: RunId) -> Option<(RunId, EarlierId)> {
-        let latest = *self.jobs.assignments.by_job.get(self.jobs.earlier_ids.get(&id)?)?;
-        let history =
-            self.jobs.records.get(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
+        let latest = self.jobs.latest_assignment(self.jobs.job_of_earlier_id(id)?)?;
+        let history = self.jobs.record(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
         Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
     }
 
@@ -54,43 +53,35 @@ impl State {
     /// [`Refusal::InvalidTransition`] if the job was redone since.
     pub fn job_runs(&self, tenant: &Tenant, id: RunId) -> Result<Option<JobRuns>, Refusal> {
         let id = self.latest_id(tenant, id);
-        if !self.jobs.assignments.records.contains_key(&id)
-            || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant)
-        {
+        if !self.jobs.is_assignment(id) || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant) {
             return Ok(None);
         }
-        let latest = self.jobs.assignments.of_run(id).unwrap_or(id);
+        let latest = self.jobs.assignment_of(id).unwrap_or(id);
         if latest != id {
             let detail = format!("the job of {id} was assigned again as {latest}; use that ID");
             return Err(Refusal::InvalidTransition(detail.into()));
         }
 
-        let listed = self
-            .jobs
-            .records
-            .get(id)
-            .into_iter()
-            .flat_map(|record| &record.attempts)
-            .map(|attempt| attempt.run);
-        let writers =
-            self.jobs.records.history(id).into_iter().flat_map(|history| history.writers.iter().copied());
+        let listed =
+            self.jobs.record(id).into_iter().flat_map(|record| &record.attempts).map(|attempt| attempt.run);
+        let writers = self.jobs.history(id).into_iter().flat_map(|history| history.writers.iter().copied());
         Ok(Some(JobRuns { latest, attempts: listed.chain(writers).collect() }))
     }
 
     /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
     pub(super) fn note_writer(&mut self, id: RunId, run: RunId) {
         if self.level >= level::JOB_IDENTITY
-            && self.jobs.records.history(id).is_some_and(|it| !it.writers.contains(&run))
+            && self.jobs.history(id).is_some_and(|it| !it.writers.contains(&run))
         {
-            self.jobs.records.update_history(id, |history| history.writers.insert(run));
+            self.jobs.update_history(id, |history| history.writers.insert(run));
         }
     }
 
     /// Makes `earlier` lead to the job that `id` continues. After a redo, no earlier ID does, and its budgets start again.
     pub(super) fn continue_job(&mut self, earlier: RunId, id: RunId, is_redo: bool) {
-        self.unindex_earlier_ids(id);
+        self.jobs.unindex_earlier_ids(id);
         let earlier = EarlierId { id: earlier, was_paused: self.is_paused(earlier) };
-        self.jobs.records.update_history(id, |history| {
+        self.jobs.update_history(id, |history| {
             if is_redo {
                 (history.earlier_ids, history.budgets) = Default::default();
                 return;
@@ -100,36 +91,16 @@ impl State {
             }
             history.earlier_ids.push(earlier);
         });
-        self.index_earlier_ids(id);
+        self.jobs.index_earlier_ids(id);
     }
 
     /// Links the assignments from below this level that are still in memory. Only a redo follows one that has not expired.
     pub(crate) fn link_earlier_assignments(&mut self) {
-        for (earlier, _) in &self.jobs.assignments.records.clone() {
-            if let Some(latest) = self.jobs.assignments.of_run(*earlier).filter(|latest| latest != earlier) {
+        for (earlier, _) in &self.jobs.assignments().clone() {
+            if let Some(latest) = self.jobs.assignment_of(*earlier).filter(|latest| latest != earlier) {
                 let is_redo = self.lessor.run(*earlier).is_none_or(|run| run.state != RunState::Expired);
                 self.continue_job(*earlier, latest, is_redo);
             }
         }
-    }
-
-    pub(super) fn index_earlier_ids(&mut self, id: RunId) {
-        let Some((history, job)) = self.jobs.records.history(id).zip(self.jobs.assignments.jobs.get(&id))
-        else {
-            return;
-        };
-        for earlier in &history.earlier_ids {
-            self.jobs.earlier_ids.insert(earlier.id, *job);
-        }
-    }
-
-    /// Returns the IDs that were removed from the index.
-    pub(super) fn unindex_earlier_ids(&mut self, id: RunId) -> Vec<RunId> {
-        let earlier = self.jobs.records.history(id).into_iter().flat_map(|history| &history.earlier_ids);
-        let ids: Vec<_> = earlier.map(|earlier| earlier.id).collect();
-        for id in &ids {
-            self.jobs.earlier_ids.remove(id);
-        }
-        ids
     }
 }

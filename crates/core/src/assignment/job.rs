@@ -29,17 +29,17 @@ impl State {
             member: None,
         };
 
-        let previous = earlier.and_then(|it| self.jobs.records.remove(it));
+        let previous = earlier.and_then(|it| self.jobs.remove_record(it));
         let was_retained = previous.as_ref().is_some_and(|it| it.history.is_some());
         if let Some(previous) = previous {
             (record.attempts, record.history, record.member) =
                 (previous.attempts, previous.history, previous.member);
         }
         if self.level >= level::HISTORY {
-            self.jobs.records.insert(id, record);
+            self.jobs.insert_record(id, record);
         }
         if self.level >= level::JOBS {
-            self.jobs.index.open.insert(id);
+            self.jobs.list_as_open(id);
         }
 
         // Without the history, the earlier assignment is an ordinary ended run.
@@ -53,18 +53,18 @@ impl State {
 
     /// Whether a run was created for a strict job, even one that is archived. Always false below feature level 12.
     pub(crate) fn is_strict_job_run(&self, run: RunId) -> bool {
-        if self.level < level::JOBS || !self.jobs.assignments.jobs.contains_key(&run) {
+        if self.level < level::JOBS || self.jobs.job_of_run(run).is_none() {
             return false;
         }
         let mut labels = self.lessor.run(run).into_iter().flat_map(|record| record.labels.keys());
         labels.any(|label| label.as_str() == text::STRICT_ATTEMPT_LABEL)
-            || self.jobs.assignments.of_run(run).is_some_and(|id| self.jobs.records.history(id).is_some())
+            || self.jobs.assignment_of(run).is_some_and(|id| self.jobs.history(id).is_some())
     }
 
     /// Lets the next attempt make those writes again that it finds lost, or that failed midway.
     pub(super) fn allow_redo(&mut self, id: RunId, was_retained: bool) {
         self.clear_attention(id, |attention| attention.cause == AttentionCause::LostWrite);
-        self.jobs.records.update_history(id, |history| {
+        self.jobs.update_history(id, |history| {
             if !was_retained {
                 history.incomplete_since = Some(0);
             }
@@ -79,13 +79,11 @@ impl State {
     /// A job that has ended is redone after its code was corrected. If it was not, the name is reported again.
     pub(super) fn forget_repeated_names(&mut self, id: RunId) {
         self.clear_attention(id, |attention| attention.cause == AttentionCause::RepeatedName);
-        self.jobs
-            .records
-            .update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
+        self.jobs.update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
     }
 
     pub(super) fn latest_attempt(&self, id: RunId) -> Option<&JobAttempt> {
-        self.jobs.records.get(id)?.attempts.last()
+        self.jobs.record(id)?.attempts.last()
     }
 
     pub(super) fn next_attempt(&self, id: RunId) -> u64 {
@@ -100,8 +98,7 @@ impl State {
         queue_attempt: Option<u64>,
         apply: &mut ApplyContext,
     ) {
-        let Some(Phase::Taken { run, lease, .. }) = self.jobs.assignments.records.get(&id).map(|it| it.phase)
-        else {
+        let Some(Phase::Taken { run, lease, .. }) = self.jobs.assignment(id).map(|it| it.phase) else {
             return;
         };
         let Some(lease) = self.lessor.lease(lease) else { return };
@@ -110,13 +107,13 @@ impl State {
         let tenant = lease.tenant.clone();
         attempt.queue_attempt = queue_attempt;
 
-        self.jobs.records.update(id, |record| {
+        self.jobs.update(id, |record| {
             if record.attempts.len() == limits::MAX_LISTED_ATTEMPTS {
                 record.attempts.remove(0);
             }
             record.attempts.push(attempt);
         });
-        let bases = self.jobs.records.update_history(id, |history| {
+        let bases = self.jobs.update_history(id, |history| {
             if ringfence_protocol::planted::has_job_bug() {
                 *history = History::default();
             }
@@ -126,11 +123,9 @@ impl State {
             core::mem::take(&mut history.reads.parked)
         });
         if let Some(bases) = bases.filter(|bases| bases.last_serial() > 0) {
-            self.gateway.bases.insert_run(&tenant, run, bases);
+            self.gateway.bases_mut().insert_run(&tenant, run, bases);
         }
-        if let Some(wait) = self.jobs.waits.get_mut(&id) {
-            wait.is_taken = true;
-        }
+        self.jobs.mark_wait_taken(id);
         self.emit_job_change(id, JobChange::Attempted, apply);
     }
 
@@ -140,9 +135,9 @@ impl State {
         let (id, attempt) = (worker.assignment, worker.attempt);
         let Some(lease) = self.lessor.lease(worker.lease) else { return };
         let quiet_at_ms = self.log_ms + u64::from(lease.ttl_ms) + limits::GRANT_SLACK_MS;
-        let bases = self.gateway.bases.remove_run(&lease.tenant, run).unwrap_or_default();
+        let bases = self.gateway.bases_mut().remove_run(&lease.tenant, run).unwrap_or_default();
 
-        let unsettled = self.jobs.records.update_history(id, |history| {
+        let unsettled = self.jobs.update_history(id, |history| {
             let reads = &mut history.reads;
             (reads.parked, reads.pins, reads.stale_pins, reads.tool) =
                 (bases, OrdMap::default(), OrdSet::default(), None);
@@ -160,7 +155,7 @@ impl State {
 
     /// Keeps the ended run of a strict assignment until it is archived. Returns `false` for any other run.
     pub(crate) fn retain_job(&mut self, tenant: &Tenant, run: RunId) -> bool {
-        if self.jobs.records.history(run).is_none() {
+        if self.jobs.history(run).is_none() {
             return false;
         }
         let until_ms = if self.level >= level::JOBS {
@@ -168,10 +163,10 @@ impl State {
         } else {
             self.retention_of(tenant).until_ms(self.log_ms)
         };
-        let phase = self.jobs.assignments.records.get(&run).map(|record| record.phase);
+        let phase = self.jobs.assignment(run).map(|record| record.phase);
 
-        self.jobs.records.update_history(run, |history| history.calls = OrdMap::default());
-        self.jobs.records.update(run, |record| {
+        self.jobs.update_history(run, |history| history.calls = OrdMap::default());
+        self.jobs.update(run, |record| {
             record.retained_until_ms = Some(until_ms);
             record.is_finished = matches!(phase, Some(Phase::Finished { .. }));
         });
@@ -180,22 +175,22 @@ impl State {
 
     /// An unfinished job may have written more after the backup.
     pub(crate) fn restore_jobs(&mut self) {
-        for id in self.jobs.records.ids() {
-            if self.jobs.records.get(id).is_some_and(|record| !record.is_finished) {
-                self.jobs.records.update_history(id, |history| history.incomplete_since = Some(0));
+        for id in self.jobs.records().ids() {
+            if self.jobs.record(id).is_some_and(|record| !record.is_finished) {
+                self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
                 self.cancel_restored_job(id);
             }
         }
 
         // An archived job is canceled when it is loaded.
         if self.level >= level::JOB_IDENTITY {
-            self.jobs.index.renew_all();
+            self.jobs.renew_kept();
         }
     }
 
     /// Cancels a paused or expired job, which an orchestrator would otherwise continue from an outdated history.
     pub(super) fn cancel_restored_job(&mut self, id: RunId) {
-        if self.jobs.records.history(id).is_some()
+        if self.jobs.history(id).is_some()
             && self.lessor.close_expired_run(id, RunState::Ended, Reason::shortened(text::RESTORED))
         {
             self.clear_attention(id, |_| true);
@@ -207,14 +202,10 @@ impl State {
     /// Lets other jobs use the private scope of one that has ended. If a write may still be on its way, the job keeps
     /// the scope until every grant has expired, so that its next assignment can fence that write out.
     pub(super) fn release_private_scope(&mut self, id: RunId) {
-        let Some((record, job)) = self.jobs.records.get(id).zip(self.jobs.assignments.jobs.get(&id)) else {
-            return;
-        };
-        let Some(scopes) = self.jobs.private_scopes.get_mut(&record.tenant) else { return };
-
-        let mut entries = record.history.iter().flat_map(|history| history.entries.values());
-        let has_unknown = entries.any(|entry| entry.view.outcome == HistoryOutcome::Unknown);
+        let has_unknown = self.jobs.history(id).is_some_and(|history| {
+            history.entries.values().any(|entry| entry.view.outcome == HistoryOutcome::Unknown)
+        });
         let delay_ms = if has_unknown { limits::TTL_MS.end() + limits::GRANT_SLACK_MS } else { 0 };
-        scopes.release(*job, self.log_ms + delay_ms);
+        self.jobs.release_private_scope(id, self.log_ms + delay_ms);
     }
 }

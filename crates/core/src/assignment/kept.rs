@@ -14,10 +14,10 @@ use ringfence_protocol::{RunId, Tenant, refusal::AssignmentRefusal};
 
 impl State {
     pub(crate) fn is_retained(&self, entry: &ArchiveEntry) -> bool {
-        self.expiry_ms(entry) > self.log_ms
+        self.operations.expiry_ms(entry) > self.log_ms
             || (self.level >= level::JOB_IDENTITY
                 && entry.job.is_some()
-                && self.jobs.index.tenant_of_kept(RunId::from_bits(entry.id.bits())).is_some())
+                && self.jobs.index().tenant_of_kept(RunId::from_bits(entry.id.bits())).is_some())
     }
 
     /// Returns the kept job that was archived first, with that log time.
@@ -25,7 +25,7 @@ impl State {
         if self.level < level::JOB_IDENTITY {
             return None;
         }
-        self.jobs.index.paused.oldest().into_iter().chain(self.jobs.index.stuck.oldest()).min()
+        self.jobs.index().paused().oldest().into_iter().chain(self.jobs.index().stuck().oldest()).min()
     }
 
     /// Returns a job that the leader should move to the end of the archive.
@@ -37,7 +37,7 @@ impl State {
 
     pub(crate) fn renew_archived_job(&mut self, renewal: JobRenewal) -> Result<Success, Refusal> {
         let JobRenewal { id, lookup, part } = renewal;
-        let Some(tenant) = self.jobs.index.tenant_of_kept(id).cloned() else { return Ok(empty_reply()) };
+        let Some(tenant) = self.jobs.index().tenant_of_kept(id).cloned() else { return Ok(empty_reply()) };
         let key = LookupKey::from(id);
         let needed = Vec::from_iter(self.needs_lookup(key).then_some(key));
 
@@ -57,9 +57,9 @@ impl State {
 
     /// Rejects a new job while its tenant has used its share. A job that has begun must still be able to pause.
     pub(super) fn check_kept_jobs(&self, tenant: &Tenant) -> Result<(), Refusal> {
-        let index = &self.jobs.index;
+        let index = self.jobs.index();
         let kept = SharedCapacity { bound: limits::MAX_KEPT_JOBS as u64, used: index.kept_len() as u64 };
-        let own = || index.paused.of(tenant).chain(index.stuck.of(tenant)).count() as u64;
+        let own = || index.paused().of(tenant).chain(index.stuck().of(tenant)).count() as u64;
         if self.level < level::JOB_IDENTITY || kept.allows(kept.used, 1) || kept.allows(own(), 1) {
             return Ok(());
         }

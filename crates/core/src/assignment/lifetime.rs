@@ -13,7 +13,7 @@ use ringfence_protocol::{LeaseId, RunId, Tenant};
 impl State {
     /// Returns the waiting reservation of the assignment with this ID.
     fn waiting_reservation(&self, id: RunId) -> Option<&WaiterRecord> {
-        let Phase::Reserved(lease) = self.jobs.assignments.records.get(&id)?.phase else { return None };
+        let Phase::Reserved(lease) = self.jobs.assignment(id)?.phase else { return None };
         self.lessor.waiter(lease)
     }
 
@@ -52,12 +52,8 @@ impl State {
 
     /// Starts the lifetime of the job whose reservation is being granted. Does nothing for any other waiter.
     pub(crate) fn start_job_lifetime(&mut self, lease: LeaseId, waiter: &WaiterRecord) {
-        let is_reservation = self
-            .jobs
-            .assignments
-            .records
-            .get(&waiter.run)
-            .is_some_and(|record| record.phase == Phase::Reserved(lease));
+        let is_reservation =
+            self.jobs.assignment(waiter.run).is_some_and(|record| record.phase == Phase::Reserved(lease));
         if self.level >= level::QUEUE
             && is_reservation
             && let Some(run) = self.lessor.run(waiter.run)
@@ -74,12 +70,12 @@ impl State {
     /// Returns the run that a request to extend `id` acts on, and the run of its worker if that is a job's.
     pub(crate) fn runs_to_extend(&self, tenant: &Tenant, id: RunId) -> (RunId, Option<RunId>) {
         let worker_of = |job: RunId| {
-            let Phase::Taken { run, .. } = self.jobs.assignments.records.get(&job)?.phase else {
+            let Phase::Taken { run, .. } = self.jobs.assignment(job)?.phase else {
                 return None;
             };
             Some(run)
         };
-        let job = self.jobs.assignments.of_run(id).filter(|job| worker_of(*job) == Some(id));
+        let job = self.jobs.assignment_of(id).filter(|job| worker_of(*job) == Some(id));
         let run = job.unwrap_or_else(|| self.latest_id(tenant, id));
         (run, worker_of(run))
     }

@@ -169,7 +169,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let (tenant, is_strict) = (context.subject.tenant()?, strictness != Strictness::Lenient);
         let job = job_digest(&context.subject, &new.job)?;
-        let earlier = self.jobs.assignments.by_job.get(&job).copied();
+        let earlier = self.jobs.latest_assignment(job);
         if earlier.is_none() && self.has_archived_jobs() {
             self.check_name_is_new(tenant, job, new.id, strictness)?;
         }
@@ -178,7 +178,7 @@ impl State {
             Some((id, Err(refusal @ AssignmentRefusal::Finished))) if strictness != Strictness::Redo => {
                 return Err(Refusal::Assignment(id, refusal));
             }
-            Some((id, _)) if self.jobs.records.history(id).is_some() != is_strict => {
+            Some((id, _)) if self.jobs.history(id).is_some() != is_strict => {
                 return Err(Refusal::Assignment(id, AssignmentRefusal::OtherStrictness));
             }
             Some((id, Ok(record))) if record.settings == new.settings() => (id, record.phase),
@@ -203,7 +203,7 @@ impl State {
                     &new.to_reservation(earlier.and_then(|id| self.member_of(id)))?,
                 )?;
                 self.create_assignment(context, job, new, apply)?;
-                self.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
+                self.jobs.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
                 self.store_options(new);
                 if self.level >= crate::level::JOB_IDENTITY
@@ -238,7 +238,7 @@ impl State {
     }
 
     fn member_of(&self, id: RunId) -> Option<&Scope> {
-        self.jobs.records.get(id)?.member.as_ref()
+        self.jobs.record(id)?.member.as_ref()
     }
 
     fn request_reservation(
@@ -257,7 +257,7 @@ impl State {
         self.acquire(context, Some(id), request, apply)?;
 
         let phase = Phase::Reserved(new.reservation);
-        self.jobs.assignments.set_phase(id, phase);
+        self.jobs.set_phase(id, phase);
         if self.level >= crate::level::QUEUE {
             self.defer_job_lifetime(id);
         }
@@ -288,27 +288,22 @@ impl State {
         let request =
             RunRequest { id, name, labels: BTreeMap::new(), allow, authority: Authority::Write, lifetime_ms };
         self.create_run(context, request, apply)?;
-        self.jobs.assignments.jobs.insert(id, job);
-        // A job that is assigned again must not repeat the writes of its earlier workers.
-        let writes = self.jobs.assignments.writes_of(id).map(core::mem::take).unwrap_or_default();
         let record = AssignmentRecord {
             job,
             settings: new.settings(),
             workers,
             expires_in_ms,
             phase: Phase::Created,
-            writes,
+            writes: Vec::new(),
         };
-        self.jobs.assignments.records.insert(id, record);
-        self.jobs.assignments.by_job.insert(job, id);
+        self.jobs.insert_assignment(id, record);
         Ok(())
     }
 
     fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, AssignmentRefusal> {
         let run = self.lessor.run(id).filter(|run| run.tenant == *tenant);
-        let (run, record) = run
-            .zip(self.jobs.assignments.records.get(&id))
-            .ok_or_else(|| self.archived_refusal(tenant, id))?;
+        let (run, record) =
+            run.zip(self.jobs.assignment(id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
         match run.state {
             RunState::Active => Ok(record),
             RunState::Ended if matches!(record.phase, Phase::Finished { .. }) => {
@@ -329,14 +324,11 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let not_taken = || Refusal::Assignment(id, AssignmentRefusal::NotTaken);
-        let worker = context
-            .subject
-            .run
-            .filter(|run| self.jobs.assignments.jobs.contains_key(run))
-            .ok_or_else(not_taken)?;
+        let worker =
+            context.subject.run.filter(|run| self.jobs.job_of_run(*run).is_some()).ok_or_else(not_taken)?;
         self.check_job_loaded(context.subject.tenant()?, id)?;
 
-        let phase = self.jobs.assignments.records.get(&id).ok_or_else(not_taken)?.phase;
+        let phase = self.jobs.assignment(id).ok_or_else(not_taken)?.phase;
         let ending = match release {
             Release::Finish { .. } => Phase::Finished { by: worker },
             Release::Pause(_) => Phase::Paused { by: worker },
@@ -348,13 +340,13 @@ impl State {
                 return Err(not_taken());
             }
             let pauses = matches!(ending, Phase::Paused { .. });
-            if pauses && self.jobs.records.history(id).is_none() {
+            if pauses && self.jobs.history(id).is_none() {
                 return Err(Refusal::InvalidTransition(
                     "only a strict job can pause; assign it with `strict`".into(),
                 ));
             }
             if matches!(release, Release::Finish { unapplied: Some(_), .. })
-                && self.jobs.records.history(id).is_none()
+                && self.jobs.history(id).is_none()
             {
                 return Err(Refusal::InvalidTransition(
                     "only a strict job stores unapplied calls; assign it with `strict`".into(),
@@ -373,13 +365,11 @@ impl State {
                 }
                 Release::Pause(approvals) => {
                     self.count_attempt(run, apply);
-                    self.wait_for(id, approvals);
+                    self.jobs.wait_for(id, approvals);
                 }
             }
             self.end_attempt(run, apply);
-            if let Some(record) = self.jobs.assignments.records.get_mut(&id) {
-                (record.phase, record.writes) = (ending, Vec::new());
-            }
+            self.jobs.end_assignment(id, ending);
             self.end_lease(lease, EndReason::Released, None, apply);
             let (state, reason) = if pauses {
                 (RunState::Expired, text::JOB_PAUSED)

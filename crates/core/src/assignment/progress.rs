@@ -5,27 +5,9 @@
 use crate::{
     level, limits,
     outcome::JobChange,
-    state::{ApplyContext, State, jobs::records::History},
+    state::{ApplyContext, State},
 };
-use ringfence_protocol::{
-    RunId,
-    api::{HistoryOutcome, RunState},
-};
-
-impl History {
-    pub(super) const fn is_idle(&self) -> bool {
-        self.idle_attempts >= limits::MAX_IDLE_ATTEMPTS
-    }
-
-    pub(super) const fn is_stuck(&self) -> bool {
-        self.attention.is_some() || self.is_idle()
-    }
-
-    /// The replay of a write is no progress, so this counts entries and not responses.
-    fn done_writes(&self) -> u64 {
-        self.entries.values().filter(|entry| entry.view.outcome == HistoryOutcome::Done).count() as u64
-    }
-}
+use ringfence_protocol::{RunId, api::RunState};
 
 impl State {
     /// Counts the attempt of a run that stops without finishing its job.
@@ -43,7 +25,6 @@ impl State {
         let (done, is_reported) = (history.done_writes(), history.attention.is_some());
         let idle = if done > history.applied_writes { 0 } else { history.idle_attempts + 1 };
         self.jobs
-            .records
             .update_history(id, |history| (history.idle_attempts, history.applied_writes) = (idle, done));
         self.index_job(id, None);
         if idle == limits::MAX_IDLE_ATTEMPTS && !is_reported {
@@ -53,13 +34,8 @@ impl State {
 
     /// Stops reporting an idle job if it has applied a write since its last attempt ended.
     pub(super) fn note_applied_writes(&mut self, id: RunId) {
-        if self
-            .jobs
-            .records
-            .history(id)
-            .is_some_and(|it| it.is_idle() && it.done_writes() > it.applied_writes)
-        {
-            self.jobs.records.update_history(id, |history| history.idle_attempts = 0);
+        if self.jobs.history(id).is_some_and(|it| it.is_idle() && it.done_writes() > it.applied_writes) {
+            self.jobs.update_history(id, |history| history.idle_attempts = 0);
             self.index_job(id, None);
         }
     }

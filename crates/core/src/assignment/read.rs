@@ -45,13 +45,13 @@ impl State {
     /// Counts the jobs of all tenants.
     #[must_use]
     pub fn job_counts(&self) -> JobCounts {
-        let index = &self.jobs.index;
+        let index = self.jobs.index();
         let mut counts = JobCounts {
-            paused: index.paused.len() as u64,
-            stuck: index.stuck.len() as u64,
+            paused: index.paused().len() as u64,
+            stuck: index.stuck().len() as u64,
             ..JobCounts::default()
         };
-        for record in index.open.iter().filter_map(|id| self.jobs.assignments.records.get(id)) {
+        for record in index.open().filter_map(|id| self.jobs.assignment(id)) {
             match record.phase {
                 Phase::Taken { .. } => counts.taken += 1,
                 Phase::Reserved(lease) if !self.lessor.is_waiting(lease) => counts.reserved += 1,
@@ -66,8 +66,8 @@ impl State {
     #[must_use]
     pub fn indexed_jobs(&self, tenant: &Tenant, filter: JobFilter) -> Option<Vec<RunId>> {
         let set = match filter {
-            JobFilter::Paused | JobFilter::Ready => &self.jobs.index.paused,
-            JobFilter::Stuck => &self.jobs.index.stuck,
+            JobFilter::Paused | JobFilter::Ready => self.jobs.index().paused(),
+            JobFilter::Stuck => self.jobs.index().stuck(),
             JobFilter::State(JobState::Waiting | JobState::Reserved | JobState::Taken) => {
                 return Some(Vec::new());
             }
@@ -92,9 +92,9 @@ impl State {
         }
 
         // A run can be confined to other resources than those of this job.
-        let is_other_run = subject.run.is_some_and(|run| self.jobs.assignments.of_run(run) != Some(id));
+        let is_other_run = subject.run.is_some_and(|run| self.jobs.assignment_of(run) != Some(id));
         job.may_be_incomplete |= is_other_run;
-        if let Some(history) = self.jobs.records.history(id).filter(|_| !is_other_run) {
+        if let Some(history) = self.jobs.history(id).filter(|_| !is_other_run) {
             let view = |entry: &Entry| {
                 let mut view = history.view(entry, self.log_ms);
                 view.approval_operation = entry.approval_operation;
@@ -132,7 +132,7 @@ impl State {
         limit: usize,
     ) -> Result<Vec<AssignedJob>, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        let records = &self.jobs.assignments.records;
+        let records = self.jobs.assignments();
         let ids: Box<dyn Iterator<Item = RunId>> = if query.newest_first {
             Box::new(records.iter_backwards().map(|(id, _)| *id).filter(|id| after.is_none_or(|it| *id < it)))
         } else {
@@ -142,14 +142,14 @@ impl State {
         let is_wanted = |&id: &RunId| {
             query.job.as_ref().is_none_or(|name| self.lessor.run(id).is_some_and(|run| run.name == *name))
                 && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter))
-                && self.jobs.assignments.of_run(id) == Some(id)
+                && self.jobs.assignment_of(id) == Some(id)
         };
         Ok(ids.filter(is_wanted).filter_map(|id| self.job_view(tenant, id)).take(limit).collect())
     }
 
     fn passes_filter(&self, tenant: &Tenant, id: RunId, filter: JobFilter) -> bool {
         if filter == JobFilter::Stuck {
-            self.jobs.records.history(id).is_some_and(History::is_stuck)
+            self.jobs.history(id).is_some_and(History::is_stuck)
         } else if filter == JobFilter::Ready {
             self.is_ready(tenant, id)
         } else if self.is_paused(id) {
@@ -174,24 +174,22 @@ impl State {
     pub(super) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
         let state = self.job_state(tenant, id)?;
         let mut job = AssignedJob::new(self.run_view(id, self.log_ms)?, state);
-        job.continued_by = self.jobs.assignments.of_run(id).filter(|latest| *latest != id);
+        job.continued_by = self.jobs.assignment_of(id).filter(|latest| *latest != id);
         job.is_paused = self.is_paused(id);
-        job.attention = self.jobs.records.history(id).and_then(|history| history.attention.clone());
-        job.idle_attempts =
-            self.jobs.records.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
-        let unapplied = self.jobs.records.history(id).and_then(|history| history.unapplied.as_ref());
+        job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
+        job.idle_attempts = self.jobs.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
+        let unapplied = self.jobs.history(id).and_then(|history| history.unapplied.as_ref());
         job.unapplied_count = unapplied.map(|it| it.count).filter(|count| *count > 0);
-        job.strict = self.jobs.records.history(job.continued_by.unwrap_or(id)).is_some();
-        job.may_be_incomplete = self.jobs.records.history(id).is_some_and(|it| it.incomplete_since.is_some());
+        job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();
+        job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
 
-        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } =
-            self.jobs.assignments.records.get(&id)?.phase
+        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = self.jobs.assignment(id)?.phase
             && let Some(lease) = self.lessor.lease(lease).filter(|lease| lease.is_held())
         {
             job.write_set = requested_entries(&lease.write_set).to_vec();
         }
 
-        job.attempts = self.jobs.records.get(id).map(|record| record.attempts.clone()).unwrap_or_default();
+        job.attempts = self.jobs.record(id).map(|record| record.attempts.clone()).unwrap_or_default();
         for attempt in &mut job.attempts {
             attempt.reason =
                 self.lessor.run(attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());

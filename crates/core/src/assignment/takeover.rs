@@ -39,7 +39,7 @@ impl State {
     /// Returns the run of an assignment that lists this token as a worker. Only a worker may know that a job has failed for good.
     pub(crate) fn assigned_run(&self, subject: &Subject, id: RunId) -> Option<&RunRecord> {
         let is_worker = subject.run.is_none()
-            && is_listed(&self.jobs.assignments.records.get(&id)?.workers, subject.principal.as_ref()?);
+            && is_listed(&self.jobs.assignment(id)?.workers, subject.principal.as_ref()?);
         self.lessor.run(id).filter(|run| is_worker && subject.tenant.as_ref() == Some(&run.tenant))
     }
 
@@ -65,7 +65,7 @@ impl State {
         if let Some(done) = self.replay(context, &owner)? {
             return Ok(done);
         }
-        let is_strict = self.jobs.records.history(id).is_some();
+        let is_strict = self.jobs.history(id).is_some();
         if is_strict {
             self.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
         }
@@ -85,7 +85,7 @@ impl State {
         self.lessor.may_grant(&request)?;
         self.may_create_run(tenant, run)?;
         if is_strict && self.level >= crate::level::JOB_IDENTITY && needs_private_scope(&request.write_set) {
-            let scope = self.jobs.private_scopes.get_or_default(tenant).take(job, self.log_ms);
+            let scope = self.jobs.take_private_scope(tenant, job, self.log_ms);
             let private = WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::default() };
             request.write_set = request.write_set.iter().cloned().chain([private]).collect();
         }
@@ -104,10 +104,10 @@ impl State {
             lifetime_ms: own.expires_in_ms,
         };
         self.insert_run((own.tenant, own.created_by), new_run, false, apply.wall);
-        self.jobs.assignments.jobs.insert(run, job);
-        self.jobs.assignments.set_phase(id, Phase::Taken { run, lease, next_reservation });
+        self.jobs.add_run(run, job);
+        self.jobs.set_phase(id, Phase::Taken { run, lease, next_reservation });
         if let Some(member) = member {
-            self.jobs.records.update(id, |record| record.member = Some(member.scope));
+            self.jobs.update(id, |record| record.member = Some(member.scope));
         }
         self.expect_job_writes(run);
         let key = self.record_key(context, &owner, RecordedResult::Lease(lease));
@@ -130,9 +130,11 @@ impl State {
     fn worker_labels(&self, id: RunId, worker: &Principal) -> BTreeMap<LabelKey, Reason> {
         let mut labels: Vec<_> =
             text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]).collect();
-        if let Some(history) = self.jobs.records.history(id) {
+        if let Some(history) = self.jobs.history(id) {
             labels.push((text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string()));
 
+            // A worker sends the fields of a feature only if its run has that feature's label, because an older cluster
+            // would reject them.
             if self.level >= crate::level::JOBS {
                 let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
                 labels.extend(
@@ -182,7 +184,7 @@ impl State {
     }
 
     fn recover_assignment(&mut self, id: RunId, apply: &mut ApplyContext) {
-        let Some((record, own)) = self.jobs.assignments.records.get(&id).zip(self.lessor.run(id)) else {
+        let Some((record, own)) = self.jobs.assignment(id).zip(self.lessor.run(id)) else {
             return;
         };
         let (phase, terms) = (record.phase, Terms::ttl(record.expires_in_ms));
@@ -203,7 +205,7 @@ impl State {
             if let Some(next) =
                 next.filter(|next| is_open && !is_revoked && self.lessor.may_grant(next).is_ok())
             {
-                self.jobs.assignments.set_phase(id, Phase::Reserved(next_reservation));
+                self.jobs.set_phase(id, Phase::Reserved(next_reservation));
                 return self.grant(id, next, None, apply);
             }
         }

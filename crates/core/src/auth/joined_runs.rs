@@ -4,7 +4,6 @@ use crate::{
     limits,
     outcome::{Refusal, Success},
     state::{ApplyContext, State, digest::Digest},
-    time::Timer,
 };
 use alloc::{collections::BTreeMap, format};
 use ringfence_protocol::{
@@ -30,10 +29,10 @@ impl State {
         }
         let principal = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
         let key = Digest::of(&(context.subject.tenant()?, principal, &name));
-        let run = if let Some(&(run, _)) = self.access.joined_runs.get(&key) {
+        let run = if let Some(run) = self.access.joined_run(key) {
             // A new run has seen nothing, so it would let the agent's stale write pass.
             if self.lessor.run(run).is_none_or(|record| record.state != RunState::Active) {
-                self.access.joined_runs.remove(&key);
+                self.access.evict_run_name(key);
                 let detail = format!(
                     "a restore has ended the shared run {run}; the next command starts one that has seen nothing, so read again before you write"
                 );
@@ -63,32 +62,24 @@ impl State {
 
     fn restart_idle_time(&mut self, key: Digest, run: RunId, idle_ms: u64) -> Success {
         let idle_at_ms = self.log_ms.saturating_add(idle_ms);
-        if let Some((_, earlier_ms)) = self.access.joined_runs.insert(key, (run, idle_at_ms)) {
-            self.deadlines.remove(&(earlier_ms, Timer::EndIdleRun(run)));
-        }
-        self.deadlines.insert((idle_at_ms, Timer::EndIdleRun(run)));
+        self.access.join_run(key, run, idle_at_ms, &mut self.deadlines);
         self.run_reply(run).map(done).expect("the run is active")
     }
 
     /// Ends runs by `end`, but keeps the shared names, so that the next command of each learns of it.
     pub(crate) fn keeping_run_names(&mut self, end: impl FnOnce(&mut Self)) {
-        let names = self.access.joined_runs.clone();
+        let names = self.access.run_names();
         end(self);
-        for (key, entry) in names.iter().filter(|(key, (run, _))| **key != Digest::of(run)) {
-            self.access.joined_runs.insert(*key, *entry);
-        }
+        self.access.restore_run_names(&names);
     }
 
     /// Frees the name of a run that has ended.
     pub(super) fn release_run_name(&mut self, run: RunId) {
-        let Some(record) = self.lessor.run(run).filter(|_| !self.access.joined_runs.is_empty()) else {
+        let Some(record) = self.lessor.run(run).filter(|_| self.access.has_joined_runs()) else {
             return;
         };
         for key in [Digest::of(&(&record.tenant, &record.created_by, &record.name)), Digest::of(&run)] {
-            if let Some(&(_, idle_at_ms)) = self.access.joined_runs.get(&key).filter(|(own, _)| *own == run) {
-                self.access.joined_runs.remove(&key);
-                self.deadlines.remove(&(idle_at_ms, Timer::EndIdleRun(run)));
-            }
+            self.access.release_run_name(key, run, &mut self.deadlines);
         }
     }
 }

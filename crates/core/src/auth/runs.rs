@@ -124,7 +124,7 @@ impl State {
             self.terminate_run(run, wanted, Some(reason), apply);
         } else if (revoke || self.is_paused(run))
             && before == RunState::Expired
-            && self.jobs.records.history(run).is_some()
+            && self.jobs.history(run).is_some()
         {
             // Its orchestrator would otherwise assign the expired job again.
             self.lessor.close_expired_run(run, wanted, reason.clone());
@@ -167,18 +167,18 @@ impl State {
             self.end_lease(lease, EndReason::RunEnded, None, apply);
         }
         self.cancel_admission(run, apply);
-        self.gateway.run_histories.remove(run);
-        self.gateway.bases.remove_run(&tenant, run);
+        self.operations.end_run(run);
+        self.gateway.end_run(&tenant, run);
         self.release_run_name(run);
-        apply.interrupted.extend(self.jobs.assignments.of_run(run));
-        self.remove_upstream_state(&tenant, run);
+        apply.interrupted.extend(self.jobs.assignment_of(run));
+
         apply.events.push(Event::RunOver { tenant, run, state });
     }
 
     pub(crate) fn schedule_run_eviction(&mut self, run: RunId) {
         let at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         if self.is_strict_job_run(run) {
-            self.jobs.index.ended_runs.insert((at_ms, run));
+            self.jobs.schedule_run_eviction(run, at_ms);
         } else {
             self.lessor.schedule_run_eviction(run, at_ms);
         }

@@ -46,7 +46,7 @@ impl State {
     /// [`Refusal::Unauthenticated`] if it is unknown, [`Refusal::CredentialExpired`], or
     /// [`Refusal::CredentialRevoked`] if any of its tokens was revoked.
     pub fn session(&self, hash: &SessionHash, wall: Timestamp) -> Result<ActiveSession, Refusal> {
-        let record = self.access.sessions.get(hash).ok_or(Refusal::Unauthenticated)?;
+        let record = self.access.sessions().get(hash).ok_or(Refusal::Unauthenticated)?;
         if record.expires_at <= wall {
             return Err(Refusal::CredentialExpired);
         }
@@ -86,7 +86,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         match request {
             SessionRequest::Create(session) => self.create_session(context, actor, &session)?,
-            SessionRequest::End(hash) => self.access.sessions.remove(&hash),
+            SessionRequest::End(hash) => self.access.sessions_mut().remove(&hash),
         }
         Ok(empty_reply())
     }
@@ -97,13 +97,13 @@ impl State {
         actor: Actor,
         new: &NewSession,
     ) -> Result<(), Refusal> {
-        if self.access.sessions.get(&new.hash).is_some() {
+        if self.access.sessions().get(&new.hash).is_some() {
             return Err(Refusal::IdTaken);
         }
         let tokens = match &new.redeems {
             Some(code) => {
                 self.session(code, context.wall)?;
-                let code = self.access.sessions.get(code).filter(|record| record.is_code);
+                let code = self.access.sessions().get(code).filter(|record| record.is_code);
                 code.ok_or(Refusal::Unauthenticated)?.tokens.clone()
             }
             None => self.session_tokens(context, actor, &new.tokens)?,
@@ -117,9 +117,9 @@ impl State {
             expires_at: context.wall.plus_ms(ttl_ms),
         };
         for hash in self.displaced_sessions(&record, new.redeems)? {
-            self.access.sessions.remove(&hash);
+            self.access.sessions_mut().remove(&hash);
         }
-        self.access.sessions.insert(new.hash, record);
+        self.access.sessions_mut().insert(new.hash, record);
         Ok(())
     }
 
@@ -164,7 +164,7 @@ impl State {
                 && record.tokens.iter().all(|id| self.access.token(*id).is_some_and(|token| !token.revoked))
         };
         let (valid, mut displaced): (Vec<_>, Vec<_>) =
-            self.access.sessions.of_tenant(new.tenant.as_ref()).partition(is_valid);
+            self.access.sessions().of_tenant(new.tenant.as_ref()).partition(is_valid);
         let mut own = valid.iter().filter(|(_, record)| record.tokens.first() == new.tokens.first());
         if own.clone().count() >= limits::MAX_SESSIONS_PER_CREDENTIAL {
             displaced.extend(own.next().copied());

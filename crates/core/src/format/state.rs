@@ -99,28 +99,22 @@ record_layout!(binary History {
     }
 });
 
-/// Borrows a table of the state. The parts with private fields lend theirs.
+/// Borrows a table of the state, or of one of its parts.
 macro_rules! table {
-    ($state:ident.lessor.$table:ident) => {
-        $state.lessor.tables().$table
+    ($state:ident.$part:ident.$table:ident) => {
+        $state.$part.tables().$table
     };
-    ($state:ident.access.$table:ident) => {
-        $state.access.tables().$table
-    };
-    ($state:ident.$($path:ident).+) => {
-        &$state.$($path).+
+    ($state:ident.$table:ident) => {
+        &$state.$table
     };
 }
 
 macro_rules! set_table {
-    ($state:ident.lessor.$table:ident, $value:expr) => {
-        *$state.lessor.tables_mut().$table = $value
+    ($state:ident.$part:ident.$table:ident, $value:expr) => {
+        *$state.$part.tables_mut().$table = $value
     };
-    ($state:ident.access.$table:ident, $value:expr) => {
-        *$state.access.tables_mut().$table = $value
-    };
-    ($state:ident.$($path:ident).+, $value:expr) => {
-        $state.$($path).+ = $value
+    ($state:ident.$table:ident, $value:expr) => {
+        $state.$table = $value
     };
 }
 
@@ -171,7 +165,7 @@ released_tables! {
     lessor.ended_entries,
     retired,
     level,
-    operations.tables,
+    operations.records,
 }
 
 fn next_table<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
@@ -214,7 +208,7 @@ macro_rules! tagged_tables {
             $(if is_set(table!(state.$($path).+)) {
                 fields.put_encoded($tag, super::encode_large(&[], table!(state.$($path).+), 0));
             })*
-            let writes = (state.lessor.tables().automatic, &state.gateway.writes);
+            let writes = (state.lessor.tables().automatic, state.gateway.tables().writes);
             if is_set(writes.0) || is_set(writes.1) {
                 fields.put_encoded(WRITES_TAG, super::encode_large(&[], &writes, 0));
             }
@@ -226,7 +220,7 @@ macro_rules! tagged_tables {
             $(set_table!(state.$($path).+, fields.take($tag).map_err(DecodeError::Malformed)?);)*
             let (automatic, writes) = fields.take(WRITES_TAG).map_err(DecodeError::Malformed)?;
             *state.lessor.tables_mut().automatic = automatic;
-            state.gateway.writes = writes;
+            *state.gateway.tables_mut().writes = writes;
             v0_1_1::read_side_tables(state, &mut fields).map_err(DecodeError::Malformed)?;
             fields.first_tag().map_or(Ok(()), |tag| Err(DecodeError::UnknownField(tag)))
         }

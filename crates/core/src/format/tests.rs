@@ -80,7 +80,7 @@ fn policy_options_are_stored_in_side_tables() {
         let mut state = State::new();
         let record =
             PolicyRecord { version: 1, policies: Arc::new(policies), put_by: "admin:a".parse().unwrap() };
-        state.operations.tables.policies.insert(tenant.clone(), record);
+        state.operations.tables_mut().records.policies.insert(tenant.clone(), record);
         state
     };
     let plain = state_with(policies("at_approval", None).0).to_bytes();

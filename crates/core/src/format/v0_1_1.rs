@@ -195,9 +195,8 @@ const UNADMITTED_RUNS: u32 = 9;
 const RETENTIONS: u32 = 12;
 
 pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
-    let policies = || {
-        state.operations.tables.policies.iter().map(|(tenant, record)| (tenant.clone(), &*record.policies))
-    };
+    let policies =
+        || state.operations.policies().iter().map(|(tenant, record)| (tenant.clone(), &*record.policies));
     let at_start = policies().map(|(tenant, policies)| (tenant, at_start(policies)));
     fields.put(AT_START, &at_start.filter(|(_, rules)| !rules.is_empty()).collect::<Vec<_>>());
     let days = policies().filter_map(|(tenant, policies)| Some((tenant, policies.operation_retention_days?)));
@@ -212,7 +211,8 @@ pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> 
     fn policies<'a>(state: &'a mut State, tenant: &Tenant) -> postcard::Result<&'a mut Policies> {
         state
             .operations
-            .tables
+            .tables_mut()
+            .records
             .policies
             .get_mut(tenant)
             .map(|record| Arc::make_mut(&mut record.policies))

@@ -21,7 +21,7 @@ use ringfence_protocol::{
 
 impl State {
     pub(super) fn call_status(&self, operation: &Operation, wall: Timestamp) -> GatewayStatus {
-        let starts = self.gateway.calls.get(operation.id).map_or(0, |call| call.starts);
+        let starts = self.gateway.call(operation.id).map_or(0, |call| call.starts);
         GatewayStatus {
             starts,
             may_resend: self.may_resend(operation, wall),
@@ -43,17 +43,13 @@ impl State {
     }
 
     pub(super) fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
-        self.operations
-            .tables
-            .operation(id)
-            .map(|operation| self.call_status(operation, wall))
-            .unwrap_or_default()
+        self.operations.get(id).map(|operation| self.call_status(operation, wall)).unwrap_or_default()
     }
 
     /// The first copy may never have arrived, so a resend must satisfy the current policy.
     pub(super) fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
-        let Some(call) = self.gateway.calls.get(operation.id) else { return false };
-        let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+        let Some(call) = self.gateway.call(operation.id) else { return false };
+        let approval = operation.approval.and_then(|id| self.operations.approval(id));
         operation.state == Unknown
             && call.attempts.len() < limits::MAX_GATEWAY_SENDS
             && !self.is_overtaken(operation.id)
@@ -73,7 +69,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let operation = self.own_operation(context, start.operation)?;
-        let Some(call) = self.gateway.calls.get(operation.id) else { return Err(in_progress(&operation)) };
+        let Some(call) = self.gateway.call(operation.id) else { return Err(in_progress(&operation)) };
         let replayed = operation.state == Running && call.attempts.last() == Some(&start.attempt);
         if !replayed {
             if call.starts != start.starts || operation.state == Running {
@@ -109,7 +105,7 @@ impl State {
                 .is_ok()
         } else {
             state == Running
-                && self.gateway.calls.get(id).is_some_and(|call| call.attempts.last() == Some(&start.attempt))
+                && self.gateway.call(id).is_some_and(|call| call.attempts.last() == Some(&start.attempt))
         };
         if !may_send {
             return Ok(claimed);
@@ -121,12 +117,11 @@ impl State {
     fn note_stale_version(&mut self, id: OperationId, refusal: &Refusal) {
         if matches!(refusal, Refusal::Intent(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
             && self.level >= level::FIDELITY
-            && let Some(operation) =
-                self.operations.tables.operation(id).filter(|operation| operation.has_not_begun())
+            && let Some(operation) = self.operations.get(id).filter(|operation| operation.has_not_begun())
         {
             let mut operation = operation.as_ref().clone();
             self.set_cause(&mut operation, Cause::VersionChanged);
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         }
     }
 
@@ -168,16 +163,15 @@ impl State {
                 self.check_version(&operation, expected)?;
             }
             self.start_operation(context, id, Some(lease), apply)?;
-            if let Some(started) =
-                self.operations.tables.operation(id).filter(|it| it.upstream_key != start.upstream_key)
+            if let Some(started) = self.operations.get(id).filter(|it| it.upstream_key != start.upstream_key)
             {
                 let mut started = started.as_ref().clone();
                 started.upstream_key.clone_from(&start.upstream_key);
-                self.operations.tables.put(started);
+                self.operations.put(started);
             }
         }
         let now = self.log_ms;
-        self.gateway.calls.update(id, |call| {
+        self.gateway.calls_mut().update(id, |call| {
             call.starts = call.starts.wrapping_add(1);
             call.attempts.push(start.attempt);
             call.deadline_ms = Some(now.saturating_add(start.timeout_ms));
@@ -200,7 +194,7 @@ impl State {
         let Operation { tenant, resource, action, .. } = operation;
         let run = context.subject.run.filter(|_| operation.other_resources.is_empty());
         let run = run.ok_or_else(|| Refusal::OutOfScope(resource.clone()))?;
-        let needs_subtree = self.gateway.calls.get(operation.id).is_some_and(|call| call.needs_subtree);
+        let needs_subtree = self.gateway.call(operation.id).is_some_and(|call| call.needs_subtree);
         let (lease, mode) = self.covering_lease(tenant, run, resource, action, needs_subtree)?;
         if start.needs_exclusive && mode != Mode::Exclusive {
             return Err(OperationRefusal::VersionRequired(resource.clone()).into());
@@ -220,7 +214,7 @@ impl State {
             return Ok(Success { replayed: true, ..reply(GatewayStatus::default()) });
         }
         let mut operation = self.operation_of(&context.subject, id)?.as_ref().clone();
-        let Some(call) = self.gateway.calls.get(id) else {
+        let Some(call) = self.gateway.call(id) else {
             return Ok(Success { replayed: true, ..reply(self.status_of(id, apply.wall)) });
         };
         let is_proof = report.outcome == AttemptOutcome::Succeeded && !operation.has_not_begun();
@@ -269,7 +263,7 @@ impl State {
                 if was_sending && was_unknown {
                     self.hold_unknown(id, apply);
                 }
-                if has_ended && self.gateway.writes.holds.contains_key(&id) {
+                if has_ended && self.gateway.writes().holds().contains_key(&id) {
                     self.settle(id, apply);
                 }
             }
@@ -298,10 +292,10 @@ impl State {
         }
         self.return_to_queue(operation, apply);
         if self.write_record(id).is_some() || self.level >= level::FIDELITY && !self.is_gateway_call(id) {
-            return self.gateway.calls.clear_attempts(id);
+            return self.gateway.calls_mut().clear_attempts(id);
         }
-        let version = self.gateway.versions.sample(&tenant, &resource);
-        self.gateway.calls.update(id, |call| {
+        let version = self.gateway.versions().sample(&tenant, &resource);
+        self.gateway.calls_mut().update(id, |call| {
             call.attempts.clear();
             call.checked = expected_version.map(|tag| (tag, version));
         });
@@ -316,11 +310,11 @@ impl State {
             self.advance_versions(operation);
         }
         if operation.state.is_terminal() {
-            self.gateway.calls.remove(operation.id);
+            self.gateway.calls_mut().remove(operation.id);
         } else {
             let deadline_ms = (operation.state == Queued)
                 .then_some(self.log_ms.saturating_add(limits::RECORD_RETENTION_MS));
-            self.gateway.calls.update(operation.id, |call| call.deadline_ms = deadline_ms);
+            self.gateway.calls_mut().update(operation.id, |call| call.deadline_ms = deadline_ms);
         }
     }
 
@@ -328,19 +322,17 @@ impl State {
         let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
         operation
             .resources()
-            .for_each(|resource| self.gateway.versions.advance(&operation.tenant, resource, creates));
+            .for_each(|resource| self.gateway.versions_mut().advance(&operation.tenant, resource, creates));
     }
 
     pub(crate) fn expire_gateway_calls(&mut self, apply: &mut ApplyContext) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            let Some((_, id)) = self.gateway.calls.next_deadline().filter(|(at, _)| *at <= self.log_ms)
+            let Some((_, id)) = self.gateway.calls().next_deadline().filter(|(at, _)| *at <= self.log_ms)
             else {
                 return;
             };
-            self.gateway.calls.update(id, |call| call.deadline_ms = None);
-            let Some(operation) =
-                self.operations.tables.operation(id).map(|operation| operation.as_ref().clone())
-            else {
+            self.gateway.calls_mut().update(id, |call| call.deadline_ms = None);
+            let Some(operation) = self.operations.get(id).map(|operation| operation.as_ref().clone()) else {
                 continue;
             };
             if operation.state == Running {

@@ -84,7 +84,7 @@ impl State {
         for resource in other_resources.iter().chain(sources).chain([resource]) {
             self.check_allowed(&context.subject, resource, &[])?;
         }
-        if self.operations.tables.operation(id).is_some() {
+        if self.operations.get(id).is_some() {
             return Err(Refusal::IdTaken);
         }
         let of_job = self.check_job_claim(&context, &key, &claim.spec)?;
@@ -98,12 +98,11 @@ impl State {
             }
             self.release_business_key(&context.subject, &claim, apply)?;
         }
-        let tables = &self.operations.tables;
-        let known = tables.keys.get(&key_id).copied().or(bound).and_then(|known| tables.operation(known));
+        let known = self.operations.by_key(key_id).or(bound).and_then(|known| self.operations.get(known));
         let known = known.filter(|known| known.fingerprint == fingerprint && self.is_gateway_call(known.id));
         let known = known.map(|known| known.id);
         // `claim` reads this record to find the requirements.
-        self.gateway.calls.update(known.unwrap_or(id), |call| {
+        self.gateway.calls_mut().update(known.unwrap_or(id), |call| {
             call.needs_approval |= needs_approval;
             call.needs_subtree |= needs_subtree;
             if known.is_none() {
@@ -115,13 +114,13 @@ impl State {
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });
         let claimed = match bound {
             None => self.claim(&context, &claim, apply),
-            Some(bound) if self.operations.tables.operation(bound).is_some() => {
+            Some(bound) if self.operations.get(bound).is_some() => {
                 self.claim_again(&context, bound, &claim, apply)
             }
             Some(bound) => self.claimed_archived(bound, ClaimOutcome::Replayed),
         };
-        if self.operations.tables.operation(id).is_none() {
-            self.gateway.calls.remove(id);
+        if self.operations.get(id).is_none() {
+            self.gateway.calls_mut().remove(id);
         }
         let claimed = claimed?;
         self.record_job_claim(of_job, &claim.spec, &claimed.reply)?;
@@ -159,7 +158,7 @@ impl State {
             stored[DETAILS] = claimed[DETAILS].clone();
             let mut operation = operation.clone();
             (operation.command, operation.outcome) = (Some((&stored).into()), None);
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         }
     }
 

@@ -4,7 +4,7 @@
 //! overlapping operation is running or unknown.
 mod attempts;
 mod claim;
-mod invariants;
+
 mod keys;
 mod ordering;
 mod results;
@@ -114,14 +114,13 @@ impl State {
 
     fn freeze(&mut self, tenant: &Tenant, freeze: GatewayFreeze, apply: &mut ApplyContext) {
         if !freeze.frozen {
-            self.gateway.freezes.remove(tenant);
+            self.gateway.unfreeze(tenant);
             return;
         }
-        self.gateway.freezes.insert(tenant.clone(), freeze.reason);
+        self.gateway.freeze(tenant.clone(), freeze.reason);
         self.void_undo_approvals(tenant);
         for state in [ApprovalState::Pending, ApprovalState::Approved] {
-            let open =
-                self.operations.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
+            let open = self.operations.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
             for id in open.map(|(id, _)| id).collect::<Vec<_>>() {
                 self.expire_approval(id, apply);
             }
@@ -139,18 +138,18 @@ impl State {
     /// Returns why a tenant's gateway calls are frozen, if they are.
     #[must_use]
     pub fn freeze_reason(&self, tenant: &Tenant) -> Option<&Reason> {
-        self.gateway.freezes.get(tenant)
+        self.gateway.freezes().get(tenant)
     }
 
     /// Returns the tenants whose gateway calls are frozen.
     pub fn frozen_tenants(&self) -> impl Iterator<Item = &Tenant> {
-        self.gateway.freezes.iter().map(|(tenant, _)| tenant)
+        self.gateway.freezes().iter().map(|(tenant, _)| tenant)
     }
 
     /// Whether an operation belongs to a gateway and has not finished.
     #[must_use]
     pub fn is_gateway_call(&self, id: OperationId) -> bool {
-        self.gateway.calls.get(id).is_some()
+        self.gateway.call(id).is_some()
     }
 
     /// Keeps a run from starting a gateway operation, or from reporting its outcome.

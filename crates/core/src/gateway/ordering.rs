@@ -55,19 +55,15 @@ impl State {
         tenant: &'a Tenant,
         resource: &'a ResourceId,
     ) -> impl Iterator<Item = &'a Arc<Operation>> {
-        let ids = overlapping_in(
-            &self.operations.tables.lists,
-            (tenant, resource),
-            OperationIndex::Open,
-            |index| {
+        let ids =
+            overlapping_in(self.operations.indexes(), (tenant, resource), OperationIndex::Open, |index| {
                 if let OperationIndex::Open(tenant, resource) = index {
                     Some((tenant, resource))
                 } else {
                     None
                 }
-            },
-        );
-        ids.filter_map(|id| self.operations.tables.operation(id))
+            });
+        ids.filter_map(|id| self.operations.get(id))
     }
 
     /// Returns the holds at, above and below a resource that have outlasted their operations.
@@ -76,11 +72,11 @@ impl State {
         tenant: &'a Tenant,
         resource: &'a ResourceId,
     ) -> impl Iterator<Item = (OperationId, &'a Hold)> {
-        let index = (!self.gateway.writes.held.is_empty()).then_some(&self.gateway.writes.held);
+        let index = (!self.gateway.writes().held().is_empty()).then_some(self.gateway.writes().held());
         let ids = index
             .map(|index| overlapping_in(index, (tenant, resource), |a, b| (a, b), |(a, b)| Some((a, b))));
         let ids = ids.into_iter().flatten().filter(|id| !self.is_gateway_call(*id));
-        ids.filter_map(|id| Some((id, self.gateway.writes.holds.get(&id)?)))
+        ids.filter_map(|id| Some((id, self.gateway.writes().holds().get(&id)?)))
     }
 
     /// Returns the first overlapping write that may still land, or that is ahead in the queue of transparent writes.
@@ -204,7 +200,7 @@ impl State {
 
     /// Rejects a start while another overlapping write may still land, if either of them is a gateway write.
     pub(crate) fn check_order(&self, operation: &Operation) -> Result<(), Refusal> {
-        let has_calls = !self.gateway.calls.is_empty() || !self.gateway.writes.holds.is_empty();
+        let has_calls = !self.gateway.calls().is_empty() || !self.gateway.writes().holds().is_empty();
         if !self.is_gateway_call(operation.id) && (self.level < crate::level::ARCHIVE || !has_calls) {
             return Ok(());
         }
@@ -239,7 +235,7 @@ impl State {
         }
         let run = subject.run.filter(|_| read.is_tracked);
         // The run's next recorded position would be newer than this read.
-        self.gateway.runs_without_positions.extend(run.filter(|_| read.drops_positions));
+        self.gateway.exclude_from_positions(run.filter(|_| read.drops_positions));
         let check = run.filter(|_| self.checks_objects()).map(|run| self.sample_basis(tenant, run, resource));
         let read_version = match check {
             Some(_) => Some(self.sample_version(tenant)),
@@ -254,7 +250,7 @@ impl State {
     }
 
     pub(super) fn current_tag(&self, tenant: &Tenant, resource: &ResourceId) -> String {
-        self.tag(tenant, resource, self.gateway.versions.sample(tenant, resource))
+        self.tag(tenant, resource, self.gateway.versions().sample(tenant, resource))
     }
 
     /// The checksum ties a version to its resource, and to the incarnation because a restore rewinds the counter.
@@ -268,8 +264,7 @@ impl State {
         let Operation { tenant, resource, .. } = operation;
         let checked = self
             .gateway
-            .calls
-            .get(operation.id)
+            .call(operation.id)
             .and_then(|call| call.checked.as_ref())
             .filter(|(tag, _)| tag == expected);
         let parsed = || {
@@ -282,7 +277,7 @@ impl State {
                 .filter(|version| self.tag(tenant, resource, *version) == expected.as_str())
         };
         let version = checked.map(|(_, version)| *version).or_else(parsed);
-        if version.is_some_and(|version| self.gateway.versions.is_current(tenant, resource, version)) {
+        if version.is_some_and(|version| self.gateway.versions().is_current(tenant, resource, version)) {
             return Ok(());
         }
         Err(OperationRefusal::StaleVersion(resource.clone()).into())

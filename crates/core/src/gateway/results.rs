@@ -10,8 +10,7 @@ use serde_json::json;
 impl State {
     /// Adds the version that a write created to its stored response, if the gateway left room for it.
     pub(super) fn store_version(&mut self, id: OperationId) {
-        let Some(operation) = self.operations.tables.operation(id).filter(|_| self.level >= level::FIDELITY)
-        else {
+        let Some(operation) = self.operations.get(id).filter(|_| self.level >= level::FIDELITY) else {
             return;
         };
         let body = operation.result.as_ref().and_then(|result| result.body.as_ref());
@@ -20,7 +19,7 @@ impl State {
         *version = self.current_tag(&operation.tenant, &operation.resource).into();
         let mut operation = operation.as_ref().clone();
         operation.result.get_or_insert_default().body = Some((&body).into());
-        self.operations.tables.put(operation);
+        self.operations.put(operation);
     }
 
     /// Keeps a response that settled nothing for the person who resolves the operation.

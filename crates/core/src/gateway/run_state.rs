@@ -6,9 +6,9 @@ use crate::{
     command::{LeaseAttributes, LeaseRequest, Terms},
     limits,
     outcome::{Refusal, Success},
-    state::{ApplyContext, State, digest::Digest, gateway::transparent_writes::LockRecord},
+    state::{ApplyContext, State, gateway::locks::LockRecord},
 };
-use alloc::{format, string::String, vec::Vec};
+use alloc::{format, string::String};
 use ringfence_protocol::{
     LeaseId, Mode, OperationId, OperationState, Reason, ResourceId, RunId, Tenant,
     api::{Actions, Operation, WriteSetEntry},
@@ -23,20 +23,7 @@ impl State {
         resource: &ResourceId,
         name: &Reason,
     ) -> Option<&LockRecord> {
-        self.gateway.locks.get(tenant)?.get(resource).filter(|lock| lock.run == run && lock.name == *name)
-    }
-
-    fn remove_locks(&mut self, tenant: &Tenant, resources: &[ResourceId]) {
-        if !resources.is_empty()
-            && let Some(locks) = self.gateway.locks.get_mut(tenant)
-        {
-            for resource in resources {
-                locks.remove(resource);
-            }
-            if locks.is_empty() {
-                self.gateway.locks.remove(tenant);
-            }
-        }
+        self.gateway.lock(tenant, resource).filter(|lock| lock.run == run && lock.name == *name)
     }
 
     /// `new_lease` is the ID for a lease that is acquired again.
@@ -54,16 +41,15 @@ impl State {
             LockChange::Take { lease, is_resumable, writes, approved } => {
                 let held = self.lessor.lease(lease).filter(|record| record.run == run && record.is_held());
                 let held = held.ok_or(Refusal::NotFound(ObjectKind::Lease))?;
-                let approved =
-                    approved.and_then(|id| self.operations.tables.operation(id)).filter(|operation| {
-                        operation.state == OperationState::Succeeded
-                            && operation.resource == resource
-                            && operation.executor.is_some_and(|it| it.lease == lease)
-                    });
+                let approved = approved.and_then(|id| self.operations.get(id)).filter(|operation| {
+                    operation.state == OperationState::Succeeded
+                        && operation.resource == resource
+                        && operation.executor.is_some_and(|it| it.lease == lease)
+                });
                 let approval = approved.and_then(|operation| {
                     Some((
                         operation.action.clone(),
-                        self.operations.tables.approvals.get(&operation.approval?)?.decision.clone()?,
+                        self.operations.approval(operation.approval?)?.decision.clone()?,
                     ))
                 });
                 let approval = approval.or(known.and_then(|lock| lock.approval));
@@ -78,12 +64,7 @@ impl State {
                 {
                     return Err(ApprovalRefusal::Required.into());
                 }
-                if self
-                    .gateway
-                    .locks
-                    .get(tenant)
-                    .is_some_and(|locks| locks.len() >= limits::MAX_LOCKS_PER_TENANT)
-                {
+                if self.gateway.lock_count(tenant) >= limits::MAX_LOCKS_PER_TENANT {
                     return Err(Refusal::LimitExceeded(
                         format!("{} locks per tenant; end unused runs", limits::MAX_LOCKS_PER_TENANT).into(),
                     ));
@@ -96,11 +77,11 @@ impl State {
                 LockRecord { lease: self.resume_lock(context, &resource, &lock, new_lease, apply)?, ..lock }
             }
             LockChange::Release => {
-                self.remove_locks(tenant, known.map(|_| resource).as_slice());
+                self.gateway.remove_locks(tenant, known.map(|_| resource).as_slice());
                 return Ok(reply(GatewayStatus::default()));
             }
         };
-        self.gateway.locks.get_or_default(tenant).insert(resource, lock);
+        self.gateway.put_lock(tenant, resource, lock);
         Ok(reply(GatewayStatus::default()))
     }
 
@@ -117,7 +98,7 @@ impl State {
             return Ok(lock.lease);
         }
         let scope = resource.scope();
-        let has_expired = self.gateway.run_histories.has_expired(lock.run, &scope, lock.lease);
+        let has_expired = self.gateway.run_histories().has_expired(lock.run, &scope, lock.lease);
         let (ttl_ms, purpose) =
             lock.resumption.clone().filter(|_| has_expired).ok_or(Refusal::NotFound(ObjectKind::Lease))?;
         let write_set = [WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::ANY }].into();
@@ -132,21 +113,11 @@ impl State {
 
     /// Drops the records of the locks on which another lease is being granted.
     pub(crate) fn displace_locks(&mut self, run: RunId, write_set: &[WriteSetEntry]) {
-        if self.gateway.locks.is_empty() {
-            return;
+        if self.gateway.has_locks()
+            && let Some(record) = self.lessor.run(run)
+        {
+            self.gateway.remove_locks_within(&record.tenant, write_set);
         }
-        let Some(tenant) = self.lessor.run(run).map(|record| record.tenant.clone()) else { return };
-        let Some(locks) = self.gateway.locks.get(&tenant) else { return };
-        let mut displaced = Vec::new();
-        for WriteSetEntry { scope, .. } in write_set {
-            let Ok(first) = scope.resource().parse::<ResourceId>() else { continue };
-            let near = locks
-                .range(first..)
-                .map(|(resource, _)| resource)
-                .take_while(|it| it.as_str().starts_with(scope.resource()));
-            displaced.extend(near.filter(|resource| scope.covers(resource)).cloned());
-        }
-        self.remove_locks(&tenant, &displaced);
     }
 
     /// Lets a write that is about to be claimed as `id` use the approval of the lock that it names.
@@ -159,10 +130,7 @@ impl State {
         let resource = &write.claim.resource;
         if let Some(lock) = write.lock.as_ref().and_then(|name| self.lock_of(owner, resource, name)).cloned()
         {
-            self.gateway
-                .locks
-                .get_or_default(owner.0)
-                .insert(resource.clone(), LockRecord { write: Some(id), ..lock });
+            self.gateway.put_lock(owner.0, resource.clone(), LockRecord { write: Some(id), ..lock });
         }
     }
 
@@ -172,7 +140,7 @@ impl State {
         operation: &Operation,
         apply: &ApplyContext,
     ) -> Option<GrantedApproval> {
-        let lock = self.gateway.locks.get(&operation.tenant)?.get(&operation.resource)?;
+        let lock = self.gateway.lock(&operation.tenant, &operation.resource)?;
         let (action, decision) = lock.approval.as_ref().filter(|_| lock.write == Some(operation.id))?;
         let is_covered = *action == operation.action
             && operation.other_resources.is_empty()
@@ -188,29 +156,13 @@ impl State {
     /// Returns the description of a run's session with an upstream.
     #[must_use]
     pub fn upstream_session(&self, run: RunId, upstream: &Reason) -> Option<&String> {
-        self.gateway.upstream_sessions.get(&run)?.get(&Digest::of(upstream))
+        self.gateway.upstream_session(run, upstream)
     }
 
     pub(super) fn replace_session(&mut self, run: RunId, request: GatewaySession) -> Success {
         if self.upstream_session(run, &request.upstream) == request.old.as_ref() {
-            let (sessions, key) =
-                (self.gateway.upstream_sessions.get_or_default(&run), Digest::of(&request.upstream));
-            match request.new {
-                Some(new) => sessions.insert(key, new),
-                None => sessions.remove(&key),
-            };
+            self.gateway.set_upstream_session(run, &request.upstream, request.new);
         }
         reply(GatewayStatus::default())
-    }
-
-    pub(crate) fn remove_upstream_state(&mut self, tenant: &Tenant, run: RunId) {
-        self.gateway.upstream_sessions.remove(&run);
-        self.gateway.read_positions.remove(&run);
-        self.gateway.runs_without_positions.remove(&run);
-        self.operations.budgets.remove(&run);
-        self.gateway.origins.remove(&run);
-        self.gateway.approved_undos.remove(&run);
-        let locks = self.gateway.locks.get(tenant).into_iter().flatten().filter(|(_, lock)| lock.run == run);
-        self.remove_locks(tenant, &locks.map(|(resource, _)| resource.clone()).collect::<Vec<_>>());
     }
 }

@@ -9,19 +9,23 @@ use crate::{
         presence::{PresenceReport, ReporterId},
         validation::invalid,
     },
-    lessor::{handoff::Candidates, pools::Availability, records::WaiterRecord},
+    lessor::{
+        handoff::Candidates,
+        pools::Availability,
+        records::{LeaseRecord, WaiterRecord},
+    },
     level, limits,
-    outcome::{ObjectKind, Refusal, Success, WaitEnd},
+    outcome::{GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd, operation::OperationReply},
     state::{
         ApplyContext, State, empty_reply,
         jobs::private_scopes::{is_private, requested_entries},
     },
     stored::digest::KeyId,
 };
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, Reason, RunId, Tenant,
-    api::{RunState, WriteSetEntry},
+    LeaseId, Mode, Reason, RunId, Tenant,
+    api::{Lease, Previous, RunState, WriteSetEntry},
     problem::EndReason,
     refusal::Limit,
 };
@@ -89,7 +93,7 @@ impl State {
             request
                 .write_set
                 .iter()
-                .for_each(|entry| self.gateway.run_histories.record_grant(run, &entry.scope));
+                .for_each(|entry| self.gateway.run_histories_mut().record_grant(run, &entry.scope));
         }
         self.displace_locks(run, &request.write_set);
 
@@ -112,10 +116,10 @@ impl State {
         let is_lost = !reason.is_clean() && reason != EndReason::RunEnded && !ended.was_automatic;
         if is_lost && self.level >= level::FIDELITY {
             for entry in &*ended.write_set {
-                self.gateway.run_histories.record_loss(ended.run, &entry.scope, lease, reason);
+                self.gateway.run_histories_mut().record_loss(ended.run, &entry.scope, lease, reason);
             }
         }
-        apply.interrupted.extend(self.jobs.assignments.of_run(ended.run));
+        apply.interrupted.extend(self.jobs.assignment_of(ended.run));
 
         let is_in_doubt = self.mark_unknown_under(lease, reason, apply);
         self.lessor.retain(&ended, is_in_doubt);
@@ -129,7 +133,7 @@ impl State {
         if let Some(key) = ended.key {
             self.release_key(key, why);
         }
-        apply.interrupted.extend(self.jobs.assignments.of_run(ended.run));
+        apply.interrupted.extend(self.jobs.assignment_of(ended.run));
     }
 
     /// Grants the unblocked waiters on all freed scopes, in arrival order, and then breaks any new deadlock.
@@ -226,5 +230,47 @@ impl State {
         for lease in self.lessor.expire_reporter(id, context) {
             self.shorten_ticket(lease);
         }
+    }
+}
+
+/// Returns the write set that a client sees, which omits a job's private scope.
+pub(super) fn shown_entries(record: &LeaseRecord) -> &[WriteSetEntry] {
+    requested_entries(&record.write_set)
+}
+
+// The additions to the responses about leases.
+impl State {
+    /// Returns a lease's previous holders, with their operations that are still unknown.
+    pub(super) fn previous_of(&self, record: &LeaseRecord) -> Vec<Previous> {
+        let previous = record.extras.iter().flat_map(|extras| &extras.previous);
+        previous
+            .map(|previous| Previous {
+                unknown_operations: self.unknown_under(previous.lease),
+                ..previous.clone()
+            })
+            .collect()
+    }
+
+    /// Builds a lease response, including any actions that require approval.
+    pub(super) fn grant_reply(&self, granted: GrantedLease) -> Reply {
+        let wanted = self.required_approvals(&granted);
+        if wanted.is_empty() {
+            return Reply::Lease(Box::new(granted));
+        }
+        Reply::Intent(Box::new(OperationReply::Lease(granted, wanted)))
+    }
+
+    /// Adds a job's private scope to the view of a lease, because the guard must find it in the grant.
+    pub(super) fn add_private_scope(&self, lease: &mut Lease) {
+        if lease.write_set.iter().all(|entry| entry.mode != Mode::Exclusive)
+            && let Some(record) = self.lessor.lease(lease.id)
+        {
+            lease.write_set.extend_from_slice(&record.write_set[lease.write_set.len()..]);
+        }
+    }
+
+    /// Whether a lease has ended only to pass to a job's worker. That can happen before its assigner has learned of it.
+    pub(super) fn is_passed_on(&self, run: RunId, reason: EndReason) -> bool {
+        reason == EndReason::Released && self.jobs.is_assignment(run)
     }
 }

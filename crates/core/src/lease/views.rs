@@ -1,19 +1,19 @@
 //! Leases as clients see them: views, grants, queue positions and the outcomes of waits.
+use super::additions::shown_entries;
 use crate::{
     auth::Subject,
     lessor::{
         blockers::LeaseRequestRef,
-        records::{LeaseRecord, WaitRecord, WaiterRecord},
+        records::{WaitRecord, WaiterRecord},
     },
-    outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd, WaitingLease, operation::OperationReply},
-    state::{State, jobs::private_scopes::requested_entries},
+    outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd, WaitingLease},
+    state::State,
     time::Now,
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::boxed::Box;
 use ringfence_protocol::{
-    LeaseId, Mode, Timestamp,
-    api::{Lease, LeaseState, Previous, WaitBlocker},
-    problem::EndReason,
+    LeaseId, Timestamp,
+    api::{Lease, LeaseState, WaitBlocker},
 };
 
 /// The state of a lease that a client polls.
@@ -39,7 +39,7 @@ impl State {
         view.reason = record.end_reason;
         view.fence = Some(record.fence);
         view.end_fence = record.end().and_then(|end| end.fence);
-        view.write_set = requested_entries(&record.write_set).to_vec();
+        view.write_set = shown_entries(record).to_vec();
         view.ttl_ms = record.ttl_ms.into();
         view.expires_in_ms = expires_in_ms;
         view.granted_at = Some(record.granted_at);
@@ -48,27 +48,11 @@ impl State {
         Some(view)
     }
 
-    /// Returns a lease's previous holders, with their operations that are still unknown.
-    fn previous_of(&self, record: &LeaseRecord) -> Vec<Previous> {
-        let previous = record.extras.iter().flat_map(|extras| &extras.previous);
-        previous
-            .map(|previous| Previous {
-                unknown_operations: self.unknown_under(previous.lease),
-                ..previous.clone()
-            })
-            .collect()
-    }
-
     /// Returns a held or ended lease with the additional claims for its grant.
     #[must_use]
     pub fn granted(&self, lease: LeaseId, now: Now) -> Option<GrantedLease> {
         let mut lease = self.lease_view(lease, now.log_ms, now.wall)?;
-        // Unlike a view, a grant has a job's private scope.
-        if lease.write_set.iter().all(|entry| entry.mode != Mode::Exclusive)
-            && let Some(record) = self.lessor.lease(lease.id)
-        {
-            lease.write_set.extend_from_slice(&record.write_set[lease.write_set.len()..]);
-        }
+        self.add_private_scope(&mut lease);
         let run = self.lessor.run(lease.run)?;
         Some(GrantedLease {
             tenant: run.tenant.clone(),
@@ -80,15 +64,6 @@ impl State {
 
     pub(crate) fn lease_reply(&self, lease: LeaseId, wall: Timestamp) -> Option<Reply> {
         self.granted(lease, Now { log_ms: self.log_ms, wall }).map(|granted| self.grant_reply(granted))
-    }
-
-    /// Builds a lease response, including any actions that require approval.
-    fn grant_reply(&self, granted: GrantedLease) -> Reply {
-        let wanted = self.required_approvals(&granted);
-        if wanted.is_empty() {
-            return Reply::Lease(Box::new(granted));
-        }
-        Reply::Intent(Box::new(OperationReply::Lease(granted, wanted)))
     }
 
     /// Returns the size of the write set of a held or ended lease.
@@ -158,8 +133,7 @@ impl State {
         }
         match self.lessor.lease(lease).and_then(|record| record.end_reason) {
             None => WaitStatus::Held,
-            // A worker can take a job before its assigner has learned of the reservation.
-            Some(EndReason::Released) if self.jobs.assignments.records.contains_key(&run) => WaitStatus::Held,
+            Some(reason) if self.is_passed_on(run, reason) => WaitStatus::Held,
             Some(reason) => WaitStatus::Failed(Refusal::LeaseEnded { lease, reason }),
         }
     }

@@ -26,10 +26,10 @@ use ringfence_protocol::{
 
 impl State {
     pub(crate) fn summary(&self, id: OperationId) -> Option<&OperationSummary> {
-        let entry = self
-            .archive_entry(id)
-            .filter(|entry| entry.id == id && entry.job.is_none() && self.expiry_ms(entry) > self.log_ms);
-        entry.map(|entry| &entry.summary).or_else(|| self.operations.tables.archive.remains.get(&id))
+        let entry = self.archive_entry(id).filter(|entry| {
+            entry.id == id && entry.job.is_none() && self.operations.expiry_ms(entry) > self.log_ms
+        });
+        entry.map(|entry| &entry.summary).or_else(|| self.operations.archive().summary(id))
     }
 
     fn summary_of(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
@@ -39,16 +39,16 @@ impl State {
     /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
     fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
         let summary = self.summary(id)?;
-        let number = self.operations.tables.archive.on_disk(summary.number);
+        let number = self.operations.archive().on_disk(summary.number);
         (number > 0).then_some(Archived { operation: id, number, state: summary.state, outcome })
     }
 
     /// Finds an archived operation by idempotency key or business key. Fails if it has expired.
     pub(super) fn archived_id(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
         match self.archive_entry(key).filter(|entry| entry.own_keys().any(|own| own == key)) {
-            Some(entry) if self.expiry_ms(entry) > self.log_ms => Ok(Some(entry.id)),
+            Some(entry) if self.operations.expiry_ms(entry) > self.log_ms => Ok(Some(entry.id)),
             Some(_) => Err(OperationRefusal::KeyRetired.into()),
-            None => self.operations.tables.archive.by_key(key),
+            None => self.operations.archive().by_key(key),
         }
     }
 
@@ -56,7 +56,7 @@ impl State {
     pub(crate) fn is_operation_key(&self, owner: &Owner, key: KeyId) -> bool {
         // Keys owned by runs are never used for operations.
         !matches!(owner, Owner::Run(_))
-            && (self.operations.tables.keys.contains_key(&key) || self.archived_id(key) != Ok(None))
+            && (self.operations.by_key(key).is_some() || self.archived_id(key) != Ok(None))
     }
 
     /// Returns the fingerprint and result of a keyed request, which may have been archived with its operation.
@@ -101,8 +101,8 @@ impl State {
     ) -> Result<Option<Success>, Refusal> {
         let Some(key) = &request.business_key else { return Ok(None) };
         let business = business_digest(tenant, key, &request.resource, &request.action);
-        let found = match self.operations.tables.archive.business.get(&business) {
-            Some(operation) => Some(*operation),
+        let found = match self.operations.archive().by_business_key(business) {
+            Some(operation) => Some(operation),
             None => self.archived_id(KeyId::of_digest(business))?,
         };
         found.map(|operation| self.claimed_archived(operation, ClaimOutcome::Reused)).transpose()
@@ -123,8 +123,7 @@ impl State {
     /// Returns whether an operation, in memory or archived, has this fingerprint.
     pub(crate) fn has_fingerprint(&self, id: OperationId, meaning: Fingerprint) -> bool {
         let summary = self.summary(id);
-        let here =
-            self.operations.tables.operation(id).is_some_and(|operation| operation.fingerprint == meaning);
+        let here = self.operations.get(id).is_some_and(|operation| operation.fingerprint == meaning);
         here || summary.is_some_and(|summary| summary.meaning == Digest::of(&meaning))
     }
 
@@ -176,7 +175,7 @@ impl State {
     /// Returns the retained range of archive sequence numbers.
     #[must_use]
     pub fn archived_numbers(&self) -> Range<u64> {
-        self.operations.tables.archive.numbers(self.operations.archive_cache.first_number())
+        self.operations.archived_numbers()
     }
 
     /// Locates a tenant's operation in the archive.

@@ -44,7 +44,7 @@ impl State {
             self.check_allowed(&context.subject, &claim.spec.resource, &claim.spec.steps)?;
         }
         let id = KeyId::new(&owner_of(&context.subject), &key);
-        if let Some(known) = self.operations.tables.keys.get(&id).copied() {
+        if let Some(known) = self.operations.by_key(id) {
             return self.claim_again(context, known, claim, apply);
         }
         if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
@@ -59,16 +59,16 @@ impl State {
         if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
             return Ok(done);
         }
-        let call = self.gateway.calls.get(claim.id);
+        let call = self.gateway.call(claim.id);
         let requirements = self.requirements_for(&tenant, &claim.spec, call.map(|call| &call.reach))?;
         let requirements = self.with_gateway_rules((&tenant, context.subject.run), call, requirements);
         self.check_one_at_a_time(&tenant, &requirements.alone, claim.spec.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
         self.check_operation_capacity(&operation)?;
-        self.operations.tables.keys.insert(id, claim.id);
+        self.operations.bind_key(id, claim.id);
         let known = claim.id;
         self.request_approval(operation, claim.approval, &requirements, apply);
-        let operation = self.operations.tables.operation(known).expect("the operation was just inserted");
+        let operation = self.operations.get(known).expect("the operation was just inserted");
         Ok(claimed(operation, ClaimOutcome::Created))
     }
 
@@ -91,7 +91,7 @@ impl State {
         operation.state = OperationState::Canceled;
         (operation.cancel_reason, operation.ended_at) = (Some(CancelReason::NotSent), Some(apply.wall));
         self.set_cause(&mut operation, Cause::of(refusal.clone()));
-        self.operations.tables.keys.insert(id, claim.id);
+        self.operations.bind_key(id, claim.id);
         self.store_operation(operation, apply);
     }
 
@@ -103,8 +103,7 @@ impl State {
         claim: &Claim,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let operation =
-            self.operations.tables.operation(known).expect("every key maps to an operation").as_ref();
+        let operation = self.operations.get(known).expect("every key maps to an operation").as_ref();
         // A gateway's claim states neither list, because the guard names them later. With a summary, the covered
         // scopes depend on the rows of the moment.
         let is_guards_extent = self.level >= level::POSITIONS && operation.kind() == OperationKind::Gateway;
@@ -160,7 +159,7 @@ impl State {
                 self.request_approval(operation, claim.approval, &requirements, apply);
             }
         }
-        let operation = self.operations.tables.operation(known).expect("the operation was just looked up");
+        let operation = self.operations.get(known).expect("the operation was just looked up");
         Ok(claimed(operation, ClaimOutcome::Replayed))
     }
 
@@ -191,7 +190,7 @@ impl State {
         request: &CreateOperation,
     ) -> Option<&Arc<Operation>> {
         let list = OperationIndex::Business(tenant.clone(), request.business_key.clone()?);
-        self.operations.tables.listed(list, None).find(|operation| {
+        self.operations.listed(list, None).find(|operation| {
             (&operation.resource, &operation.action) == (&request.resource, &request.action)
                 && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
         })
@@ -207,7 +206,7 @@ impl State {
     ) -> Result<(), Refusal> {
         for resource in alone {
             let mut open =
-                self.operations.tables.listed(OperationIndex::Open(tenant.clone(), resource.clone()), None);
+                self.operations.listed(OperationIndex::Open(tenant.clone(), resource.clone()), None);
             let is_taken_back = |operation: &Operation| {
                 Some(operation.id) == undone && operation.state == OperationState::Unknown
             };
@@ -225,13 +224,11 @@ impl State {
     }
 
     pub(super) fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
-        let (intents, tenant) = (&self.operations.tables, &operation.tenant);
-        let archived = SharedCapacity {
-            bound: limits::MAX_ARCHIVED_OPERATIONS as u64,
-            used: intents.archive.len() as u64,
-        };
-        if intents.operations.len() >= limits::MAX_OPERATIONS
-            || (self.level < level::ARCHIVE && !archived.allows(intents.archive.len_of(tenant), 1))
+        let (archive, tenant) = (self.operations.archive(), &operation.tenant);
+        let archived =
+            SharedCapacity { bound: limits::MAX_ARCHIVED_OPERATIONS as u64, used: archive.len() as u64 };
+        if self.operations.count() >= limits::MAX_OPERATIONS
+            || (self.level < level::ARCHIVE && !archived.allows(archive.len_of(tenant), 1))
         {
             return Err(OperationRefusal::Full.into());
         }
@@ -240,17 +237,17 @@ impl State {
 
     /// Checks the memory limit and the tenant's share of it.
     fn check_memory_quota(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
-        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.operations.tables.bytes };
-        let own = self.operations.tables.bytes_of.of(tenant);
+        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.operations.bytes() };
+        let own = self.operations.bytes_of(tenant);
         if bytes.allows(own, more) { Ok(()) } else { Err(OperationRefusal::Full.into()) }
     }
 
     /// Checks that an approval ID is unused and that there is capacity for the approval.
     pub(crate) fn check_new_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
-        if self.operations.tables.approvals.contains_key(&id) {
+        if self.operations.approval(id).is_some() {
             return Err(Refusal::IdTaken);
         }
-        if self.operations.tables.approvals.len() >= limits::MAX_APPROVALS {
+        if self.operations.approval_count() >= limits::MAX_APPROVALS {
             return Err(OperationRefusal::Full.into());
         }
         self.check_memory_quota(tenant, 0)
@@ -264,7 +261,7 @@ impl State {
         apply: &ApplyContext,
     ) -> Result<Operation, Refusal> {
         let Claim { id, approval, fingerprint, spec } = claim;
-        if self.operations.tables.operations.contains_key(id) || self.summary(*id).is_some() {
+        if self.operations.contains(*id) || self.summary(*id).is_some() {
             return Err(Refusal::IdTaken);
         }
         self.check_new_approval(context.subject.tenant()?, *approval)?;

@@ -33,7 +33,7 @@ const MAX_UNKNOWN_LISTED: usize = 100;
 impl State {
     /// Stores an operation and emits an event if its state changed.
     pub(crate) fn store_operation(&mut self, mut operation: Operation, apply: &mut ApplyContext) {
-        let stored = self.operations.tables.operation(operation.id).map(Arc::clone);
+        let stored = self.operations.get(operation.id).map(Arc::clone);
         let before = stored.as_ref().map(|before| before.state);
         if operation.state != OperationState::Unknown {
             (operation.settles_at, operation.is_settled) = (None, false);
@@ -49,7 +49,7 @@ impl State {
                 to: operation.state,
             });
             if operation.state.is_terminal() {
-                self.operations.tables.ended.insert((self.log_ms, operation.id));
+                self.operations.queue_finished(operation.id, self.log_ms);
                 operation.is_resumed = false;
                 if let Some(approval) = operation.approval {
                     self.withdraw(approval, apply);
@@ -59,11 +59,11 @@ impl State {
         self.update_job_entries(&operation);
         let (id, state) = (operation.id, operation.state);
         if before == Some(state) {
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         } else {
-            let call = self.gateway.calls.get(id).filter(|call| call.write.is_some()).cloned();
+            let call = self.gateway.call(id).filter(|call| call.write.is_some()).cloned();
             self.track_gateway_call(&operation, before);
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
             self.follow_transition(id, stored.as_deref(), call.as_ref(), apply);
         }
         self.settle_admission(id, state, apply);
@@ -76,7 +76,7 @@ impl State {
         id: OperationId,
     ) -> Result<&Arc<Operation>, Refusal> {
         let tenant = subject.tenant()?;
-        let operation = self.operations.tables.operation(id).filter(|operation| operation.tenant == *tenant);
+        let operation = self.operations.get(id).filter(|operation| operation.tenant == *tenant);
         let operation = operation.ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         if self.is_strict() {
             self.check_allowed(subject, &operation.resource, &operation.steps)?;
@@ -86,7 +86,7 @@ impl State {
 
     /// Returns whether an operation was canceled because its approval was denied or expired.
     fn was_refused(&self, operation: &Operation) -> bool {
-        let record = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+        let record = operation.approval.and_then(|id| self.operations.approval(id));
         operation.state == OperationState::Canceled
             && record
                 .is_some_and(|record| matches!(record.state, ApprovalState::Denied | ApprovalState::Expired))
@@ -98,7 +98,7 @@ impl State {
         context: &RequestContext,
         id: OperationId,
     ) -> Result<(), Refusal> {
-        let Some(operation) = self.operations.tables.operation(id) else { return Ok(()) };
+        let Some(operation) = self.operations.get(id) else { return Ok(()) };
         let (Some(run), Some(executor)) = (context.subject.run, operation.executor) else { return Ok(()) };
         if run == executor.run || operation.state != OperationState::Running {
             return Ok(());
@@ -407,8 +407,7 @@ impl State {
         why: EndReason,
         apply: &mut ApplyContext,
     ) -> bool {
-        let begun: Vec<_> =
-            self.operations.tables.listed(OperationIndex::Under(lease), None).cloned().collect();
+        let begun: Vec<_> = self.operations.listed(OperationIndex::Under(lease), None).cloned().collect();
         let is_in_doubt = !begun.is_empty();
         for operation in begun.into_iter().filter(|operation| operation.state == OperationState::Running) {
             let mut operation = operation.as_ref().clone();
@@ -431,7 +430,7 @@ impl State {
     }
 
     fn iter_unknown(&self, lease: LeaseId) -> impl Iterator<Item = OperationId> {
-        let begun = self.operations.tables.listed(OperationIndex::Under(lease), None);
+        let begun = self.operations.listed(OperationIndex::Under(lease), None);
         begun.filter(|operation| operation.state == OperationState::Unknown).map(|operation| operation.id)
     }
 
@@ -439,8 +438,7 @@ impl State {
     pub(crate) fn advance_operations(&mut self, apply: &mut ApplyContext) {
         let mut left = limits::MAX_EXPIRATIONS_PER_ENTRY;
         while left > 0
-            && self.operations.tables.due.first().is_some_and(|(at, _)| *at <= self.log_ms)
-            && let Some((_, due)) = self.operations.tables.due.pop_first()
+            && let Some(due) = self.operations.pop_due_timer(self.log_ms)
         {
             left -= 1;
             match due {
@@ -448,11 +446,11 @@ impl State {
                 ApprovalTimer::CallOff(operation, approval) => {
                     self.cancel_superseded(operation, approval, apply);
                 }
-                ApprovalTimer::ForgetApproval(approval) => self.operations.tables.evict_approval(approval),
+                ApprovalTimer::ForgetApproval(approval) => self.operations.evict_approval(approval),
             }
         }
         self.apply_retention(apply);
-        self.evict_withdrawals();
+        self.operations.evict_withdrawals(self.log_ms);
         self.expire_gateway_calls(apply);
     }
 }

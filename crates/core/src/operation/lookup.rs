@@ -88,15 +88,14 @@ fn references<'a>(
 impl State {
     /// Returns the archive sequence numbers that a lookup must cover. Empty if every retained entry is cached.
     #[must_use]
-    pub fn uncached_numbers(&self) -> Range<u64> {
-        let Range { start, end } = self.operations.archive_cache.uncached;
-        self.operations.tables.archive.on_disk(start)..self.operations.tables.archive.on_disk(end)
+    pub const fn uncached_numbers(&self) -> Range<u64> {
+        self.operations.uncached_numbers()
     }
 
     /// Returns the keys to search for on disk before `request` can be applied.
     #[must_use]
     pub fn lookups_for(&self, request: &ClientRequest) -> Vec<LookupKey> {
-        if !self.operations.archive_cache.uncached.is_empty()
+        if self.operations.has_uncached()
             && let Some((actor, references)) = references(self, request)
             && let Ok(subject) = self.subject(&actor)
         {
@@ -111,28 +110,22 @@ impl State {
     /// Whether the newest entry for a key can be only on disk.
     #[must_use]
     pub fn needs_lookup(&self, key: LookupKey) -> bool {
-        !self.operations.archive_cache.uncached.is_empty() && self.operations.archive_cache.get(key).is_none()
+        self.operations.needs_lookup(key)
     }
 
     /// Returns the key to search for on disk, or `None` if the state alone resolves the reference.
     #[must_use]
     pub fn lookup_for(&self, subject: &Subject, reference: OperationRef<'_>) -> Option<LookupKey> {
         let key = match reference {
-            OperationRef::Id(id) => {
-                (!self.operations.tables.operations.contains_key(&id)).then_some(id)?.into()
-            }
-            OperationRef::Approval(id) => {
-                match self.operations.tables.approvals.get(&id).map(|record| &record.about) {
-                    Some(ApprovalSubject::Operation(id, _)) => {
-                        self.lookup_for(subject, OperationRef::Id(*id))?
-                    }
-                    Some(ApprovalSubject::Run(_)) => return None,
-                    None => id.into(),
-                }
-            }
+            OperationRef::Id(id) => (!self.operations.contains(id)).then_some(id)?.into(),
+            OperationRef::Approval(id) => match self.operations.approval(id).map(|record| &record.about) {
+                Some(ApprovalSubject::Operation(id, _)) => self.lookup_for(subject, OperationRef::Id(*id))?,
+                Some(ApprovalSubject::Run(_)) => return None,
+                None => id.into(),
+            },
             OperationRef::Key(key) => {
                 let key = KeyId::new(&owner_of(subject), key);
-                (!self.operations.tables.keys.contains_key(&key)).then_some(key)?.into()
+                (self.operations.by_key(key).is_none()).then_some(key)?.into()
             }
             OperationRef::BusinessKey(key, resource, action) => {
                 KeyId::of_digest(business_digest(subject.tenant.as_ref()?, key, resource, action)).into()
@@ -154,32 +147,20 @@ impl State {
         if needed.is_empty() {
             return work(self);
         }
-        let ArchiveLookup { keys, through, mut found } = lookup;
+        let ArchiveLookup { keys, through, found } = lookup;
         if through.saturating_add(1) < self.uncached_numbers().end
             || needed.iter().any(|key| !keys.contains(key))
         {
             return Err(OperationRefusal::LookupOutdated.into());
         }
-        found.retain(|entry| self.operations.archive_cache.uncached.contains(&entry.summary.number));
-        let mut loaded = Vec::new();
-        for (id, record) in found.iter().filter_map(|entry| entry.approval.as_ref()) {
-            if !self.operations.tables.approvals.contains_key(id) {
-                self.operations.tables.put_approval(*id, record.as_ref().clone());
-                loaded.push(*id);
-            }
-        }
-        self.operations.looked_up = found;
+        let loaded = self.operations.begin_lookup(found);
         let result = work(self);
-        self.operations.looked_up = Vec::new();
-        loaded.into_iter().for_each(|id| self.operations.tables.evict_approval(id));
+        self.operations.end_lookup(loaded);
         result
     }
 
     /// Returns the newest entry for a key. Its retention may have expired.
     pub(crate) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
-        let key = key.into();
-        let found =
-            self.operations.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
-        self.operations.archive_cache.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
+        self.operations.archive_entry(key.into())
     }
 }

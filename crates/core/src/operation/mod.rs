@@ -12,7 +12,7 @@
 //! - An approval is used once, and only for the operation shown to the approver.
 mod archive;
 pub(crate) mod claim;
-mod invariants;
+
 mod lifecycle;
 pub(crate) mod lookup;
 pub(crate) mod read;
@@ -156,7 +156,7 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let reply = match made {
             RecordedResult::Operation(operation) => {
-                let Some(known) = self.operations.tables.operation(operation) else {
+                let Some(known) = self.operations.get(operation) else {
                     return self.archived_reply(operation, None);
                 };
                 OperationReply::Operation(known.as_ref().clone())

@@ -134,18 +134,18 @@ impl State {
                 let owner = Owner::Principal(tenant.clone(), principal.clone());
                 let key = KeyId::new(&owner, key);
                 archived = self.archived_by_key(key).map_or(0..0, |place| place.number..place.number + 1);
-                let id = self.operations.tables.keys.get(&key);
-                let behind = id.filter(|id| filter.is_after(**id, after));
-                Box::new(behind.and_then(|id| self.operations.tables.operation(*id)).into_iter())
+                let id = self.operations.by_key(key);
+                let behind = id.filter(|id| filter.is_after(*id, after));
+                Box::new(behind.and_then(|id| self.operations.get(id)).into_iter())
             }
             (Some(_), None) => {
                 archived = 0..0;
                 Box::new(core::iter::empty())
             }
             (None, _) if filter.newest_first => {
-                Box::new(self.operations.tables.listed_backwards(filter.list(tenant), after))
+                Box::new(self.operations.listed_backwards(filter.list(tenant), after))
             }
-            (None, _) => Box::new(self.operations.tables.listed(filter.list(tenant), after)),
+            (None, _) => Box::new(self.operations.listed(filter.list(tenant), after)),
         };
         let operations = found.filter(ours).take(limit).map(|operation| operation.as_ref().clone()).collect();
         Ok(OperationListing {
@@ -164,7 +164,7 @@ impl State {
     pub fn read_approval(&self, subject: &Subject, id: ApprovalId, now: Now) -> Result<Approval, Refusal> {
         subject.require_permission(Permission::ReadTenant)?;
         let tenant = subject.tenant()?;
-        let ours = self.operations.tables.approvals.get(&id).is_some_and(|record| record.tenant == *tenant);
+        let ours = self.operations.approval(id).is_some_and(|record| record.tenant == *tenant);
         let view = self.approval_view(id, now.log_ms, now.wall).filter(|_| ours);
         let view = view.ok_or(Refusal::NotFound(ObjectKind::Approval))?;
         if let Some(resource) = &view.resource {
@@ -192,7 +192,7 @@ impl State {
             None => ApprovalIndex::Tenant(tenant),
         };
         // Skip approvals whose operation details were lost in a restore.
-        let found = self.operations.tables.approvals_listed(list, after);
+        let found = self.operations.approvals_listed(list, after);
         let shown = found.filter_map(|(id, _)| self.approval_view(id, now.log_ms, now.wall));
         // The resources of an archived operation are not in memory, so a run with an `allow` list does not see it here.
         let is_visible = |view: &Approval| match &view.resource {
@@ -208,7 +208,7 @@ impl State {
     /// [`Refusal::Forbidden`].
     pub fn read_policies(&self, subject: &Subject) -> Result<(u64, Policies), Refusal> {
         subject.require_permission(Permission::ReadTenant)?;
-        let record = self.operations.tables.policies.get(subject.tenant()?);
+        let record = self.operations.policies().get(subject.tenant()?);
         Ok(record.map_or_else(Default::default, |record| (record.version, record.policies.as_ref().clone())))
     }
 
@@ -216,7 +216,7 @@ impl State {
     #[must_use]
     pub fn operation_under_decision(&self, actor: &crate::Actor, id: ApprovalId) -> Option<OperationId> {
         let tenant = self.subject(actor).ok().filter(|_| self.is_strict())?.tenant?;
-        match self.operations.tables.approvals.get(&id).filter(|record| record.tenant == tenant)?.about {
+        match self.operations.approval(id).filter(|record| record.tenant == tenant)?.about {
             ApprovalSubject::Operation(operation, _) => Some(operation),
             ApprovalSubject::Run(_) => None,
         }
@@ -224,12 +224,12 @@ impl State {
 
     /// Builds the API view of an approval, without its signed statement. Does not check access.
     pub(crate) fn approval_view(&self, id: ApprovalId, log_ms: u64, wall: Timestamp) -> Option<Approval> {
-        let record = self.operations.tables.approvals.get(&id)?;
+        let record = self.operations.approval(id)?;
         let (operation, allowance) = match &record.about {
             ApprovalSubject::Operation(operation, _) => (Some(*operation), None),
             ApprovalSubject::Run(allowance) => (None, Some(allowance.clone())),
         };
-        let here = operation.and_then(|operation| self.operations.tables.operation(operation));
+        let here = operation.and_then(|operation| self.operations.get(operation));
         if here.is_none() && operation.is_some_and(|operation| !self.is_archived(operation)) {
             return None;
         }

@@ -60,13 +60,12 @@ impl State {
                  operation with evidence"
             ).into()));
         }
-        let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+        let approval = operation.approval.and_then(|id| self.operations.approval(id));
         let is_overdue = approval.is_some_and(|record| record.until_ms <= self.log_ms);
         operation.result = None;
         operation.set_detail(None);
         self.return_to_queue(operation, apply);
-        let queued =
-            self.operations.tables.operation(id).filter(|operation| is_overdue && operation.has_not_begun());
+        let queued = self.operations.get(id).filter(|operation| is_overdue && operation.has_not_begun());
         if let Some(operation) = queued.map(Arc::clone) {
             // The expiry of the approval would cancel the operation, and with it the key.
             self.require_reapproval(&operation, None, apply);
@@ -80,7 +79,7 @@ impl State {
         (operation.state, operation.executor, operation.started_at) = (OperationState::Queued, None, None);
         self.store_operation(operation, apply);
         if let Some(id) = approval
-            && let Some(record) = self.operations.tables.approvals.get(&id)
+            && let Some(record) = self.operations.approval(id)
         {
             let record = ApprovalRecord { state: ApprovalState::Approved, ..record.as_ref().clone() };
             self.store_approval(id, record, apply);
@@ -114,7 +113,7 @@ impl State {
         // The earlier attempt may never have arrived, so this one must satisfy the current policy.
         let requirements = self.requirements_of(&operation)?;
         if !requirements.needs_no_approval() {
-            let approval = operation.approval.and_then(|id| self.operations.tables.approvals.get(&id));
+            let approval = operation.approval.and_then(|id| self.operations.approval(id));
             if !approval.is_some_and(|record| self.still_approves(record, requirements.approval))
                 || self.uses_other_runs_allowance(&operation, run)
             {

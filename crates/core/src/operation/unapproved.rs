@@ -6,37 +6,16 @@
 use super::claim::Claim;
 use crate::{
     auth::{RequestContext, owner_of},
-    level, limits,
+    level,
     outcome::Refusal,
-    state::{ApplyContext, State, digest::KeyId, operations::tables::key_of},
+    state::{ApplyContext, State, digest::KeyId},
 };
-use ringfence_protocol::{
-    OperationState,
-    api::{ApprovalState, CancelReason, Operation},
-};
+use ringfence_protocol::api::{CancelReason, Operation};
 
 impl State {
     pub(crate) fn note_unapproved(&mut self, operation: &Operation) {
-        if self.level >= level::CONTINUATION
-            && !self.is_gateway_call(operation.id)
-            && self.operations.unapproved.len() < limits::MAX_RETIRED_KEYS
-        {
-            self.operations.unapproved.insert(key_of(operation), operation.id);
-        }
-    }
-
-    /// Notes the operations from below this level that are still in memory or in the archive's cache.
-    pub(crate) fn index_unapproved(&mut self) {
-        for operation in self.operations.tables.operations.values() {
-            if operation.cancel_reason == Some(CancelReason::ApprovalExpired) {
-                self.operations.unapproved.insert(key_of(operation), operation.id);
-            }
-        }
-        for entry in self.operations.archive_cache.with_approvals() {
-            let has_expired = entry.approval.iter().any(|(_, record)| record.state == ApprovalState::Expired);
-            if has_expired && entry.summary.state == OperationState::Canceled {
-                self.operations.unapproved.insert(entry.summary.key, entry.id);
-            }
+        if self.level >= level::CONTINUATION && !self.is_gateway_call(operation.id) {
+            self.operations.note_unapproved(operation);
         }
     }
 
@@ -49,9 +28,8 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let key_id = KeyId::new(&owner_of(&context.subject), key);
-        let Some(id) = self.operations.unapproved.get(&key_id).copied() else { return Ok(()) };
-        let is_retired =
-            !self.operations.tables.keys.contains_key(&key_id) && self.archived_id(key_id).is_err();
+        let Some(id) = self.operations.unapproved(key_id) else { return Ok(()) };
+        let is_retired = self.operations.by_key(key_id).is_none() && self.archived_id(key_id).is_err();
         if !is_retired {
             return Ok(());
         }
@@ -61,8 +39,7 @@ impl State {
         let operation = self.new_operation(context, key.into(), &claim, apply)?;
         self.check_operation_capacity(&operation)?;
 
-        self.operations.tables.archive.unretire(key_id);
-        self.operations.tables.keys.insert(key_id, id);
+        self.operations.rebind_key(key_id, id);
         self.mark_canceled(operation, CancelReason::ApprovalExpired, None, apply);
         Ok(())
     }

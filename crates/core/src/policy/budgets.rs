@@ -3,7 +3,6 @@
 //! A write is compared with the budget and charged to it in the log entry that starts it, so parallel writes cannot exceed it.
 use super::{Requirements, effects::Hold, stricter};
 use crate::{
-    collections::OrdMap,
     level,
     state::{State, digest::Digest, gateway::calls::CallRecord},
 };
@@ -21,23 +20,17 @@ fn key_of(rule: &PolicyRule) -> Digest {
 impl State {
     /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
     fn job_with_budgets(&self, run: RunId) -> Option<RunId> {
-        let id = self.jobs.assignments.of_run(run)?;
-        (self.level >= level::JOB_IDENTITY && self.jobs.records.history(id).is_some()).then_some(id)
+        let id = self.jobs.assignment_of(run)?;
+        (self.level >= level::JOB_IDENTITY && self.jobs.history(id).is_some()).then_some(id)
     }
 
     /// An attempt that began below feature level 13 has spent a part as a run.
     fn spent(&self, run: RunId, key: Digest) -> u64 {
         let of_job = self
             .job_with_budgets(run)
-            .and_then(|id| self.jobs.records.history(id))
-            .map(|history| &history.budgets);
-        self.operations
-            .budgets
-            .get(&run)
-            .into_iter()
-            .chain(of_job)
-            .filter_map(|budgets| budgets.get(&key))
-            .sum()
+            .and_then(|id| self.jobs.history(id))
+            .and_then(|history| history.budgets.get(&key));
+        self.operations.spent(run, key) + of_job.copied().unwrap_or(0)
     }
 
     /// Returns the number of objects that a write counts as. Deleting what the run itself has created is free.
@@ -94,7 +87,7 @@ impl State {
             .filter(|it| it.rules.iter().any(|rule| rule.approval_after.is_some()))?
             .rules;
         let holds = self
-            .demand(&operation.tenant, operation.into(), Some(&self.gateway.calls.get(operation.id)?.reach))
+            .demand(&operation.tenant, operation.into(), Some(&self.gateway.call(operation.id)?.reach))
             .ok()?
             .holds;
         let cost =
@@ -116,28 +109,28 @@ impl State {
     pub(crate) fn charge_budgets(&mut self, operation: &Operation, run: RunId) {
         let Some(charges) = self.charges_of(operation) else { return };
         for (key, objects) in &charges {
-            let charge =
-                |budgets: &mut OrdMap<Digest, u64>| *budgets.get_or_default(key) += u64::from(*objects);
             match self.job_with_budgets(run) {
                 Some(id) => {
-                    self.jobs.records.update_history(id, |history| charge(&mut history.budgets));
+                    self.jobs.update_history(id, |history| {
+                        *history.budgets.get_or_default(key) += u64::from(*objects);
+                    });
                 }
-                None => charge(self.operations.budgets.get_or_default(&run)),
+                None => self.operations.charge(run, *key, *objects),
             }
         }
-        self.gateway.calls.update(operation.id, |call| call.charges = charges);
+        self.gateway.calls_mut().update(operation.id, |call| call.charges = charges);
     }
 
     /// Whether the start of an unfinished write was counted against a budget.
     #[must_use]
     pub fn is_counted(&self, id: OperationId) -> bool {
-        self.gateway.calls.get(id).is_some_and(|call| !call.charges.is_empty())
+        self.gateway.call(id).is_some_and(|call| !call.charges.is_empty())
     }
 
     /// Returns the tenant's policy without the approval of those rules on whose budget a write has started.
     #[must_use]
     pub fn policies_within_budget(&self, operation: &Operation) -> Option<Policies> {
-        let charges = &self.gateway.calls.get(operation.id)?.charges;
+        let charges = &self.gateway.call(operation.id)?.charges;
         let mut policies = self.policies(&operation.tenant)?.clone();
         let is_charged = |rule: &PolicyRule| {
             rule.approval_after.is_some() && charges.iter().any(|(key, _)| *key == key_of(rule))
@@ -151,17 +144,18 @@ impl State {
     /// Uncounts a write that had no effect, because its retry starts again.
     pub(crate) fn refund_budgets(&mut self, id: OperationId, run: RunId) {
         let mut charges = Vec::new();
-        self.gateway.calls.update(id, |call| charges = core::mem::take(&mut call.charges));
+        self.gateway.calls_mut().update(id, |call| charges = core::mem::take(&mut call.charges));
         for (key, objects) in charges {
-            let refund = |budgets: &mut OrdMap<Digest, u64>| {
-                if let Some(spent) = budgets.get_mut(&key) {
-                    *spent = spent.saturating_sub(objects.into());
-                }
-            };
             match self.job_with_budgets(run) {
-                Some(id) => self.jobs.records.update_history(id, |history| refund(&mut history.budgets)),
-                None => self.operations.budgets.get_mut(&run).map(refund),
-            };
+                Some(id) => {
+                    self.jobs.update_history(id, |history| {
+                        if let Some(spent) = history.budgets.get_mut(&key) {
+                            *spent = spent.saturating_sub(objects.into());
+                        }
+                    });
+                }
+                None => self.operations.refund(run, key, objects),
+            }
         }
     }
 }

@@ -297,7 +297,7 @@ impl State {
     /// Returns the policies of a tenant, if it has any.
     #[must_use]
     pub fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
-        self.operations.tables.policies.get(tenant).map(|record| record.policies.as_ref())
+        self.operations.policies().get(tenant).map(|record| record.policies.as_ref())
     }
 
     /// Returns the requirements before any budget.
@@ -325,7 +325,7 @@ impl State {
     }
 
     pub(crate) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
-        let call = self.gateway.calls.get(operation.id);
+        let call = self.gateway.call(operation.id);
         let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
         Ok(self.with_gateway_rules((&operation.tenant, operation.run), call, requirements))
     }
@@ -336,7 +336,7 @@ impl State {
         operation: &Operation,
         run: ringfence_protocol::RunId,
     ) -> Result<Requirements, Refusal> {
-        let call = self.gateway.calls.get(operation.id);
+        let call = self.gateway.call(operation.id);
         let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
         let call = call.map(|call| CallRecord { guard: None, ..call.clone() });
         Ok(self.with_gateway_rules(
@@ -369,7 +369,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?.clone();
         let put_by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
-        let current = self.operations.tables.policies.get(&tenant);
+        let current = self.operations.policies().get(&tenant);
         let version = current.map_or(0, |record| record.version);
         // RFC 9110 §13.1.1: a change that the same caller has already applied may be reported as a success.
         let is_again = current.is_some_and(|record| {
@@ -380,15 +380,10 @@ impl State {
         if version != expected && !is_again {
             return Err(OperationRefusal::StalePolicies { expected, current: version }.into());
         }
-        let retention = current.and_then(|record| record.policies.operation_retention_days);
-        let changes_retention = retention != policies.operation_retention_days;
         let policies = Arc::new(policies);
         let version = expected.saturating_add(1);
         let reply = OperationReply::Policies(version, policies.clone());
-        self.operations.tables.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
-        if changes_retention {
-            self.update_tenant_retentions();
-        }
+        self.operations.put_policies(tenant.clone(), PolicyRecord { version, policies, put_by });
         self.supersede_unbacked_approvals(&tenant, apply);
         Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }

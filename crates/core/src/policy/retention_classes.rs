@@ -31,7 +31,7 @@ impl State {
     /// Returns the current retention classes.
     #[must_use]
     pub fn classes(&self) -> RetentionClasses {
-        RetentionClasses(self.operations.tables.policies.clone())
+        RetentionClasses(self.operations.policies().clone())
     }
 }
 

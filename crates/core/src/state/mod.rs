@@ -1,4 +1,7 @@
 //! The replicated state, which consists of one part for each owner. `format/` decides how their tables are stored.
+//!
+//! A part's fields are private. Its methods keep its tables and their indexes consistent, and its `check_invariants`
+//! states what that means. A transition that concerns several parts is a method of [`State`].
 pub(crate) mod access;
 pub(crate) mod gateway;
 pub(crate) mod jobs;
@@ -136,9 +139,9 @@ impl State {
             .chain(self.lessor.next_eviction_ms())
             .chain(self.next_job_deadline_ms())
             .chain(self.access.next_eviction_ms())
-            .chain(self.gateway.calls.next_deadline().map(|(at, _)| at))
-            .chain(self.operations.tables.due.first().map(|(at, _)| *at))
-            .chain(self.next_retention_ms())
+            .chain(self.gateway.calls().next_deadline().map(|(at, _)| at))
+            .chain(self.operations.next_timer_ms())
+            .chain(self.operations.next_retention_ms(self.log_ms))
             .min()
     }
 

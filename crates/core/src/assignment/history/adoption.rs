@@ -146,7 +146,7 @@ impl State {
         history.check_capacity(worker)?;
 
         // This call's first write is still waiting, so the new one is a second write and not a correction.
-        let operation = entry.view.operation.and_then(|id| self.operations.tables.operation(id));
+        let operation = entry.view.operation.and_then(|id| self.operations.get(id));
         let is_waiting = operation.is_some_and(|operation| {
             operation.state == OperationState::AwaitingApproval
                 || self.write_record(operation.id).is_some_and(|write| write.progress.ticket.is_some())

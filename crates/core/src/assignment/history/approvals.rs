@@ -57,23 +57,21 @@ impl State {
         }
 
         let outcome = shown.outcome;
-        shown.clone_from(self.operations.tables.operation(id).expect("the operation was just claimed"));
+        shown.clone_from(self.operations.get(id).expect("the operation was just claimed"));
         shown.outcome = outcome;
         Ok(claimed)
     }
 
     fn open_approval_operation(&self, id: RunId, number: u64) -> Option<Operation> {
-        let operation = self
-            .operations
-            .tables
-            .operation(self.jobs.records.history(id)?.entries.get(&number)?.approval_operation?)?;
+        let operation =
+            self.operations.get(self.jobs.history(id)?.entries.get(&number)?.approval_operation?)?;
         (!operation.state.is_terminal()).then(|| operation.as_ref().clone())
     }
 
     /// Gives the operation that carries an entry's approval the outcome of that entry.
     pub(super) fn settle_approval(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
         let Some(mut operation) = self.open_approval_operation(id, number) else { return };
-        let Some(entry) = self.jobs.records.history(id).map(|history| history.entry(number)) else { return };
+        let Some(entry) = self.jobs.history(id).map(|history| history.entry(number)) else { return };
         let (is_done, is_spent) = (entry.view.outcome == HistoryOutcome::Done, entry.is_spent);
 
         if is_done && operation.state != OperationState::AwaitingApproval {
@@ -103,7 +101,7 @@ impl State {
 
     /// A worker can be killed after its claim has started the operation, and before it has announced the write.
     pub(in crate::assignment) fn settle_approvals(&mut self, id: RunId, apply: &mut ApplyContext) {
-        let entries = self.jobs.records.history(id).into_iter().flat_map(|history| history.entries.values());
+        let entries = self.jobs.history(id).into_iter().flat_map(|history| history.entries.values());
         let numbers =
             entries.filter(|entry| entry.approval_operation.is_some()).map(|entry| entry.view.number);
         for number in Vec::from_iter(numbers) {
@@ -114,7 +112,7 @@ impl State {
     pub(super) fn withdraw_approval(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
         if let Some(operation) = self.open_approval_operation(id, number).filter(Operation::has_not_begun) {
             // The next request tells its approver that the data has changed.
-            let is_stale = self.jobs.records.history(id).is_some_and(|history| {
+            let is_stale = self.jobs.history(id).is_some_and(|history| {
                 let view = &history.entry(number).view;
                 view.is_stale || view.status == Some(PRECONDITION_FAILED)
             });
@@ -135,7 +133,7 @@ impl State {
         if state == JobState::Expired {
             return;
         }
-        for number in 1..=self.jobs.records.history(id).map_or(0, |history| history.entries.len() as u64) {
+        for number in 1..=self.jobs.history(id).map_or(0, |history| history.entries.len() as u64) {
             self.settle_approval(id, number, apply);
             self.withdraw_approval(id, number, apply);
             if state == JobState::Canceled {

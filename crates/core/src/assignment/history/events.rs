@@ -114,7 +114,7 @@ impl State {
 
         // A step that has begun can still end after its tenant has used its share, so that jobs finish and free it.
         if matches!(event, HistoryEvent::End(end) if end.result.is_some())
-            && self.jobs.records.unfinished_bytes >= limits::MAX_HISTORY_BYTES
+            && self.jobs.records().unfinished_bytes() >= limits::MAX_HISTORY_BYTES
         {
             return Err(worker.reject(HistoryRefusal::NoMemory));
         }
@@ -127,9 +127,7 @@ impl State {
         let mut update = HistoryUpdate::default();
         match event {
             HistoryEvent::Resume(_) => {
-                self.jobs
-                    .records
-                    .update(id, |record| record.attempts.last_mut().map(|it| it.is_resumed = true));
+                self.jobs.update(id, |record| record.attempts.last_mut().map(|it| it.is_resumed = true));
             }
             HistoryEvent::Report(findings) => {
                 for finding in findings {
@@ -182,15 +180,15 @@ impl State {
     }
 
     pub(super) fn history_of(&self, worker: &Worker) -> &History {
-        self.jobs.records.history(worker.assignment).expect("the job is strict")
+        self.jobs.history(worker.assignment).expect("the job is strict")
     }
 
     pub(crate) fn change_history<T>(&mut self, worker: &Worker, change: impl FnOnce(&mut History) -> T) -> T {
-        self.jobs.records.update_history(worker.assignment, change).expect("the job is strict")
+        self.jobs.update_history(worker.assignment, change).expect("the job is strict")
     }
 
     fn mark_reads(&mut self, worker: &Worker) -> u64 {
-        let bases = self.gateway.bases.of(worker.run).cloned();
+        let bases = self.gateway.bases().of(worker.run).cloned();
         self.change_history(worker, |history| history.reads.mark(bases.as_ref()))
     }
 
@@ -234,7 +232,7 @@ impl State {
         }
 
         let inherited = self.history_of(worker).reads.inherited;
-        let is_unread = entry.view.resource.as_ref().zip(self.gateway.bases.of(worker.run)).is_some_and(
+        let is_unread = entry.view.resource.as_ref().zip(self.gateway.bases().of(worker.run)).is_some_and(
             |(object, bases)| bases.of_object(object.as_str()).all(|basis| basis.serial <= inherited),
         );
         let recovery = self.change_history(worker, |history| {

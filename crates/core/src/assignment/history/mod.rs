@@ -52,8 +52,8 @@ impl Worker {
 impl State {
     /// Returns the attempt of a run that was created for the worker of a strict job, and `None` for any other run.
     fn strict_worker(&self, run: RunId) -> Result<Option<(Worker, &History)>, Refusal> {
-        let is_worker = |_: &RunId| !self.jobs.assignments.records.contains_key(&run);
-        let Some(id) = self.jobs.assignments.of_run(run).filter(is_worker) else {
+        let is_worker = |_: &RunId| !self.jobs.is_assignment(run);
+        let Some(id) = self.jobs.assignment_of(run).filter(is_worker) else {
             // The job has ended and was archived.
             return if is_worker(&run) && self.is_strict_job_run(run) {
                 Err(Refusal::RunEnded(run))
@@ -61,12 +61,12 @@ impl State {
                 Ok(None)
             };
         };
-        let Some((record, history)) = self.jobs.records.get(id).zip(self.jobs.records.history(id)) else {
+        let Some((record, history)) = self.jobs.record(id).zip(self.jobs.history(id)) else {
             return Ok(None);
         };
 
         // A worker's run stays active for a moment after it has finished the job.
-        let phase = self.jobs.assignments.records.get(&id).map(|assignment| assignment.phase);
+        let phase = self.jobs.assignment(id).map(|assignment| assignment.phase);
         let attempt = record.attempts.last().filter(|attempt| attempt.run == run);
         let (Some(Phase::Taken { lease, .. }), Some(attempt), Some(own)) =
             (phase, attempt, self.lessor.run(id))
@@ -89,8 +89,8 @@ impl State {
 
     pub(super) fn has_history_memory(&self, tenant: &Tenant) -> bool {
         let memory =
-            SharedCapacity { bound: limits::MAX_HISTORY_BYTES, used: self.jobs.records.unfinished_bytes };
-        memory.allows(self.jobs.records.unfinished_bytes_of.of(tenant), limits::HISTORY_ENTRY_BYTES)
+            SharedCapacity { bound: limits::MAX_HISTORY_BYTES, used: self.jobs.records().unfinished_bytes() };
+        memory.allows(self.jobs.records().unfinished_bytes_of(tenant), limits::HISTORY_ENTRY_BYTES)
     }
 
     /// Returns the attempt of a run that holds a strict job, from feature level 12.

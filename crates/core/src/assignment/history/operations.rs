@@ -7,7 +7,7 @@ use crate::{
         ApplyContext, State,
         digest::Digest,
         jobs::{
-            index::FollowedOutcome,
+            followers::FollowedOutcome,
             records::{Entry, History},
         },
     },
@@ -155,7 +155,7 @@ impl State {
         };
 
         // A business key leads back to the first operation, although the job has reversed its effect since.
-        if let Some(history) = self.jobs.records.history(worker.assignment)
+        if let Some(history) = self.jobs.history(worker.assignment)
             && let Some(owner) =
                 history.operations.get(&id).filter(|it| Some(**it) != entry).map(|it| history.entry(*it))
             && state == OperationState::Succeeded
@@ -168,7 +168,7 @@ impl State {
         }
         let followed = operation.map(|operation| self.followed_outcome(operation));
 
-        let linked = self.jobs.records.update_history(worker.assignment, |history| {
+        let linked = self.jobs.update_history(worker.assignment, |history| {
             let number = entry.unwrap_or_else(|| history.push(None, &key, worker.attempt));
             history.keys.insert(Digest::of(&key), number);
 
@@ -193,10 +193,8 @@ impl State {
             Some(number)
         });
 
-        if let Some(number) = linked.flatten().filter(|_| operation.is_some() && !state.is_terminal())
-            && let Some(job) = self.jobs.assignments.jobs.get(&worker.assignment)
-        {
-            self.jobs.records.followers.get_or_default(&id).push((*job, number));
+        if let Some(number) = linked.flatten().filter(|_| operation.is_some() && !state.is_terminal()) {
+            self.jobs.follow(id, worker.assignment, number);
         }
         Ok(())
     }
@@ -223,10 +221,10 @@ impl State {
 
     /// Copies the state of an operation that is about to be stored to the entries that follow it.
     pub(crate) fn update_job_entries(&mut self, operation: &Operation) {
-        let Some(followers) = self.jobs.records.followers.get(&operation.id).cloned() else { return };
+        let Some(followers) = self.jobs.followers(operation.id).map(<[_]>::to_vec) else { return };
         let followed = self.followed_outcome(operation);
         let awaits_report = matches!(operation.cause.as_deref(), Some(Cause::LeaseEnded(_)));
-        let report_by_ms = match self.gateway.calls.get(operation.id) {
+        let report_by_ms = match self.gateway.call(operation.id) {
             Some(_) if operation.state == OperationState::Running => u64::MAX,
             Some(call) if operation.state == OperationState::Unknown && awaits_report => {
                 call.deadline_ms.unwrap_or(0)
@@ -234,27 +232,21 @@ impl State {
             Some(_) | None => 0,
         };
 
-        if let Some(late) = self.jobs.index.late_outcomes.get_mut(&operation.id) {
-            *late = followed;
-        }
+        self.jobs.update_late_outcome(operation.id, followed);
         for (job, number) in followers {
-            let Some(&id) = self.jobs.assignments.by_job.get(&job) else {
-                // The job is archived. Its entry gets the outcome when it is loaded.
-                if self.has_archived_jobs()
-                    && self.jobs.index.late_outcomes.insert(operation.id, followed).is_none()
-                {
-                    self.jobs.index.late_by_age.insert((self.log_ms, operation.id));
-                }
+            let Some(id) = self.jobs.latest_assignment(job) else {
+                // The job is archived.
+                self.jobs.insert_late_outcome(operation.id, followed, self.log_ms);
                 continue;
             };
-            let latest = self.jobs.records.get(id).and_then(|record| record.attempts.last());
+            let latest = self.jobs.record(id).and_then(|record| record.attempts.last());
             let sender = latest.filter(|attempt| operation.executor.is_some_and(|it| it.run == attempt.run));
             let (sender, run) = sender.map(|attempt| (attempt.number, attempt.run)).unzip();
             if let Some(run) = run {
                 self.note_writer(id, run);
             }
 
-            self.jobs.records.update_history(id, |history| {
+            self.jobs.update_history(id, |history| {
                 if history
                     .entries
                     .get(&number)
@@ -269,19 +261,18 @@ impl State {
             self.note_applied_writes(id);
         }
         if operation.state.is_terminal() {
-            self.jobs.records.followers.remove(&operation.id);
+            self.jobs.remove_followers(operation.id);
         }
     }
 
     /// Updates the entries of a job that has returned from the archive with the changes of their operations since.
     pub(in crate::assignment) fn refresh_job_entries(&mut self, id: RunId) {
-        let entries = self.jobs.records.history(id).into_iter().flat_map(|history| history.entries.values());
-        let change_of = |entry: &Entry| {
-            Some((entry.view.number, *self.jobs.index.late_outcomes.get(&entry.view.operation?)?))
-        };
+        let entries = self.jobs.history(id).into_iter().flat_map(|history| history.entries.values());
+        let change_of =
+            |entry: &Entry| Some((entry.view.number, self.jobs.late_outcome(entry.view.operation?)?));
         let changes: Vec<_> = entries.filter_map(|entry| change_of(entry)).collect();
 
-        self.jobs.records.update_history(id, |history| {
+        self.jobs.update_history(id, |history| {
             for (number, followed) in changes {
                 let entry = history.entry_mut(number);
                 entry.follow(followed);
@@ -311,15 +302,14 @@ impl State {
             let body: serde_json::Value = serde_json::from_str(stored["text"].as_str()?).ok()?;
             body.get("exit_status").map(drop)
         };
-        let effect =
-            self.gateway.calls.get(operation.id).and_then(|call| call.check.as_ref()?.effect.as_ref());
+        let effect = self.gateway.call(operation.id).and_then(|call| call.check.as_ref()?.effect.as_ref());
         operation.state == OperationState::Failed
             && (effect == Some(&AttemptEffect::Possible) || has_exit_status().is_some())
     }
 
     /// Withdraws the operation that a reworded request replaces, so that no approver is left with both.
     pub(super) fn cancel_spent_operation(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
-        let entry = self.jobs.records.history(id).and_then(|history| history.entries.get(&number));
+        let entry = self.jobs.history(id).and_then(|history| history.entries.get(&number));
         if entry.is_some_and(|entry| entry.is_spent) {
             self.cancel_operation_of(id, number, apply);
         }
@@ -327,24 +317,20 @@ impl State {
 
     /// Cancels the operations of a job that have not begun.
     pub(in crate::assignment) fn cancel_operations(&mut self, id: RunId, apply: &mut ApplyContext) {
-        for number in 1..=self.jobs.records.history(id).map_or(0, |history| history.entries.len() as u64) {
+        for number in 1..=self.jobs.history(id).map_or(0, |history| history.entries.len() as u64) {
             self.cancel_operation_of(id, number, apply);
         }
     }
 
     /// Cancels the operation of an entry, if it has not begun.
     pub(super) fn cancel_operation_of(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
-        let operation = self
-            .jobs
-            .records
-            .history(id)
-            .and_then(|it| self.operations.tables.operation(it.entry(number).view.operation?));
+        let operation =
+            self.jobs.history(id).and_then(|it| self.operations.get(it.entry(number).view.operation?));
 
         // A business key may have led to the operation of another job.
-        let is_writer =
-            |run| self.jobs.records.history(id).is_some_and(|history| history.writers.contains(&run));
+        let is_writer = |run| self.jobs.history(id).is_some_and(|history| history.writers.contains(&run));
         let is_own = |operation: &Operation| {
-            operation.run.is_some_and(|run| self.jobs.assignments.of_run(run) == Some(id) || is_writer(run))
+            operation.run.is_some_and(|run| self.jobs.assignment_of(run) == Some(id) || is_writer(run))
         };
         if let Some(operation) = operation.filter(|it| it.has_not_begun() && is_own(it)).cloned() {
             self.supersede_approval_of(&operation, None, apply);

@@ -143,7 +143,7 @@ impl State {
         if let Some(done) = self.replay(context, &Owner::Run(id))? {
             return Ok(done);
         }
-        if let Some(later) = self.jobs.assignments.of_run(id).filter(|latest| *latest != id) {
+        if let Some(later) = self.jobs.assignment_of(id).filter(|latest| *latest != id) {
             return Err(Refusal::InvalidTransition(
                 format!("the job of {id} was assigned again; resolve the step in {later}").into(),
             ));
@@ -153,7 +153,7 @@ impl State {
         let number =
             number.map_err(|refusal| Refusal::Assignment(id, AssignmentRefusal::History(refusal)))?;
         self.resolve_operation_of(context, (id, number), &resolution, apply);
-        self.jobs.records.update_history(id, |history| history.resolve(number, resolution));
+        self.jobs.update_history(id, |history| history.resolve(number, resolution));
         self.settle_approval(id, number, apply);
         self.review_attention(id, apply);
 
@@ -163,8 +163,7 @@ impl State {
 
     /// Replaces the reason that a job needs a person with the one that remains after a decision, if any does.
     fn review_attention(&mut self, id: RunId, apply: &mut ApplyContext) {
-        let Some(history) = self.jobs.records.history(id).filter(|history| history.attention.is_some())
-        else {
+        let Some(history) = self.jobs.history(id).filter(|history| history.attention.is_some()) else {
             return;
         };
         let is_expired =
@@ -183,10 +182,7 @@ impl State {
         let (subject, tenant) = (&context.subject, context.subject.tenant()?);
         self.check_job_loaded(tenant, id)?;
 
-        let run = self
-            .lessor
-            .run(id)
-            .filter(|run| run.tenant == *tenant && self.jobs.assignments.records.contains_key(&id));
+        let run = self.lessor.run(id).filter(|run| run.tenant == *tenant && self.jobs.is_assignment(id));
         let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         if subject.may_inspect(Some(&run.created_by)) || self.assigned_run(subject, id).is_some() {
             return Ok(());
@@ -203,16 +199,14 @@ impl State {
         resolution: &ResolveStep,
         wall: Timestamp,
     ) -> Result<u64, HistoryRefusal> {
-        if let Some(Phase::Taken { run, .. }) =
-            self.jobs.assignments.records.get(&id).map(|record| record.phase)
-            && self.jobs.index.open.contains(&id)
+        if let Some(Phase::Taken { run, .. }) = self.jobs.assignment(id).map(|record| record.phase)
+            && self.jobs.index().is_open(id)
             && let Some((worker, _)) = self.job_of(run)
         {
             return Err(HistoryRefusal::InUse(worker.attempt));
         }
 
-        let entry =
-            self.jobs.records.history(id).and_then(|history| history.entry_to_resolve(&resolution.step));
+        let entry = self.jobs.history(id).and_then(|history| history.entry_to_resolve(&resolution.step));
         let entry = entry.ok_or_else(|| HistoryRefusal::NoStep(resolution.step.clone()))?;
         let wait_ms = self.wait_before_resolving_ms(entry, resolution.outcome, wall);
         if wait_ms > 0 {
@@ -228,7 +222,7 @@ impl State {
         }
 
         // A business key can have led to an operation that another run is executing.
-        let operation = entry.view.operation.and_then(|id| self.operations.tables.operation(id));
+        let operation = entry.view.operation.and_then(|id| self.operations.get(id));
         if operation.is_some_and(|operation| operation.state == OperationState::Running) {
             return limits::GRANT_SLACK_MS;
         }
@@ -253,9 +247,8 @@ impl State {
         self.cancel_operation_of(id, number, apply);
         let operation = self
             .jobs
-            .records
             .history(id)
-            .and_then(|history| self.operations.tables.operation(history.entry(number).view.operation?));
+            .and_then(|history| self.operations.get(history.entry(number).view.operation?));
         let Some(operation) = operation.filter(|it| it.state == OperationState::Unknown) else { return };
 
         let mut operation = operation.as_ref().clone();

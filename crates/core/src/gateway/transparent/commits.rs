@@ -36,14 +36,14 @@ impl State {
             .iter()
             .find(|(key, _)| key.as_str() == AGENT_LABEL)
             .map(|(_, value)| value.as_str());
-        let joined = self.access.joined_runs.get(&Digest::of(&(&record.tenant, principal, &record.name)));
+        let joined = self.access.joined_run(Digest::of(&(&record.tenant, principal, &record.name)));
 
-        if label == Some(AGENT_BY_NAME) || joined.is_some_and(|(own, _)| *own == run) {
+        if label == Some(AGENT_BY_NAME) || joined == Some(run) {
             return Some(Digest::of(&(principal, AGENT_BY_NAME, &record.name)));
         }
         Some(match label {
             Some(tree) => Digest::of(&(principal, tree)),
-            None => Digest::of(&self.jobs.assignments.of_run(run).unwrap_or(run)),
+            None => Digest::of(&self.jobs.assignment_of(run).unwrap_or(run)),
         })
     }
 
@@ -51,7 +51,7 @@ impl State {
     #[must_use]
     pub fn own_commits(&self, run: RunId, commits: &[u64]) -> Option<Vec<u64>> {
         let tenant = &self.lessor.run(run)?.tenant;
-        let (owners, agent) = (self.gateway.commit_owners.get(tenant), self.agent_of(run)?);
+        let (owners, agent) = (self.gateway.commit_owners(tenant), self.agent_of(run)?);
         let is_own = |commit: &u64| owners.is_some_and(|owners| owners.is_owner(*commit, agent));
         self.tracks_commits(tenant).then(|| commits.iter().copied().filter(is_own).collect())
     }
@@ -61,14 +61,14 @@ impl State {
         let Some(commits) = &step.write.commits else { return };
         let Some(agent) = self.agent_of(step.run) else { return };
 
-        let owners = self.gateway.commit_owners.get_or_default(tenant);
+        let owners = self.gateway.commit_owners_mut(tenant);
         owners.start_push(push, &commits.added, agent);
         commits.replacements.iter().for_each(|commit| owners.disown(*commit, agent));
     }
 
     pub(super) fn end_push(&mut self, tenant: &Tenant, push: OperationId, is_rejected: bool) {
-        if self.gateway.commit_owners.get(tenant).is_some_and(|owners| owners.is_unconfirmed(push)) {
-            self.gateway.commit_owners.get_or_default(tenant).end_push(push, is_rejected);
+        if self.gateway.commit_owners(tenant).is_some_and(|owners| owners.is_unconfirmed(push)) {
+            self.gateway.commit_owners_mut(tenant).end_push(push, is_rejected);
         }
     }
 }

@@ -39,11 +39,11 @@ fn with_fields(command: &Json, of_guard: &Json) -> Json {
 
 impl State {
     fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
-        self.gateway.calls.get(id)?.guard.as_deref()
+        self.gateway.call(id)?.guard.as_deref()
     }
 
     fn update_guard(&mut self, id: OperationId, change: impl FnOnce(&mut GuardRecord)) {
-        self.gateway.calls.update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
+        self.gateway.calls_mut().update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
     }
 
     /// Records what a claim states about its route. A gateway that states nothing would not pass on the guard's answer.
@@ -97,7 +97,7 @@ impl State {
         let &GuardRecord { is_held, lookup_fence, fingerprint, .. } = self.guard_record(id)?;
         Some(GuardedAttempt {
             is_held,
-            attempts: self.gateway.calls.get(id)?.attempts.clone(),
+            attempts: self.gateway.call(id)?.attempts.clone(),
             lookup_fence,
             fingerprint,
         })

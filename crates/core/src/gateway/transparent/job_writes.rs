@@ -13,8 +13,7 @@ use ringfence_protocol::{OperationId, RunId, api::Operation, gateway::WriteEffec
 
 impl State {
     pub(super) fn check_job_capacity(&self, step: &Step<'_>) -> Result<(), Refusal> {
-        let record =
-            self.jobs.assignments.of_run(step.run).and_then(|id| self.jobs.assignments.records.get(&id));
+        let record = self.jobs.assignment_of(step.run).and_then(|id| self.jobs.assignment(id));
         if step.write.has_key || record.is_none_or(|record| record.writes.len() < limits::MAX_JOB_WRITES) {
             return Ok(());
         }
@@ -28,13 +27,13 @@ impl State {
     /// Records a write as its first copy is sent.
     pub(super) fn record_job_write(&mut self, Step { run, write, .. }: &Step<'_>, operation: &Operation) {
         // Only the worker of a strict job decides whether a write is a repetition.
-        if self.jobs.assignments.of_run(*run).is_some_and(|id| self.jobs.records.history(id).is_some()) {
+        if self.jobs.assignment_of(*run).is_some_and(|id| self.jobs.history(id).is_some()) {
             return;
         }
         if write.rules.effect == WriteEffect::Replace {
             self.remove_undone_job_writes(*run, operation);
         } else if !write.has_key
-            && let Some(writes) = self.jobs.assignments.writes_of(*run)
+            && let Some(writes) = self.jobs.writes_mut(*run)
             && writes.iter().all(|known| known.operation != operation.id)
         {
             writes.push(JobWrite {
@@ -52,8 +51,8 @@ impl State {
     /// A replacement is sent by every worker. It undoes the updates that earlier workers made after it, which must then be
     /// sent again too. So must the creation of an object that the job has deleted.
     fn remove_undone_job_writes(&mut self, run: RunId, later: &Operation) {
-        let Some(writes) = self.jobs.assignments.writes_of(run) else { return };
-        let undelivered = &mut self.gateway.run_histories.of(run).undelivered;
+        let Some(writes) = self.jobs.writes_mut(run) else { return };
+        let mut undelivered = core::mem::take(&mut self.gateway.run_histories_mut().of(run).undelivered);
         writes.retain(|write| {
             let is_expected = undelivered
                 .get(&write.identity)
@@ -64,9 +63,7 @@ impl State {
                 is_expected || write.worker != run
             };
             // An open write may yet land.
-            if !is_undone
-                || write.resource != later.resource
-                || self.gateway.calls.get(write.operation).is_some()
+            if !is_undone || write.resource != later.resource || self.gateway.call(write.operation).is_some()
             {
                 return true;
             }
@@ -75,21 +72,20 @@ impl State {
             }
             false
         });
+        self.gateway.run_histories_mut().of(run).undelivered = undelivered;
     }
 
     /// Lets the next worker send a write that had no effect.
     pub(super) fn remove_job_write(&mut self, run: RunId, operation: OperationId) {
-        if let Some(writes) = self.jobs.assignments.writes_of(run) {
+        if let Some(writes) = self.jobs.writes_mut(run) {
             writes.retain(|write| write.operation != operation);
         }
     }
 
     /// Makes each request that an earlier worker sent a retry for this one, unless it already has an identical one to replay.
     pub(crate) fn expect_job_writes(&mut self, run: RunId) {
-        for write in
-            self.jobs.assignments.writes_of(run).into_iter().flatten().filter(|write| write.worker != run)
-        {
-            let undelivered = &mut self.gateway.run_histories.of(run).undelivered;
+        for write in self.jobs.writes_mut(run).into_iter().flatten().filter(|write| write.worker != run) {
+            let undelivered = &mut self.gateway.run_histories_mut().of(run).undelivered;
             if !undelivered.contains_key(&write.identity) {
                 write.worker = run;
                 let entry = Undelivered {

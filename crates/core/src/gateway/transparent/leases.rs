@@ -53,7 +53,7 @@ impl State {
         run: RunId,
         operation: &'a Operation,
     ) -> Result<(Option<LeaseId>, Vec<&'a ResourceId>), Refusal> {
-        let needs_subtree = self.gateway.calls.get(operation.id).is_some_and(|call| call.needs_subtree);
+        let needs_subtree = self.gateway.call(operation.id).is_some_and(|call| call.needs_subtree);
         let (mut covering, mut uncovered) = (None, Vec::new());
         for resource in operation.resources() {
             match self.covering_lease(&operation.tenant, run, resource, &operation.action, needs_subtree) {
@@ -74,7 +74,7 @@ impl State {
     ) -> Result<LeaseId, Refusal> {
         self.check_alias_policy(step, operation)?;
         // Their holds still keep other writes back.
-        let twins = (!self.gateway.writes.holds.is_empty())
+        let twins = (!self.gateway.writes().holds().is_empty())
             .then(|| self.overlapping(&operation.tenant, &operation.resource))
             .into_iter()
             .flatten();
@@ -177,7 +177,7 @@ impl State {
 
         !is_held_by_run
             && check_breadth(&entry.scope, entry.mode).is_ok()
-            && self.gateway.run_histories.lost(step.run, &entry.scope).is_none()
+            && self.gateway.run_histories().lost(step.run, &entry.scope).is_none()
             && self.may_lease(step.run, &request).is_ok()
             && self.check_lease_policy(&operation.tenant, &request).is_ok()
     }
@@ -198,7 +198,8 @@ impl State {
         let needs_subtree = step.write.claim.needs_subtree;
         let whole = subtree(resource).filter(|_| needs_subtree || step.write.rules.covers_children);
         // Otherwise a paused holder could resume and write.
-        if let Some(lost) = self.gateway.run_histories.lost(run, whole.as_ref().unwrap_or(&resource.scope()))
+        if let Some(lost) =
+            self.gateway.run_histories().lost(run, whole.as_ref().unwrap_or(&resource.scope()))
             && !planted::has_write_bug(WriteBug::LeaseAfterLoss)
         {
             let cause = WriteCause::LeaseLost(lost.lease, lost.reason);

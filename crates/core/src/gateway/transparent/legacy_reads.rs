@@ -20,9 +20,9 @@ impl State {
     /// Returns the version that the gateway must confirm once a read has succeeded, or `None` if the run's last read
     /// is still current. The read does not count before then, because a failed one must not clear a stale one.
     pub(crate) fn sample_read(&mut self, tenant: &Tenant, run: RunId, resource: &ResourceId) -> Option<u64> {
-        let version = self.gateway.changes.sample();
-        let basis = self.gateway.run_histories.basis(run, resource);
-        let is_current = matches!(basis, LegacyBasis::Read(last) if self.gateway.changes.check(tenant, resource, run, last).is_ok());
+        let version = self.gateway.changes_mut().sample();
+        let basis = self.gateway.run_histories().basis(run, resource);
+        let is_current = matches!(basis, LegacyBasis::Read(last) if self.gateway.changes().check(tenant, resource, run, last).is_ok());
         (!is_current || self.may_end_replay(tenant, run, resource)).then_some(version)
     }
 
@@ -33,9 +33,9 @@ impl State {
                 let items = Vec::from([Observation::new(resource, kind, ObjectState::Unknown)]);
                 self.record_observations(tenant, &GatewayObservations { run, version, items });
             } else if self.is_active_in(tenant, run)
-                && (!is_partial || self.gateway.run_histories.basis(run, &resource) == LegacyBasis::Unread)
+                && (!is_partial || self.gateway.run_histories().basis(run, &resource) == LegacyBasis::Unread)
             {
-                self.gateway.run_histories.record_read(run, &resource, version);
+                self.gateway.run_histories_mut().record_read(run, &resource, version);
                 self.end_observed_replays(
                     tenant,
                     run,
@@ -53,10 +53,12 @@ impl State {
         creates: bool,
         apply: &ApplyContext,
     ) {
-        let Some(executor) = operation.executor.filter(|_| self.gateway.changes.is_active()) else { return };
+        let Some(executor) = operation.executor.filter(|_| self.gateway.changes().is_active()) else {
+            return;
+        };
         let change = Change { operation: operation.id, run: executor.run, at: apply.wall };
         for resource in operation.resources() {
-            self.gateway.changes.record(&operation.tenant, resource, creates, change);
+            self.gateway.changes_mut().record(&operation.tenant, resource, creates, change);
         }
     }
 
@@ -71,9 +73,8 @@ impl State {
             (_, ReadCheck::Off) | (LegacyBasis::Unread, ReadCheck::IfRead) => Ok(()),
             (LegacyBasis::Unread | LegacyBasis::Evicted(_), ReadCheck::Required) => Err(WriteCause::Unread),
             (LegacyBasis::Read(version), _) => {
-                self.gateway.changes.check(tenant, resource, run, version).map_err(|change| {
-                    let operation =
-                        change.and_then(|change| self.operations.tables.operation(change.operation));
+                self.gateway.changes().check(tenant, resource, run, version).map_err(|change| {
+                    let operation = change.and_then(|change| self.operations.get(change.operation));
                     let written =
                         operation.and_then(|it| it.resources().find(|own| is_related(own, resource)));
                     WriteCause::StaleRead(change, written.cloned())
@@ -81,7 +82,7 @@ impl State {
             }
             (LegacyBasis::Evicted(version), ReadCheck::IfRead) => self
                 .gateway
-                .changes
+                .changes()
                 .check(tenant, resource, run, version)
                 .map_err(|_| WriteCause::StaleRead(None, None)),
         }
@@ -105,7 +106,7 @@ impl State {
     pub(super) fn check_new_reads(&self, step: &Step<'_>, claim: &GatewayClaim) -> Result<(), Refusal> {
         let tenant = step.context.subject.tenant()?;
         for resource in once(&claim.resource).chain(&claim.other_resources) {
-            let basis = self.gateway.run_histories.basis(step.run, resource);
+            let basis = self.gateway.run_histories().basis(step.run, resource);
             if let Err(cause) =
                 self.check_basis((tenant, step.run), resource, basis, step.write.rules.read_check)
                 && self.needs_approval((tenant, step.run), claim)

@@ -97,7 +97,7 @@ impl State {
     }
 
     pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
-        self.gateway.calls.get(id)?.write.as_deref()
+        self.gateway.call(id)?.write.as_deref()
     }
 
     /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
@@ -107,7 +107,7 @@ impl State {
 
     fn update_write(&mut self, id: OperationId, change: impl FnOnce(&mut WriteRecord)) {
         if self.write_record(id).is_some() {
-            self.gateway.calls.update(id, |call| call.write.as_deref_mut().map_or((), change));
+            self.gateway.calls_mut().update(id, |call| call.write.as_deref_mut().map_or((), change));
         }
     }
 
@@ -131,7 +131,7 @@ impl State {
             .as_ref()
             .is_err_and(|refusal| NotSent::Rejected(refusal).cancel_reason() == CancelReason::StaleRead)
         {
-            let claimed = operation.and_then(|id| self.operations.tables.operation(id)).cloned();
+            let claimed = operation.and_then(|id| self.operations.get(id)).cloned();
             self.note_stale_write(
                 run,
                 claimed.as_ref().map_or(&write.claim.key, |it| &it.key),
@@ -139,7 +139,7 @@ impl State {
             );
         }
         if let (Err(refusal), Some(id)) = (&result, operation)
-            && self.operations.tables.operation(id).is_some_and(|operation| operation.tenant == *tenant)
+            && self.operations.get(id).is_some_and(|operation| operation.tenant == *tenant)
             && self.write_record(id).is_some_and(|record| {
                 (record.run, record.request) == (run, write.request) && write.step >= record.next_step
             })
@@ -279,7 +279,7 @@ impl State {
         let (write, operation) = (step.write, self.operation_of(&step.context.subject, id).map(Arc::clone)?);
         let record = self.write_record(id);
         let is_own = record.is_some_and(|record| (record.run, record.request) == (step.run, write.request));
-        let attempts = self.gateway.calls.get(id).map_or(&[][..], |call| &call.attempts);
+        let attempts = self.gateway.call(id).map_or(&[][..], |call| &call.attempts);
         if write.withdrawal.is_some() && attempts.contains(&write.attempt) {
             let report = GatewayReport {
                 operation: id,
@@ -344,12 +344,12 @@ impl State {
             rules: write.rules.clone(),
             basis: operation
                 .resources()
-                .map(|resource| self.gateway.run_histories.basis(run, resource))
+                .map(|resource| self.gateway.run_histories().basis(run, resource))
                 .collect(),
             progress: self.write_record(id).map_or_else(WriteProgress::default, |earlier| earlier.progress),
         };
         self.expect_retry(operation, &record, write.check.as_ref().and_then(|rules| rules.undone_by.clone()));
-        self.gateway.calls.update(id, |call| call.write = Some(Box::new(record)));
+        self.gateway.calls_mut().update(id, |call| call.write = Some(Box::new(record)));
         if self.checks_objects() {
             self.capture_bases(step, operation);
         }
@@ -433,9 +433,7 @@ impl State {
     fn abandon_write(&mut self, id: OperationId, why: NotSent<'_>, apply: &mut ApplyContext) {
         self.leave_write_queue(id, apply);
         let has_key = self.write_record(id).is_none_or(|record| record.has_key);
-        let Some(operation) =
-            self.operations.tables.operation(id).filter(|operation| operation.has_not_begun())
-        else {
+        let Some(operation) = self.operations.get(id).filter(|operation| operation.has_not_begun()) else {
             return;
         };
         let mut operation = operation.as_ref().clone();
@@ -449,7 +447,7 @@ impl State {
             NotSent::Withdrawn(text) => operation.set_detail(Some(Reason::shortened(text.as_str()))),
         }
         if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {
-            return self.operations.tables.put(operation);
+            return self.operations.put(operation);
         }
         self.supersede_approval_of(&operation, None, apply);
         operation.state = OperationState::Canceled;

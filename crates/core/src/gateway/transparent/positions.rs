@@ -53,36 +53,35 @@ impl State {
     /// Notes the runs that may have read before this level. Their first recorded position would be too new.
     pub(crate) fn exclude_runs_from_positions(&mut self) {
         let active = self.lessor.runs().iter().filter(|(_, run)| run.state == RunState::Active);
-        self.gateway.runs_without_positions.extend(active.map(|(id, _)| *id));
+        self.gateway.exclude_from_positions(active.map(|(id, _)| *id));
     }
 
     pub(super) fn record_positions(&mut self, run: RunId, upstream: Digest, read: &Positions) {
-        if read.is_empty() || self.gateway.runs_without_positions.contains(&run) {
+        if read.is_empty() || self.gateway.lacks_positions(run) {
             return;
         }
         let Some((worker, history)) = self.job_of(run) else {
-            return self.gateway.read_positions.get_or_default(&run).record(
-                upstream,
-                read,
-                ReadTime::default(),
-            );
+            return self.gateway.read_positions_mut(run).record(upstream, read, ReadTime::default());
         };
 
         let last_mark = history.reads.last_mark();
-        let time =
-            ReadTime { attempt: worker.attempt, serial: self.gateway.bases.next_serial(run), last_mark };
+        let time = ReadTime {
+            attempt: worker.attempt,
+            serial: self.gateway.bases_mut().next_serial(run),
+            last_mark,
+        };
         self.change_history(&worker, |history| history.positions.record(upstream, read, time));
     }
 
     /// Returns the positions that a write would send now, and the ID that keeps its own changes from conflicting.
     fn present_positions(&self, step: &Step<'_>) -> Option<(Digest, Positions, Digest)> {
         let (run, upstream) = (step.run, Digest::of(&step.write.positions_of.as_deref()?));
-        if self.gateway.runs_without_positions.contains(&run) {
+        if self.gateway.lacks_positions(run) {
             return None;
         }
 
         let Some((worker, history)) = self.job_of(run) else {
-            let positions = self.gateway.read_positions.get(&run).map(|log| log.at_mark(upstream, u64::MAX));
+            let positions = self.gateway.read_positions(run).map(|log| log.at_mark(upstream, u64::MAX));
             return Some((upstream, positions.unwrap_or_default(), Digest::of(&run)));
         };
         let writer = match &history.reads.tool {
@@ -118,20 +117,18 @@ impl State {
                 is_empty: positions.is_empty(),
             })
         });
-        if sent.is_some() || self.gateway.calls.get(operation.id).is_some_and(|call| call.positions.is_some())
-        {
-            self.gateway.calls.update(operation.id, |call| call.positions = sent);
+        if sent.is_some() || self.gateway.call(operation.id).is_some_and(|call| call.positions.is_some()) {
+            self.gateway.calls_mut().update(operation.id, |call| call.positions = sent);
         }
     }
 
     pub(in crate::gateway) fn captured_positions(&self, id: OperationId) -> Option<String> {
-        Some(self.gateway.calls.get(id)?.positions.as_ref()?.header.clone())
+        Some(self.gateway.call(id)?.positions.as_ref()?.header.clone())
     }
 
     /// The response to a create shows the new row, so a run that starts with one gets its oldest position there.
     pub(in crate::gateway) fn record_written_positions(&mut self, operation: &Operation, header: &str) {
-        let Some(sent) = self.gateway.calls.get(operation.id).and_then(|call| call.positions.as_deref())
-        else {
+        let Some(sent) = self.gateway.call(operation.id).and_then(|call| call.positions.as_deref()) else {
             return;
         };
         let (upstream, is_first) = (sent.upstream, sent.is_empty);

@@ -52,7 +52,7 @@ impl State {
         };
         // Every read of a resource comes here, and the search seeks the index once for each path segment.
         let mut open = Vec::new();
-        if !self.gateway.calls.is_empty() {
+        if !self.gateway.calls().is_empty() {
             open.extend(self.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id)));
         }
         let blocking =
@@ -65,17 +65,12 @@ impl State {
             action: hold.action.clone(),
             run: Some(hold.run),
             requested_at: hold.requested_at,
-            request: self
-                .operations
-                .tables
-                .operation(id)
-                .and_then(|it| describe(WriteRole::Blocking, it).request),
+            request: self.operations.get(id).and_then(|it| describe(WriteRole::Blocking, it).request),
             detail: "another copy may still land".parse().ok(),
             settles_at: hold.until.map(|(_, at)| at),
         });
         let waiting = open.iter().filter(|it| is_queued(it)).map(|it| describe(WriteRole::Waiting, it));
-        let own =
-            self.operations.tables.listed(OperationIndex::Resource(tenant.clone(), resource.clone()), None);
+        let own = self.operations.listed(OperationIndex::Resource(tenant.clone(), resource.clone()), None);
         let is_rejected = |it: &Operation| {
             matches!(it.cancel_reason, Some(CancelReason::NotSent | CancelReason::StaleRead))
                 || (it.has_not_begun()

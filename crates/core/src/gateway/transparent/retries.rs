@@ -26,7 +26,7 @@ use ringfence_protocol::{
 
 impl State {
     fn undelivered(&self, run: RunId, identity: Digest) -> Option<&Undelivered> {
-        self.gateway.run_histories.get(run)?.undelivered.get(&identity)
+        self.gateway.run_histories().get(run)?.undelivered.get(&identity)
     }
 
     /// Returns the key under which a write is claimed: that of the operation which it retries, or its own.
@@ -50,14 +50,14 @@ impl State {
     pub(super) fn await_delivery(&mut self, run: RunId, identity: Option<Digest>) {
         let confirm_by_ms = self.log_ms.saturating_add(limits::CONFIRM_DELIVERY_MS);
         if let Some(identity) = identity.filter(|identity| self.undelivered(run, *identity).is_some())
-            && let Some(earlier) = self.gateway.run_histories.of(run).undelivered.get_mut(&identity)
+            && let Some(earlier) = self.gateway.run_histories_mut().of(run).undelivered.get_mut(&identity)
         {
             earlier.confirm_by_ms = confirm_by_ms;
         }
     }
 
     pub(super) fn check_retry_capacity(&self, step: &Step<'_>) -> Result<(), Refusal> {
-        let count = self.gateway.run_histories.get(step.run).map_or(0, |history| history.undelivered.len());
+        let count = self.gateway.run_histories().get(step.run).map_or(0, |history| history.undelivered.len());
         if step.write.has_key || count < limits::MAX_UNDELIVERED_PER_RUN {
             return Ok(());
         }
@@ -88,14 +88,14 @@ impl State {
                 ended_version: 0,
                 expires_ms: u64::MAX,
             };
-            self.gateway.run_histories.of(record.run).undelivered.insert(record.identity, entry);
+            self.gateway.run_histories_mut().of(record.run).undelivered.insert(record.identity, entry);
         }
     }
 
     /// Makes the next identical request a new write.
     pub(super) fn close_retry(&mut self, run: RunId, identity: Digest, operation: OperationId) {
         if self.undelivered(run, identity).is_some_and(|earlier| earlier.operation == operation) {
-            self.gateway.run_histories.of(run).undelivered.remove(&identity);
+            self.gateway.run_histories_mut().of(run).undelivered.remove(&identity);
         }
     }
 
@@ -103,7 +103,7 @@ impl State {
     pub(super) fn sweep_retries(&mut self, run: RunId) {
         let entries = self
             .gateway
-            .run_histories
+            .run_histories()
             .get(run)
             .filter(|_| self.checks_objects())
             .into_iter()
@@ -120,7 +120,7 @@ impl State {
     pub(super) fn settle_retry(&mut self, id: OperationId) {
         if let Some(&WriteRecord { run, identity, progress, .. }) = self.write_record(id)
             && self.undelivered(run, identity).is_some_and(|it| it.operation == id)
-            && let Some(earlier) = self.gateway.run_histories.of(run).undelivered.get_mut(&identity)
+            && let Some(earlier) = self.gateway.run_histories_mut().of(run).undelivered.get_mut(&identity)
         {
             earlier.ended_version = progress.settled_version.unwrap_or(0);
             earlier.expires_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
@@ -130,11 +130,12 @@ impl State {
     /// Updates the retry of a write that has ended.
     pub(super) fn end_retry(&mut self, operation: &Operation, record: &WriteRecord) {
         let is_denied = operation.cancel_reason == Some(CancelReason::ApprovalDenied);
+        let version = self.gateway.versions().counter();
         if self.undelivered(record.run, record.identity).is_some_and(|it| it.operation == operation.id)
             && let Some(earlier) =
-                self.gateway.run_histories.of(record.run).undelivered.get_mut(&record.identity)
+                self.gateway.run_histories_mut().of(record.run).undelivered.get_mut(&record.identity)
         {
-            earlier.ended_version = self.gateway.versions.counter();
+            earlier.ended_version = version;
             earlier.expires_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         }
         if matches!(operation.state, OperationState::Failed | OperationState::Canceled) {
@@ -157,7 +158,7 @@ impl State {
             if !is_expected || !self.is_active_in(tenant, run) || self.is_gateway_call(operation) {
                 continue;
             }
-            let history = self.gateway.run_histories.of(run);
+            let history = self.gateway.run_histories_mut().of(run);
             let Some(earlier) = history.undelivered.remove(&identity) else { continue };
             let write = Undelivered { confirm_by_ms: 0, ..earlier };
             if !was_sent || request.is_some_and(|request| history.canceled.contains(&request)) {
@@ -179,7 +180,7 @@ impl State {
             if !self.is_active_in(tenant, run) {
                 continue;
             }
-            let (now_ms, history) = (self.log_ms, self.gateway.run_histories.of(run));
+            let (now_ms, history) = (self.log_ms, self.gateway.run_histories_mut().of(run));
             let Some(index) = history.in_transit.iter().position(|sent| sent.request == request) else {
                 push_recent(&mut history.canceled, request);
                 continue;

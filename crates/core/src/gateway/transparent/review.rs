@@ -37,13 +37,7 @@ impl State {
             super::commits::assume_discards(&mut claim.reach);
         }
         let (key, Some(depth)) = (KeyId::new(&owner, &claim.key), write.review) else { return Ok(None) };
-        let known = self
-            .operations
-            .tables
-            .keys
-            .get(&key)
-            .and_then(|id| self.operations.tables.operation(*id))
-            .cloned();
+        let known = self.operations.by_key(key).and_then(|id| self.operations.get(id)).cloned();
         let is_undecided = |known: &Arc<Operation>| {
             let is_same = known.fingerprint == fingerprint
                 && has_same_details(known, Some(&claim.command))
@@ -89,7 +83,7 @@ impl State {
 
     /// Keeps what an approver has seen, and replaces the rest.
     fn update_review(&mut self, known: &Operation, claim: &GatewayClaim, is_approved: bool) {
-        self.gateway.calls.update(known.id, |call| {
+        self.gateway.calls_mut().update(known.id, |call| {
             let shown_state = if is_approved { call.reach.shown_state } else { claim.reach.shown_state };
             call.reach = WriteReach { shown_state, ..claim.reach.clone() };
         });
@@ -101,14 +95,14 @@ impl State {
             details.insert("view".into(), view.clone());
             let mut operation = known.clone();
             operation.command = Some((&stored).into());
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         }
     }
 
     /// Returns the state that a person has approved. No one has looked at a write under an allowance.
     fn shown_state(&self, operation: &Operation) -> Option<u64> {
-        let decision = self.operations.tables.approvals.get(&operation.approval?)?.decision.as_ref()?;
-        self.gateway.calls.get(operation.id)?.reach.shown_state.filter(|_| !decision.beforehand)
+        let decision = self.operations.approval(operation.approval?)?.decision.as_ref()?;
+        self.gateway.call(operation.id)?.reach.shown_state.filter(|_| !decision.beforehand)
     }
 
     /// Rejects the first copy of an approved write if the fields that it alters have changed since they were shown.

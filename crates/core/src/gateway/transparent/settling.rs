@@ -10,7 +10,6 @@ use crate::{
             transparent_writes::{Hold, WriteRecord},
         },
     },
-    time::Timer,
 };
 use alloc::sync::Arc;
 use ringfence_protocol::{
@@ -34,10 +33,10 @@ impl State {
         call: Option<&CallRecord>,
         apply: &mut ApplyContext,
     ) {
-        if call.is_none() && !self.gateway.changes.is_active() {
+        if call.is_none() && !self.gateway.changes().is_active() {
             return;
         }
-        let Some(operation) = self.operations.tables.operation(id).map(Arc::clone) else { return };
+        let Some(operation) = self.operations.get(id).map(Arc::clone) else { return };
         let record = call.and_then(|call| call.write.as_deref());
         // Settling has already counted the write as a change.
         let is_counted = operation.resolved_by.is_some() && before.is_some_and(|before| before.is_settled);
@@ -51,7 +50,7 @@ impl State {
             Running => {}
             Unknown => self.hold_unknown(id, apply),
             Queued if before.is_some_and(|before| !before.has_not_begun()) => {
-                self.remove_hold(id);
+                self.gateway.writes_mut().remove_hold(id, &mut self.deadlines);
                 if effect == Some(&AttemptEffect::Deferred) {
                     self.leave_write_queue(id, apply);
                 } else {
@@ -95,14 +94,14 @@ impl State {
             && (record.rules.settle_ms.is_some() || !record.rules.deduplicates)
             && !planted::has_write_bug(WriteBug::NoHoldAfterResend);
         if !other_copy_may_land {
-            self.remove_hold(id);
+            self.gateway.writes_mut().remove_hold(id, &mut self.deadlines);
         } else if record.progress.sending_until_ms.is_some() {
             self.put_hold(operation, record, apply);
         }
-        if let Some(hold) = self.gateway.writes.holds.get(&id) {
+        if let Some(hold) = self.gateway.writes().holds().get(&id) {
             let mut operation = operation.clone();
             self.set_cause(&mut operation, Cause::CopyMayLand(hold.until.map(|(_, at)| at)));
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         }
         if let Some(ticket) = record.progress.ticket {
             self.drop_ticket(ticket);
@@ -122,8 +121,7 @@ impl State {
 
     /// Holds back overlapping writes until the latest copy of an unknown one has settled.
     pub(crate) fn hold_unknown(&mut self, id: OperationId, apply: &mut ApplyContext) {
-        let operation =
-            self.operations.tables.operation(id).filter(|it| it.state == Unknown && !it.is_settled);
+        let operation = self.operations.get(id).filter(|it| it.state == Unknown && !it.is_settled);
         let Some((mut operation, record)) =
             operation.map(|it| it.as_ref().clone()).zip(self.write_record(id).cloned())
         else {
@@ -133,10 +131,10 @@ impl State {
             return self.settle(id, apply);
         }
         self.put_hold(&operation, &record, apply);
-        let until = self.gateway.writes.holds.get(&id).and_then(|hold| hold.until);
+        let until = self.gateway.writes().holds().get(&id).and_then(|hold| hold.until);
         operation.settles_at = until.map(|(_, at)| at);
         let may_resend = self.may_resend(&operation, apply.wall);
-        self.operations.tables.put(operation);
+        self.operations.put(operation);
         match until {
             Some((until_ms, _)) => self.keep_automatic_lease(id, until_ms),
             None if may_resend => self.keep_automatic_lease(id, self.log_ms.saturating_add(RESEND_WINDOW_MS)),
@@ -161,43 +159,25 @@ impl State {
             requested_at: operation.created_at,
             until: until_ms.map(|until_ms| (until_ms, apply.wall.plus_ms(until_ms - self.log_ms))),
         };
-        self.remove_hold(id);
-        self.deadlines.extend(until_ms.map(|until_ms| (until_ms, Timer::Settle(id))));
-        self.gateway
-            .writes
-            .held
-            .extend(hold.resources.iter().map(|it| ((hold.tenant.clone(), it.clone()), id)));
-        self.gateway.writes.holds.insert(id, hold);
-    }
-
-    fn remove_hold(&mut self, id: OperationId) {
-        let Some(hold) = self.gateway.writes.holds.remove(&id) else { return };
-        if let Some((until_ms, _)) = hold.until {
-            self.deadlines.remove(&(until_ms, Timer::Settle(id)));
-        }
-        for resource in hold.resources {
-            self.gateway.writes.held.remove(&((hold.tenant.clone(), resource), id));
-        }
+        self.gateway.writes_mut().put_hold(id, hold, &mut self.deadlines);
     }
 
     /// Ends the hold of a write that can no longer land. If it is unknown, it counts as a change from now on.
     pub(crate) fn settle(&mut self, id: OperationId, apply: &mut ApplyContext) {
-        self.remove_hold(id);
-        let Some(operation) =
-            self.operations.tables.operation(id).filter(|operation| operation.state == Unknown)
-        else {
+        self.gateway.writes_mut().remove_hold(id, &mut self.deadlines);
+        let Some(operation) = self.operations.get(id).filter(|operation| operation.state == Unknown) else {
             return;
         };
         let mut operation = operation.as_ref().clone();
         operation.is_settled = true;
         if !planted::has_write_bug(WriteBug::SettlingIsNoChange) {
-            self.record_change(&operation, self.gateway.calls.get(id).cloned().as_ref(), apply);
+            self.record_change(&operation, self.gateway.call(id).cloned().as_ref(), apply);
         }
         self.advance_versions(&operation);
-        let version = self.gateway.versions.counter();
+        let version = self.gateway.versions().counter();
         self.update_write(id, |record| record.progress.settled_version = Some(version));
         let tenant = operation.tenant.clone();
-        self.operations.tables.put(operation);
+        self.operations.put(operation);
         if self.checks_objects() {
             self.schedule_retirement(&tenant, id);
             self.limit_settled(&tenant);
@@ -209,15 +189,16 @@ impl State {
 
     /// Whether a repeatable write has settled and another has followed it. A further copy would be a second effect.
     pub(crate) fn is_overtaken(&self, id: OperationId) -> bool {
-        let Some((call, record)) = self.gateway.calls.get(id).zip(self.write_record(id)) else {
+        let Some((call, record)) = self.gateway.call(id).zip(self.write_record(id)) else {
             return false;
         };
-        let operation = self.operations.tables.operation(id).filter(|operation| operation.is_settled);
+        let operation = self.operations.get(id).filter(|operation| operation.is_settled);
         let Some((operation, version)) = operation.zip(record.progress.settled_version) else { return false };
         let is_repeatable = !record.rules.deduplicates && record.rules.is_resendable;
         let is_exhausted =
             call.attempts.len() >= crate::limits::MAX_GATEWAY_SENDS || call.resend_until_ms.0 <= self.log_ms;
-        let is_untouched = |resource| self.gateway.versions.is_current(&operation.tenant, resource, version);
+        let is_untouched =
+            |resource| self.gateway.versions().is_current(&operation.tenant, resource, version);
         is_repeatable
             && (is_exhausted || !operation.ordered_resources().all(is_untouched))
             && !planted::has_write_bug(WriteBug::ResendAfterLaterWrite)
@@ -230,16 +211,16 @@ impl State {
         request: &OperationRequest,
     ) -> Option<OperationId> {
         let OperationRequest::Resolve { operation: id, resolution } = request else { return None };
-        let hold = self.gateway.writes.holds.get(id).filter(|_| !self.is_gateway_call(*id))?;
+        let hold = self.gateway.writes().holds().get(id).filter(|_| !self.is_gateway_call(*id))?;
         let is_resolved =
             context.subject.tenant.as_ref() == Some(&hold.tenant) && resolution.state.state() == Succeeded;
         is_resolved.then_some(())?;
-        self.remove_hold(*id);
-        if let Some(operation) = self.operations.tables.operation(*id) {
+        self.gateway.writes_mut().remove_hold(*id, &mut self.deadlines);
+        if let Some(operation) = self.operations.get(*id) {
             let mut operation = operation.as_ref().clone();
             operation.set_detail(None);
             operation.evidence = Some(resolution.evidence.clone());
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         }
         Some(*id)
     }

@@ -20,14 +20,13 @@ impl State {
     /// Whether a write may yet take effect. Below feature level 10, a settled one counts too.
     pub(super) fn is_open_write(&self, id: OperationId) -> bool {
         self.is_gateway_call(id)
-            && !(self.checks_objects()
-                && self.operations.tables.operation(id).is_some_and(|it| it.is_settled))
+            && !(self.checks_objects() && self.operations.get(id).is_some_and(|it| it.is_settled))
     }
 
     /// Returns the run's undelivered updates that are no longer open, each with the resource that it changed.
     fn finished_updates(&self, run: RunId) -> impl Iterator<Item = (Digest, &Undelivered, &ResourceId)> {
         let entries =
-            self.gateway.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
+            self.gateway.run_histories().get(run).into_iter().flat_map(|history| &history.undelivered);
         entries
             .filter_map(|(identity, earlier)| Some((*identity, earlier, earlier.overwrites.as_ref()?)))
             .filter(|(_, earlier, _)| !self.is_open_write(earlier.operation))
@@ -54,8 +53,7 @@ impl State {
             // A request that was sent in parallel shows nothing about what the client means by its retry.
             let is_parallel = state
                 .operations
-                .tables
-                .operation(earlier.operation)
+                .get(earlier.operation)
                 .is_some_and(|it| it.ended_at > Some(later.created_at));
             earlier.operation != later.id && later.overlaps(updated) && !is_parallel
         });
@@ -65,10 +63,9 @@ impl State {
         // The pin of a settled write may never match again, so it could not be resent.
         let is_stuck = self
             .operations
-            .tables
-            .operation(earlier.operation)
+            .get(earlier.operation)
             .is_some_and(|it| it.is_settled && self.has_pinned_copy(it));
-        is_stuck || !self.gateway.versions.is_current(tenant, updated, earlier.ended_version)
+        is_stuck || !self.gateway.versions().is_current(tenant, updated, earlier.ended_version)
     }
 
     /// Whether a read of a resource could end a replay, as far as the changes of runs show.

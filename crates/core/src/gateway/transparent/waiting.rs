@@ -8,7 +8,6 @@ use crate::{
     lessor::index::wait_queue::Seq,
     limits,
     state::{ApplyContext, State, digest::Digest, gateway::transparent_writes::Ticket},
-    time::Timer,
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{
@@ -63,7 +62,7 @@ impl State {
     #[must_use]
     pub fn write_wait(&self, run: RunId, wait: &GatewayWait, log_ms: u64) -> Option<WriteWait> {
         let (id, tenant) = (wait.operation?, &self.lessor.run(run)?.tenant);
-        let operation = self.operations.tables.operation(id).filter(|operation| operation.tenant == *tenant);
+        let operation = self.operations.get(id).filter(|operation| operation.tenant == *tenant);
         let record = operation.and_then(|_| self.write_record(id));
         let ticket = record.and_then(|record| record.progress.ticket);
         if record.is_none_or(|record| (record.run, record.request) != (run, wait.request)) || ticket.is_none()
@@ -91,7 +90,7 @@ impl State {
         let has_lease = progress
             .lease
             .is_none_or(|lease| !self.lessor.is_waiting(lease) && self.lessor.ended_wait(lease).is_none());
-        self.gateway.writes.tickets.get(&progress.ticket?).filter(|_| has_lease).map(|ticket| ticket.seq)
+        self.gateway.writes().tickets().get(&progress.ticket?).filter(|_| has_lease).map(|ticket| ticket.seq)
     }
 
     /// Queues a write, or keeps its position.
@@ -99,7 +98,11 @@ impl State {
         let lease = self.automatic_lease(id);
         let (name, seq) = self.remove_ticket(id).unwrap_or_else(|| (unused, self.lessor.take_seq()));
         let name = lease.unwrap_or(name);
-        self.gateway.writes.tickets.insert(name, Ticket { operation: id, seq, until_ms: 0 });
+        self.gateway.writes_mut().insert_ticket(
+            name,
+            Ticket { operation: id, seq, until_ms: 0 },
+            &mut self.deadlines,
+        );
         self.update_write(id, |record| (record.progress.ticket, record.progress.lease) = (Some(name), lease));
         self.keep_ticket_alive(name, self.log_ms);
         name
@@ -112,26 +115,22 @@ impl State {
     }
 
     pub(super) fn drop_ticket(&mut self, name: LeaseId) -> Option<Ticket> {
-        let ticket = self.gateway.writes.tickets.remove(&name)?;
-        self.deadlines.remove(&(ticket.until_ms, Timer::EndTicket(name)));
-        Some(ticket)
+        self.gateway.writes_mut().remove_ticket(name, &mut self.deadlines)
     }
 
     /// Removes a write from both queues. A write that may still land keeps its lease.
     pub(super) fn leave_write_queue(&mut self, id: OperationId, apply: &mut ApplyContext) {
         self.remove_ticket(id);
-        let is_running =
-            self.operations.tables.operation(id).is_some_and(|it| it.state == OperationState::Running);
+        let is_running = self.operations.get(id).is_some_and(|it| it.state == OperationState::Running);
         let is_waiting = self.automatic_lease(id).is_some_and(|lease| self.lessor.is_waiting(lease));
-        if is_waiting || !(is_running || self.gateway.writes.holds.contains_key(&id)) {
+        if is_waiting || !(is_running || self.gateway.writes().holds().contains_key(&id)) {
             self.release_automatic_lease(id, apply);
         }
     }
 
     fn set_ticket_deadline(&mut self, name: LeaseId, until_ms: u64) -> Option<OperationId> {
         let ticket = self.drop_ticket(name)?;
-        self.gateway.writes.tickets.insert(name, Ticket { until_ms, ..ticket });
-        self.deadlines.insert((until_ms, Timer::EndTicket(name)));
+        self.gateway.writes_mut().insert_ticket(name, Ticket { until_ms, ..ticket }, &mut self.deadlines);
         Some(ticket.operation)
     }
 

@@ -7,10 +7,10 @@ use crate::{
     outcome::Refusal,
     state::{ApplyContext, State, operations::tables::Decision},
 };
-use alloc::vec::Vec;
+
 use ringfence_protocol::{
     RunId, Tenant,
-    api::{CreateOperation, Operation},
+    api::{CreateOperation, Operation, RunState},
     gateway::WriteReach,
 };
 
@@ -30,16 +30,15 @@ impl State {
 
     /// Extends the approval of a write to its plan. The gateway has shown the whole plan as that write's view.
     pub(crate) fn approve_undo(&mut self, operation: &Operation, decision: &Decision) {
-        if let Some(plan) = self.gateway.calls.get(operation.id).and_then(|call| call.undo_plan)
+        if let Some(plan) = self.gateway.call(operation.id).and_then(|call| call.undo_plan)
             && let Some(run) = operation.run.filter(|run| self.is_active_in(&operation.tenant, *run))
         {
-            self.gateway.approved_undos.insert(run, (plan, decision.clone()));
+            self.gateway.approve_undo(run, plan, decision.clone());
         }
     }
 
     pub(super) fn undo_decision(&self, (tenant, run): (&Tenant, RunId), plan: u64) -> Option<&Decision> {
-        let (approved, decision) = self.gateway.approved_undos.get(&run)?;
-        (*approved == plan && self.has_valid_token(tenant, &decision.by)).then_some(decision)
+        self.gateway.undo_approval(run, plan).filter(|decision| self.has_valid_token(tenant, &decision.by))
     }
 
     /// Returns the approval that a write has through its plan.
@@ -48,7 +47,7 @@ impl State {
         operation: &Operation,
         apply: &ApplyContext,
     ) -> Option<GrantedApproval> {
-        let plan = self.gateway.calls.get(operation.id)?.undo_plan?;
+        let plan = self.gateway.call(operation.id)?.undo_plan?;
         Some(GrantedApproval {
             decision: self.undo_decision((&operation.tenant, operation.run?), plan)?.clone(),
             until_ms: self.log_ms.saturating_add(limits::PENDING_APPROVAL_MS),
@@ -57,14 +56,9 @@ impl State {
     }
 
     pub(super) fn void_undo_approvals(&mut self, tenant: &Tenant) {
-        let runs = self
-            .gateway
-            .approved_undos
-            .iter()
-            .map(|(run, _)| *run)
-            .filter(|run| self.is_active_in(tenant, *run));
-        for run in Vec::from_iter(runs) {
-            self.gateway.approved_undos.remove(&run);
-        }
+        let is_active = |run| {
+            self.lessor.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
+        };
+        self.gateway.void_undo_approvals(is_active);
     }
 }

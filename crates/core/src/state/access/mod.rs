@@ -1,5 +1,6 @@
 //! Credentials, and the idempotency keys that identify a caller's retries.
 pub(crate) mod finished_keys;
+mod joined_runs;
 pub(crate) mod records;
 pub(crate) mod sessions;
 
@@ -29,11 +30,10 @@ pub(crate) struct Access {
     /// The keys of leases that were evicted early, in a form that needs less memory.
     finished_keys: FinishedKeys,
 
-    // No invariant ties these two to another table.
     /// Sessions and one-time sign-in codes.
-    pub(crate) sessions: Sessions,
+    sessions: Sessions,
     /// Shared runs by tenant, principal and name, each with the log time at which it ends if it stays idle.
-    pub(crate) joined_runs: OrdMap<Digest, (RunId, u64)>,
+    joined_runs: OrdMap<Digest, (RunId, u64)>,
 }
 
 stored_tables! {
@@ -80,6 +80,14 @@ impl Access {
         let record = self.tokens.remove(&id)?;
         self.secrets.remove(&record.secret_hash);
         Some(record.tenant)
+    }
+
+    pub(crate) const fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub(crate) const fn sessions_mut(&mut self) -> &mut Sessions {
+        &mut self.sessions
     }
 
     /// Returns the request that has used an idempotency key.

@@ -190,6 +190,10 @@ impl Bases {
         self.runs.get(&run)
     }
 
+    pub(super) fn runs(&self) -> impl Iterator<Item = RunId> {
+        self.runs.iter().map(|(run, _)| *run)
+    }
+
     pub(crate) fn next_serial(&mut self, run: RunId) -> u64 {
         let bases = self.runs.get_or_default(&run);
         bases.last_serial += 1;

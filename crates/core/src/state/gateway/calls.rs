@@ -74,7 +74,7 @@ impl Calls {
         self.records.is_empty()
     }
 
-    pub(crate) fn get(&self, id: OperationId) -> Option<&CallRecord> {
+    pub(super) fn get(&self, id: OperationId) -> Option<&CallRecord> {
         self.records.get(&id)
     }
 
@@ -98,6 +98,11 @@ impl Calls {
         if let Some(record) = self.records.get_mut(&id) {
             record.attempts.clear();
         }
+    }
+
+    pub(super) fn is_consistent(&self) -> bool {
+        let scheduled = self.records.iter().filter_map(|(id, record)| Some((record.deadline_ms?, *id)));
+        scheduled.collect::<OrdSet<_>>() == self.deadlines
     }
 
     pub(crate) fn next_deadline(&self) -> Option<(u64, OperationId)> {

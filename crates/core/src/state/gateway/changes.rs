@@ -93,7 +93,7 @@ impl Changes {
     }
 
     /// Makes every earlier read stale, after log entries with up to `lost` changes were lost.
-    pub(crate) fn invalidate(&mut self, lost: u64) {
+    pub(super) fn invalidate(&mut self, lost: u64) {
         if self.is_active() {
             let counter = self.counter.saturating_add(lost);
             *self = Self { counter, valid_from: counter, ..Self::default() };

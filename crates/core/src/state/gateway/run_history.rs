@@ -90,7 +90,11 @@ impl RunHistories {
         self.runs.get_or_default(&run)
     }
 
-    pub(crate) fn remove(&mut self, run: RunId) {
+    pub(super) fn runs(&self) -> impl Iterator<Item = RunId> {
+        self.runs.iter().map(|(run, _)| *run)
+    }
+
+    pub(super) fn remove(&mut self, run: RunId) {
         self.reads -= self.runs.remove(&run).map_or(0, |history| history.reads.len());
     }
 

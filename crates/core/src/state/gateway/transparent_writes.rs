@@ -3,12 +3,12 @@ use super::{bases::Basis, run_history::LegacyBasis};
 use crate::{
     collections::{OrdMap, OrdSet},
     lessor::index::wait_queue::Seq,
-    state::operations::tables::Decision,
     stored::digest::Digest,
+    time::{Deadlines, Timer},
 };
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{
-    Action, LeaseId, OperationId, Reason, ResourceId, RunId, Tenant, Timestamp,
+    Action, LeaseId, OperationId, ResourceId, RunId, Tenant, Timestamp,
     gateway::{AttemptEffect, CheckRules, WriteEffect, WriteRules},
 };
 use serde::{Deserialize, Serialize};
@@ -86,35 +86,53 @@ pub(crate) struct Hold {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransparentWrites {
-    pub(crate) tickets: OrdMap<LeaseId, Ticket>,
-    pub(crate) holds: OrdMap<OperationId, Hold>,
+    tickets: OrdMap<LeaseId, Ticket>,
+    holds: OrdMap<OperationId, Hold>,
     /// The keys of `holds`, by resource.
-    pub(crate) held: OrdSet<((Tenant, ResourceId), OperationId)>,
+    held: OrdSet<((Tenant, ResourceId), OperationId)>,
 }
 
-/// The latest lock on a resource, until it is released or another lease is granted there.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LockRecord {
-    pub(crate) run: RunId,
-    pub(crate) name: Reason,
-    pub(crate) lease: LeaseId,
-    /// The TTL and the purpose with which the lease may be acquired again.
-    pub(crate) resumption: Option<(u64, Option<Reason>)>,
-    /// The action that an approver has permitted under the lock.
-    pub(crate) approval: Option<(Action, Decision)>,
-    /// The ID that the latest write which named the lock has, if it is new.
-    pub(crate) write: Option<OperationId>,
-}
+impl TransparentWrites {
+    pub(crate) const fn tickets(&self) -> &OrdMap<LeaseId, Ticket> {
+        &self.tickets
+    }
 
-/// A run's part in the existence of an object. Versions are those of the change log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
-    /// Whether the last write of the object that the run has started is a successful copy.
-    pub(crate) is_copy: bool,
-    /// The latest write that found the object missing.
-    pub(crate) creating: Option<OperationId>,
-    /// The version at which the run created it.
-    pub(crate) created: Option<u64>,
-    /// The version at which the run copied it, the digest of its content then, and the copy.
-    pub(crate) copy: Option<(u64, u64, ResourceId)>,
+    pub(crate) const fn holds(&self) -> &OrdMap<OperationId, Hold> {
+        &self.holds
+    }
+
+    /// Returns the IDs of the holds, by resource.
+    pub(crate) const fn held(&self) -> &OrdSet<((Tenant, ResourceId), OperationId)> {
+        &self.held
+    }
+
+    /// Adds a ticket whose name is unused, and schedules its end.
+    pub(crate) fn insert_ticket(&mut self, name: LeaseId, ticket: Ticket, deadlines: &mut Deadlines) {
+        self.tickets.insert(name, ticket);
+        deadlines.insert((ticket.until_ms, Timer::EndTicket(name)));
+    }
+
+    pub(crate) fn remove_ticket(&mut self, name: LeaseId, deadlines: &mut Deadlines) -> Option<Ticket> {
+        let ticket = self.tickets.remove(&name)?;
+        deadlines.remove(&(ticket.until_ms, Timer::EndTicket(name)));
+        Some(ticket)
+    }
+
+    /// Adds or replaces the hold of an operation, and schedules its end.
+    pub(crate) fn put_hold(&mut self, id: OperationId, hold: Hold, deadlines: &mut Deadlines) {
+        self.remove_hold(id, deadlines);
+        deadlines.extend(hold.until.map(|(until_ms, _)| (until_ms, Timer::Settle(id))));
+        self.held.extend(hold.resources.iter().map(|it| ((hold.tenant.clone(), it.clone()), id)));
+        self.holds.insert(id, hold);
+    }
+
+    pub(crate) fn remove_hold(&mut self, id: OperationId, deadlines: &mut Deadlines) {
+        let Some(hold) = self.holds.remove(&id) else { return };
+        if let Some((until_ms, _)) = hold.until {
+            deadlines.remove(&(until_ms, Timer::Settle(id)));
+        }
+        for resource in hold.resources {
+            self.held.remove(&((hold.tenant.clone(), resource), id));
+        }
+    }
 }

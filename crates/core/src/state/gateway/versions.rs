@@ -51,7 +51,7 @@ impl Versions {
     }
 
     /// Invalidates every version after log entries were lost. The counter advances by `lost`, and to at least `floor`.
-    pub(crate) fn invalidate(&mut self, lost: u64, floor: u64) {
+    pub(super) fn invalidate(&mut self, lost: u64, floor: u64) {
         let counter = self.counter.saturating_add(lost).max(floor);
         *self = Self { counter, evicted: counter, ..Self::default() };
     }

@@ -1,29 +1,102 @@
-//! The state of jobs. `assignment/` has its transitions.
+//! The state of jobs. `assignment/` decides its transitions.
 pub(crate) mod assignments;
+mod earlier_ids;
+pub(crate) mod followers;
 pub(crate) mod index;
+mod invariants;
 pub(crate) mod private_scopes;
 pub(crate) mod reads;
 pub(crate) mod records;
+mod waits;
 
-use crate::{collections::OrdMap, stored::digest::Digest};
+use crate::{
+    collections::OrdMap,
+    stored::{digest::Digest, tables::stored_tables},
+};
+use alloc::sync::Arc;
 use assignments::Assignments;
-use index::{JobIndex, JobWait};
+use index::JobIndex;
 use private_scopes::PrivateScopes;
-use records::JobRecords;
+use records::{History, JobRecord, JobRecords};
 use ringfence_protocol::{RunId, Tenant};
+use waits::JobWait;
 
+/// Jobs, their assignments and their histories.
+///
+/// A job is identified by the digest of its tenant, principal and name. Each time it is assigned, it gets an assignment
+/// with a new ID, and its record moves to that ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Jobs {
     /// Assignments, for as long as their runs are retained.
-    pub(crate) assignments: Assignments,
+    assignments: Assignments,
     /// The attempts and histories of their jobs.
-    pub(crate) records: JobRecords,
+    records: JobRecords,
     /// The jobs that are open, paused or stuck, and those on their way back from the archive.
-    pub(crate) index: JobIndex,
+    index: JobIndex,
     /// The approvals for which jobs have paused, by the latest assignment. They stay here while a job is archived.
-    pub(crate) waits: OrdMap<RunId, JobWait>,
+    waits: OrdMap<RunId, JobWait>,
     /// The job of each earlier ID in the histories that are in memory.
-    pub(crate) earlier_ids: OrdMap<RunId, Digest>,
+    earlier_ids: OrdMap<RunId, Digest>,
     /// The private scopes of each tenant's optimistic jobs.
-    pub(crate) private_scopes: OrdMap<Tenant, PrivateScopes>,
+    private_scopes: OrdMap<Tenant, PrivateScopes>,
+}
+
+stored_tables! {
+    Jobs {
+        assignments: Assignments,
+        records: JobRecords,
+        index: JobIndex,
+        waits: OrdMap<RunId, JobWait>,
+        earlier_ids: OrdMap<RunId, Digest>,
+        private_scopes: OrdMap<Tenant, PrivateScopes>,
+    }
+    derived {}
+}
+
+impl Jobs {
+    /// Returns the record of a job by the ID of its latest assignment.
+    pub(crate) fn record(&self, id: RunId) -> Option<&JobRecord> {
+        self.records.get(id)
+    }
+
+    /// Returns the history of a strict job by the ID of its latest assignment.
+    pub(crate) fn history(&self, id: RunId) -> Option<&History> {
+        self.records.history(id)
+    }
+
+    /// Returns all records, for their sizes and deadlines.
+    pub(crate) const fn records(&self) -> &JobRecords {
+        &self.records
+    }
+
+    pub(crate) fn insert_record(&mut self, id: RunId, record: JobRecord) {
+        self.records.insert(id, record);
+    }
+
+    pub(crate) fn remove_record(&mut self, id: RunId) -> Option<JobRecord> {
+        self.records.remove(id)
+    }
+
+    /// Changes a record if it exists, and updates the byte counts and deadlines.
+    pub(crate) fn update<T>(&mut self, id: RunId, change: impl FnOnce(&mut JobRecord) -> T) -> Option<T> {
+        let mut record = self.records.remove(id)?;
+        let result = change(&mut record);
+        self.records.insert(id, record);
+        Some(result)
+    }
+
+    /// Changes the history of a job if it has one, and updates the byte counts.
+    pub(crate) fn update_history<T>(
+        &mut self,
+        id: RunId,
+        change: impl FnOnce(&mut History) -> T,
+    ) -> Option<T> {
+        self.update(id, |record| record.history.as_mut().map(Arc::make_mut).map(change))?
+    }
+
+    /// Evicts the assignment and the record that have a run's ID, and the link from that run to its job.
+    pub(crate) fn evict_run(&mut self, run: RunId) {
+        self.assignments.evict(run);
+        self.records.remove(run);
+    }
 }

@@ -242,6 +242,19 @@ impl History {
         self.result_bytes = self.result_bytes + self.entry(number).detail_bytes() - before;
     }
 
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.idle_attempts >= limits::MAX_IDLE_ATTEMPTS
+    }
+
+    pub(crate) const fn is_stuck(&self) -> bool {
+        self.attention.is_some() || self.is_idle()
+    }
+
+    /// The replay of a write is no progress, so this counts entries and not responses.
+    pub(crate) fn done_writes(&self) -> u64 {
+        self.entries.values().filter(|entry| entry.view.outcome == HistoryOutcome::Done).count() as u64
+    }
+
     /// Counts the job's own records as two entries.
     pub(crate) fn bytes(&self) -> u64 {
         (self.keys.len() as u64 + 2) * limits::HISTORY_ENTRY_BYTES
@@ -273,18 +286,18 @@ pub(crate) struct JobRecords {
     /// By the latest assignment of each job.
     records: OrdMap<RunId, JobRecord>,
     /// The job and entry that follow each unfinished operation. A business key can give several the same one.
-    pub(crate) followers: OrdMap<OperationId, Vec<(Digest, u64)>>,
+    pub(super) followers: OrdMap<OperationId, Vec<(Digest, u64)>>,
     /// Finished strict jobs, by the end of their retention.
     finished: OrdSet<(u64, RunId)>,
     /// Canceled and expired ones. They can be assigned again, so they are never dropped early.
     abandoned: OrdSet<(u64, RunId)>,
     finished_bytes: u64,
-    pub(crate) unfinished_bytes: u64,
-    pub(crate) unfinished_bytes_of: Tally<Tenant>,
+    unfinished_bytes: u64,
+    unfinished_bytes_of: Tally<Tenant>,
 }
 
 impl JobRecords {
-    pub(crate) fn get(&self, id: RunId) -> Option<&JobRecord> {
+    pub(super) fn get(&self, id: RunId) -> Option<&JobRecord> {
         self.records.get(&id)
     }
 
@@ -292,38 +305,32 @@ impl JobRecords {
         self.records.iter().map(|(id, _)| *id).collect()
     }
 
-    pub(crate) fn history(&self, id: RunId) -> Option<&History> {
+    pub(super) fn history(&self, id: RunId) -> Option<&History> {
         self.get(id)?.history.as_deref()
     }
 
-    pub(crate) fn insert(&mut self, id: RunId, record: JobRecord) {
+    /// Returns the size of the histories that count against [`limits::MAX_HISTORY_BYTES`].
+    pub(crate) const fn unfinished_bytes(&self) -> u64 {
+        self.unfinished_bytes
+    }
+
+    pub(crate) fn unfinished_bytes_of(&self, tenant: &Tenant) -> u64 {
+        self.unfinished_bytes_of.of(tenant)
+    }
+
+    pub(super) fn insert(&mut self, id: RunId, record: JobRecord) {
         self.count(&record, record.history.as_deref().map_or(0, History::bytes), 0);
         self.queue_of(&record).extend(record.retained_until_ms.map(|until_ms| (until_ms, id)));
         self.records.insert(id, record);
     }
 
-    pub(crate) fn remove(&mut self, id: RunId) -> Option<JobRecord> {
+    pub(super) fn remove(&mut self, id: RunId) -> Option<JobRecord> {
         let record = self.records.remove(&id)?;
         self.count(&record, 0, record.history.as_deref().map_or(0, History::bytes));
         if let Some(until_ms) = record.retained_until_ms {
             self.queue_of(&record).remove(&(until_ms, id));
         }
         Some(record)
-    }
-
-    pub(crate) fn update<T>(&mut self, id: RunId, change: impl FnOnce(&mut JobRecord) -> T) -> Option<T> {
-        let mut record = self.remove(id)?;
-        let result = change(&mut record);
-        self.insert(id, record);
-        Some(result)
-    }
-
-    pub(crate) fn update_history<T>(
-        &mut self,
-        id: RunId,
-        change: impl FnOnce(&mut History) -> T,
-    ) -> Option<T> {
-        self.update(id, |record| record.history.as_mut().map(Arc::make_mut).map(change))?
     }
 
     /// Returns the next strict job to archive, and the log time at which that is due.
@@ -350,6 +357,15 @@ impl JobRecords {
         let is_full = self.finished_bytes > limits::MAX_FINISHED_HISTORY_BYTES;
         let finished = self.finished.first().map(|&(until_ms, id)| (if is_full { 0 } else { until_ms }, id));
         finished.into_iter().chain(self.abandoned.first().copied()).min()
+    }
+
+    /// Whether the byte counts and the queues are those that the records imply.
+    pub(super) fn is_consistent(&self) -> bool {
+        let mut rebuilt = Self { followers: self.followers.clone(), ..Self::default() };
+        for (id, record) in &self.records {
+            rebuilt.insert(*id, record.clone());
+        }
+        rebuilt == *self
     }
 
     const fn queue_of(&mut self, record: &JobRecord) -> &mut OrdSet<(u64, RunId)> {

@@ -1,9 +1,8 @@
 //! Archive sequence numbers, retired keys, and the summaries of operations archived below feature level
 //! [`ARCHIVE`](crate::level::ARCHIVE).
-use super::tables::OperationTables;
+
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
-    command::retention::Retention,
     limits,
     outcome::{Refusal, operation::OperationRefusal},
     stored::{
@@ -45,7 +44,7 @@ pub(crate) fn business_digest(
 /// Summaries of archived operations, and retired keys that must not be reused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Archive {
-    pub(crate) remains: OrdMap<OperationId, OperationSummary>,
+    remains: OrdMap<OperationId, OperationSummary>,
     /// Number of summaries per tenant.
     of_tenants: Tally<Digest>,
     /// End time, sequence number and ID of each operation.
@@ -53,8 +52,8 @@ pub(crate) struct Archive {
     /// Approvals by operation. Each is retained as long as its operation.
     approvals: OrdMap<OperationId, ApprovalId>,
     /// Operations by key. `None` marks the retired key of an evicted operation.
-    pub(crate) keys: OrdMap<KeyId, Option<OperationId>>,
-    pub(crate) business: OrdMap<Digest, OperationId>,
+    keys: OrdMap<KeyId, Option<OperationId>>,
+    business: OrdMap<Digest, OperationId>,
     /// Retired keys, ordered by retirement time.
     retired: OrdSet<(u64, KeyId)>,
     /// Sequence number of the last archived operation.
@@ -76,7 +75,7 @@ impl Archive {
     }
 
     /// Returns the end time of the oldest operation, which is evicted next.
-    pub(crate) fn first_ended_ms(&self) -> Option<u64> {
+    pub(super) fn first_ended_ms(&self) -> Option<u64> {
         self.order.first().map(|(ended, ..)| *ended)
     }
 
@@ -89,19 +88,28 @@ impl Archive {
         known.map_or(Ok(None), |known| known.map(Some).ok_or_else(|| OperationRefusal::KeyRetired.into()))
     }
 
+    pub(crate) fn summary(&self, id: OperationId) -> Option<&OperationSummary> {
+        self.remains.get(&id)
+    }
+
+    /// Looks up an operation by its [`business_digest`].
+    pub(crate) fn by_business_key(&self, business: Digest) -> Option<OperationId> {
+        self.business.get(&business).copied()
+    }
+
     /// Converts a sequence number to the one in this incarnation's archive, or to 0 if the operation is not there.
     pub(crate) const fn on_disk(&self, number: u64) -> u64 {
         number.saturating_sub(self.lost)
     }
 
     /// Returns the on-disk numbers of the retained operations. `newer` is the first that has an archive entry.
-    pub(crate) fn numbers(&self, newer: Option<u64>) -> Range<u64> {
+    pub(super) fn numbers(&self, newer: Option<u64>) -> Range<u64> {
         let first = self.order.first().map(|(_, number, _)| *number).or(newer).unwrap_or(self.last + 1);
         self.on_disk(first).max(1)..self.on_disk(self.last + 1)
     }
 
     /// Assigns the next sequence number to a part of a job. It has no fingerprint or outcome.
-    pub(crate) fn next_job_summary(&mut self, tenant: &Tenant, key: KeyId) -> OperationSummary {
+    pub(super) fn next_job_summary(&mut self, tenant: &Tenant, key: KeyId) -> OperationSummary {
         self.last += 1;
         OperationSummary {
             number: self.last,
@@ -115,7 +123,7 @@ impl Archive {
     }
 
     /// Assigns the next sequence number to an operation.
-    pub(crate) fn next_summary(&mut self, operation: &Operation, key: KeyId) -> OperationSummary {
+    pub(super) fn next_summary(&mut self, operation: &Operation, key: KeyId) -> OperationSummary {
         self.last += 1;
         let business = operation.business_key.as_ref().filter(|_| may_have_effect(operation));
         let business = business
@@ -135,7 +143,7 @@ impl Archive {
         summary
     }
 
-    pub(crate) fn add(&mut self, operation: &Operation, key: KeyId, ended_ms: u64) {
+    pub(super) fn add(&mut self, operation: &Operation, key: KeyId, ended_ms: u64) {
         let summary = self.next_summary(operation, key);
         self.keys.insert(summary.key, Some(operation.id));
         if let Some(business) = summary.business {
@@ -150,7 +158,7 @@ impl Archive {
     }
 
     /// Evicts the oldest operation, retires its keys and returns its approval.
-    fn evict_oldest(&mut self, now_ms: u64) -> Option<ApprovalId> {
+    pub(super) fn evict_oldest(&mut self, now_ms: u64) -> Option<ApprovalId> {
         let (_, _, id) = self.order.pop_first()?;
         let summary = self.remains.remove(&id)?;
         self.of_tenants.change(&summary.tenant, 0, 1);
@@ -163,7 +171,7 @@ impl Archive {
     }
 
     /// Retires the business key of an operation that may have had its effect, to prevent duplicates.
-    pub(crate) fn retire_business(&mut self, operation: &Operation, now_ms: u64) {
+    pub(super) fn retire_business(&mut self, operation: &Operation, now_ms: u64) {
         if let Some(key) = operation.business_key.as_ref().filter(|_| may_have_effect(operation)) {
             let business = business_digest(&operation.tenant, key, &operation.resource, &operation.action);
             self.retire(KeyId::of_digest(business), now_ms);
@@ -171,14 +179,14 @@ impl Archive {
     }
 
     /// Retires the key of an evicted operation, to prevent its reuse.
-    pub(crate) fn retire(&mut self, key: KeyId, now_ms: u64) {
+    pub(super) fn retire(&mut self, key: KeyId, now_ms: u64) {
         if self.keys.insert(key, None) != Some(None) {
             self.retired.insert((now_ms, key));
         }
     }
 
     /// Makes a retired key available to its operation again. Its next retirement has the full duration.
-    pub(crate) fn unretire(&mut self, key: KeyId) {
+    pub(super) fn unretire(&mut self, key: KeyId) {
         let found = self.retired.iter().copied().find(|(_, retired)| *retired == key);
         if let Some(entry) = found {
             self.retired.remove(&entry);
@@ -187,7 +195,7 @@ impl Archive {
     }
 
     /// Evicts the oldest retired key if it has expired or exceeds the limit.
-    pub(crate) fn pop_retired(&mut self, now_ms: u64) -> Option<KeyId> {
+    pub(super) fn pop_retired(&mut self, now_ms: u64) -> Option<KeyId> {
         let old = now_ms.saturating_sub(limits::RETIRED_KEY_RETENTION_MS);
         if self.retired.len() <= limits::MAX_RETIRED_KEYS && self.retired.first()?.0 >= old {
             return None;
@@ -198,12 +206,12 @@ impl Archive {
     }
 
     /// Renumbers for a new incarnation, whose on-disk archive starts with the operation now numbered `first`.
-    pub(crate) const fn restart_at(&mut self, first: u64) {
+    pub(super) const fn restart_at(&mut self, first: u64) {
         self.lost += first - 1;
     }
 
     /// Checks the archive's invariants.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), String> {
         let business = self.remains.values().filter(|summary| summary.business.is_some()).count();
         let counts = (self.remains.len(), self.keys.len(), self.business.len());
         if counts != (self.order.len(), self.order.len() + self.retired.len(), business) {
@@ -224,22 +232,6 @@ impl Archive {
             Ok(())
         } else {
             Err("eviction order does not match archive order".into())
-        }
-    }
-}
-
-impl OperationTables {
-    /// Evicts archived operations past their retention, up to the [per-entry limit](limits::MAX_EXPIRATIONS_PER_ENTRY).
-    /// Shortening the retention can make all of them due at once.
-    pub(crate) fn evict_archived(&mut self, retention: Retention, now_ms: u64) {
-        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            let ended_ms = self.archive.first_ended_ms();
-            if ended_ms.is_none_or(|ended_ms| retention.until_ms(ended_ms) > now_ms) {
-                break;
-            }
-            if let Some(approval) = self.archive.evict_oldest(now_ms) {
-                self.evict_approval(approval);
-            }
         }
     }
 }

@@ -16,21 +16,21 @@ pub(crate) struct ArchiveCache {
     numbers: OrdMap<LookupKey, u64>,
     deadlines: OrdSet<(u64, u64)>,
     /// A range of sequence numbers that includes every retained entry that is only on disk.
-    pub(crate) uncached: Range<u64>,
+    pub(super) uncached: Range<u64>,
 }
 
 impl ArchiveCache {
-    pub(crate) fn get(&self, key: LookupKey) -> Option<&ArchiveEntry> {
+    pub(super) fn get(&self, key: LookupKey) -> Option<&ArchiveEntry> {
         let number = self.numbers.get(&key)?;
         self.queues.iter().find_map(|queue| queue.get(number)).map(|(_, entry)| &**entry)
     }
 
     /// Returns the entries of the operations that have an approval.
-    pub(crate) fn with_approvals(&self) -> impl Iterator<Item = &ArchiveEntry> {
+    pub(super) fn with_approvals(&self) -> impl Iterator<Item = &ArchiveEntry> {
         self.queues[1].values().map(|(_, entry)| &**entry)
     }
 
-    pub(crate) fn insert(&mut self, entry: Arc<ArchiveEntry>, until_ms: u64) {
+    pub(super) fn insert(&mut self, entry: Arc<ArchiveEntry>, until_ms: u64) {
         let number = entry.summary.number;
         for key in entry.lookup_keys() {
             self.numbers.insert(key, number);
@@ -52,35 +52,35 @@ impl ArchiveCache {
     }
 
     /// Removes the oldest entry of a queue that exceeds its limit.
-    pub(crate) fn pop_excess(&mut self) -> Option<Arc<ArchiveEntry>> {
+    pub(super) fn pop_excess(&mut self) -> Option<Arc<ArchiveEntry>> {
         let limits = [limits::cached_operations(), limits::MAX_CACHED_APPROVALS];
         let (queue, _) = self.queues.iter().zip(limits).find(|(queue, limit)| queue.len() > *limit)?;
         let number = *queue.iter().next()?.0;
         self.remove(number)
     }
 
-    pub(crate) fn pop_expired(&mut self, now_ms: u64) -> Option<Arc<ArchiveEntry>> {
+    pub(super) fn pop_expired(&mut self, now_ms: u64) -> Option<Arc<ArchiveEntry>> {
         let (_, number) = self.deadlines.first().copied().filter(|(at, _)| *at <= now_ms)?;
         self.remove(number)
     }
 
-    pub(crate) fn mark_uncached(&mut self, number: u64) {
+    pub(super) fn mark_uncached(&mut self, number: u64) {
         let Range { start, end } = self.uncached;
         self.uncached = if start < end { start.min(number)..end.max(number + 1) } else { number..number + 1 };
     }
 
-    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
+    pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
     /// Returns the lowest sequence number that is retained, in the cache or on disk.
-    pub(crate) fn first_number(&self) -> Option<u64> {
+    pub(super) fn first_number(&self) -> Option<u64> {
         let cached = self.queues.iter().filter_map(|queue| Some(*queue.iter().next()?.0));
         cached.chain(self.uncached.clone().next()).min()
     }
 
     /// Returns the cache with the expiry of each entry recomputed.
-    pub(crate) fn rescheduled(&self, until_ms: impl Fn(&ArchiveEntry) -> u64) -> Self {
+    pub(super) fn rescheduled(&self, until_ms: impl Fn(&ArchiveEntry) -> u64) -> Self {
         let mut cache = self.clone();
         for (old, new) in self.queues.iter().zip(&mut cache.queues) {
             for (number, (before, entry)) in old {

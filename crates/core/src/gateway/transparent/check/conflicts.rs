@@ -231,8 +231,8 @@ impl State {
         resource: &ResourceId,
         basis: &Basis,
     ) -> Option<Conflict> {
-        let has_gap = self.gateway.change_logs.get(tenant).is_some_and(|log| log.has_gap(run, basis.version));
-        let change = match self.gateway.changes.check(tenant, resource, run, basis.version) {
+        let has_gap = self.gateway.change_log(tenant).is_some_and(|log| log.has_gap(run, basis.version));
+        let change = match self.gateway.changes().check(tenant, resource, run, basis.version) {
             Err(change) => change,
             Ok(()) if has_gap => None,
             Ok(()) => return None,
@@ -252,7 +252,7 @@ impl State {
     ) -> Option<Conflict> {
         let run = owner.1;
         let old = StoredState::from(&found.state);
-        let bases = self.gateway.bases.of(run);
+        let bases = self.gateway.bases().of(run);
         let fetched = bases.and_then(|bases| bases.of_object(repository.as_str()).next());
         let is_fetched = |state| fetched.is_some_and(|basis| basis.state.has_commit(state));
 

@@ -77,8 +77,8 @@ impl State {
         apply: &ApplyContext,
     ) {
         let is_tracked = call.is_some()
-            || self.gateway.change_logs.contains_key(&operation.tenant)
-            || self.gateway.run_histories.has_reads();
+            || self.gateway.change_log(&operation.tenant).is_some()
+            || self.gateway.run_histories().has_reads();
         if !is_tracked {
             return;
         }
@@ -104,7 +104,7 @@ impl State {
         let is_structured = rules.max_depth == InspectionDepth::Effect
             && matches!(rules.kind, WriteKind::Overwrite | WriteKind::Patch);
 
-        let version = self.gateway.changes.advance();
+        let version = self.gateway.changes_mut().advance();
         let change = Change { operation: operation.id, run, at: apply.wall };
         for (position, resource) in objects_of(rules, operation.resources()).into_iter().enumerate() {
             let mut bases = self.bases_of(run, resource, rules);
@@ -122,7 +122,8 @@ impl State {
             // A new member does not advance the basis of its collection. A push advances that of its repository, below.
             if has_bases && reach != Reach::Below && rules.repository.is_none() {
                 if bases.is_empty() {
-                    bases.push(Basis::at(version, StoredState::Unknown, self.gateway.bases.next_serial(run)));
+                    let serial = self.gateway.bases_mut().next_serial(run);
+                    bases.push(Basis::at(version, StoredState::Unknown, serial));
                 }
                 let advanced = |basis: Basis| {
                     let replaces_all = has_passed && (!is_structured || basis.state == StoredState::Missing);
@@ -140,7 +141,7 @@ impl State {
                 }
                 bases
                     .into_iter()
-                    .for_each(|basis| self.gateway.bases.put_object(owner, resource, advanced(basis)));
+                    .for_each(|basis| self.gateway.bases_mut().put_object(owner, resource, advanced(basis)));
                 if rules.extent == Extent::Container {
                     self.clear_states_below(owner, resource);
                 }
@@ -148,7 +149,7 @@ impl State {
 
             // A write that has altered nothing is not a change for other runs.
             if record.altered.as_ref().is_none_or(|altered| !altered.is_empty()) {
-                self.gateway.change_logs.get_or_default(owner.0).record(resource, record);
+                self.gateway.open_change_log(owner.0).record(resource, record);
             }
         }
 
@@ -192,15 +193,19 @@ impl State {
 
         let own = self
             .gateway
-            .bases
+            .bases()
             .of(owner.1)
             .and_then(|bases| bases.of_object(repository.as_str()).next())
             .cloned();
         let basis = own.unwrap_or_else(|| {
-            Basis::at(version, StoredState::Unknown, self.gateway.bases.next_serial(owner.1))
+            Basis::at(version, StoredState::Unknown, self.gateway.bases_mut().next_serial(owner.1))
         });
         let state = basis.state.with_commits(&commits);
-        self.gateway.bases.put_object(owner, repository, Basis { state, follows_conflict: false, ..basis });
+        self.gateway.bases_mut().put_object(
+            owner,
+            repository,
+            Basis { state, follows_conflict: false, ..basis },
+        );
     }
 
     /// Replacing an object resets its settings, such as its tags. That must not look like an outside change of them.
@@ -213,13 +218,13 @@ impl State {
         for resource in objects {
             let prefix = format!("{resource}/~~");
             let below =
-                self.gateway.bases.of(owner.1).into_iter().flat_map(|bases| bases.with_prefix(&prefix));
+                self.gateway.bases().of(owner.1).into_iter().flat_map(|bases| bases.with_prefix(&prefix));
             let settings: Vec<_> = below
                 .filter(|(key, _)| is_setting(key.path()))
                 .map(|(key, basis)| (key.clone(), basis.clone()))
                 .collect();
             for (key, basis) in settings {
-                self.gateway.bases.put(owner, key, Basis { state: StoredState::Unknown, ..basis });
+                self.gateway.bases_mut().put(owner, key, Basis { state: StoredState::Unknown, ..basis });
             }
         }
     }
@@ -227,15 +232,19 @@ impl State {
     /// Keeps the objects that a run has deleted with their container from looking like outside changes.
     fn clear_states_below(&mut self, owner: Owner<'_>, container: &ResourceId) {
         let prefix = format!("{container}/");
-        let version = self.gateway.changes.sample();
-        let records = self.gateway.bases.of(owner.1).into_iter().flat_map(|bases| bases.iter());
+        let version = self.gateway.changes_mut().sample();
+        let records = self.gateway.bases().of(owner.1).into_iter().flat_map(|bases| bases.iter());
         let below =
             records.filter(|(key, _)| matches!(key, BasisKey::Object(path, _) if path.starts_with(&prefix)));
         let members: Vec<_> = below.map(|(key, basis)| (key.clone(), basis.clone())).collect();
 
         for (key, basis) in members {
             let state = StoredState::Unknown;
-            self.gateway.bases.put(owner, key, Basis { state, version, state_version: version, ..basis });
+            self.gateway.bases_mut().put(
+                owner,
+                key,
+                Basis { state, version, state_version: version, ..basis },
+            );
         }
     }
 }

@@ -42,7 +42,7 @@ impl State {
         object: &ResourceId,
         rules: &CheckRules,
     ) -> Vec<Basis> {
-        let Some(live) = self.gateway.bases.of(run).filter(|_| rules.repository.is_none()) else {
+        let Some(live) = self.gateway.bases().of(run).filter(|_| rules.repository.is_none()) else {
             return Vec::new();
         };
         let counts = |read: &&Basis| match (read.tool.as_deref(), &rules.tools) {
@@ -170,7 +170,7 @@ impl State {
     /// Lets an attempt's first listing replace the probes and listings of earlier attempts, as that of a new run would.
     pub(super) fn drop_inherited_probes(&mut self, owner: Owner<'_>, listing: &BasisKey) {
         let inherited = self.job_of(owner.1).map_or(0, |(_, history)| history.reads.inherited);
-        let Some(bases) = self.gateway.bases.of(owner.1).filter(|_| inherited > 0) else { return };
+        let Some(bases) = self.gateway.bases().of(owner.1).filter(|_| inherited > 0) else { return };
         if bases.get(listing).is_some_and(|basis| basis.serial > inherited) {
             return;
         }
@@ -186,7 +186,7 @@ impl State {
             basis.serial <= inherited && basis.read_version.is_none() && is_covered(key)
         });
         for key in replaced.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.gateway.bases.remove(owner, &key);
+            self.gateway.bases_mut().remove(owner, &key);
         }
     }
 }

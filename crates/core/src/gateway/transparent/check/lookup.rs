@@ -43,8 +43,8 @@ pub(super) fn first_listing<'a>(bases: &'a RunBases, resource: &ResourceId) -> O
 impl State {
     /// Returns the bases against which a write is checked. Only MCP tools can have more than one.
     pub(super) fn bases_of(&self, run: RunId, resource: &ResourceId, rules: &CheckRules) -> Vec<Basis> {
-        let Some(bases) = self.gateway.bases.of(run) else {
-            return basis_of_legacy_read(self.gateway.run_histories.basis(run, resource))
+        let Some(bases) = self.gateway.bases().of(run) else {
+            return basis_of_legacy_read(self.gateway.run_histories().basis(run, resource))
                 .into_iter()
                 .collect();
         };
@@ -110,7 +110,7 @@ impl State {
             });
         }
 
-        if let Some(legacy) = basis_of_legacy_read(self.gateway.run_histories.basis(run, resource)) {
+        if let Some(legacy) = basis_of_legacy_read(self.gateway.run_histories().basis(run, resource)) {
             return Some(legacy);
         }
 
@@ -135,8 +135,7 @@ impl State {
     ) -> Vec<ChangeRecord> {
         let mut changes = self
             .gateway
-            .change_logs
-            .get(owner.0)
+            .change_log(owner.0)
             .map_or_else(Vec::new, |log| log.since(resource, extent, version));
         self.attribute_job_changes(owner.1, &mut changes);
         changes

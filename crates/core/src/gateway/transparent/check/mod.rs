@@ -87,7 +87,7 @@ impl Step<'_> {
 
 impl State {
     pub(super) fn check_record(&self, id: OperationId) -> Option<&CheckRecord> {
-        self.gateway.calls.get(id)?.check.as_deref()
+        self.gateway.call(id)?.check.as_deref()
     }
 
     pub(in crate::gateway) fn update_check(
@@ -96,7 +96,7 @@ impl State {
         change: impl FnOnce(&mut CheckRecord),
     ) {
         if self.check_record(id).is_some() {
-            self.gateway.calls.update(id, |call| call.check.as_deref_mut().map_or((), change));
+            self.gateway.calls_mut().update(id, |call| call.check.as_deref_mut().map_or((), change));
         }
     }
 
@@ -169,7 +169,7 @@ impl State {
 
         let pin = self.check_record(id).and_then(|earlier| earlier.pin.clone());
         let record = CheckRecord { run: step.run, rules, bases, first_bases, pin, effect: None };
-        self.gateway.calls.update(id, |call| call.check = Some(Box::new(record)));
+        self.gateway.calls_mut().update(id, |call| call.check = Some(Box::new(record)));
     }
 
     /// Returns the captured bases, advanced by the run's own writes since.
@@ -268,7 +268,7 @@ impl State {
                 // A blind basis would let the write replace another run's blind write from during the wait.
                 Some((_, basis)) if basis.is_blind() && is_unchanged => {
                     let probe = Basis::at(version, StoredState::from(&state), basis.serial);
-                    self.gateway.bases.put_object(write.owner, resource, probe);
+                    self.gateway.bases_mut().put_object(write.owner, resource, probe);
                 }
                 // The inspection has no state to add to the basis.
                 Some(_) if state == ObjectState::Unknown => {}
@@ -335,12 +335,10 @@ impl State {
         });
 
         let check = check.filter(|check| **check != WriteCheck::default());
-        if let Some(operation) =
-            self.operations.tables.operation(id).filter(|operation| operation.check != check)
-        {
+        if let Some(operation) = self.operations.get(id).filter(|operation| operation.check != check) {
             let mut operation = operation.as_ref().clone();
             operation.check = check;
-            self.operations.tables.put(operation);
+            self.operations.put(operation);
         }
     }
 

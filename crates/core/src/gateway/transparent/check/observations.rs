@@ -81,8 +81,8 @@ fn rejected_commits(bases: &RunBases, advertised: &StoredState) -> StoredState {
 impl State {
     /// Returns the version of a read that begins now. From then on, the tenant's direct operations are recorded too.
     pub(crate) fn sample_version(&mut self, tenant: &Tenant) -> u64 {
-        self.gateway.change_logs.get_or_default(tenant);
-        self.gateway.changes.sample()
+        self.gateway.open_change_log(tenant);
+        self.gateway.changes_mut().sample()
     }
 
     /// Tells the gateway which result of a read it need not report.
@@ -90,7 +90,7 @@ impl State {
         let ends_replay = self.may_end_replay(tenant, run, resource);
         let own = self
             .gateway
-            .bases
+            .bases()
             .of(run)
             .and_then(|it| it.get(&BasisKey::Object(resource.as_str().into(), None)));
 
@@ -132,20 +132,20 @@ impl State {
         let tool = tool.as_deref().map(Into::into);
         let mut new = Basis {
             tool: tool.clone(),
-            ..Basis::at(version, state.into(), self.gateway.bases.next_serial(run))
+            ..Basis::at(version, state.into(), self.gateway.bases_mut().next_serial(run))
         };
 
         if matches!(kind, ReadKind::Unchecked | ReadKind::UncheckedProbe) {
             return;
         }
-        let Some(bases) = self.gateway.bases.of(run) else { return };
+        let Some(bases) = self.gateway.bases().of(run) else { return };
 
         // A listing is a probe, so a second one advances nothing.
         if let ReadKind::Listing { prefix, is_shallow } = kind {
             let key = BasisKey::Listing(format!("{resource}/{prefix}").into(), *is_shallow);
             self.drop_inherited_probes(owner, &key);
-            if self.gateway.bases.of(run).is_some_and(|bases| bases.get(&key).is_none()) {
-                self.gateway.bases.put(owner, key, Basis { is_informed: true, ..new });
+            if self.gateway.bases().of(run).is_some_and(|bases| bases.get(&key).is_none()) {
+                self.gateway.bases_mut().put(owner, key, Basis { is_informed: true, ..new });
             }
             return;
         }
@@ -170,7 +170,7 @@ impl State {
             basis_after_probe(old, new, kind)
         };
         if found.as_ref() != Some(&basis) {
-            self.gateway.bases.put(owner, key, basis);
+            self.gateway.bases_mut().put(owner, key, basis);
         }
     }
 
@@ -189,21 +189,21 @@ impl State {
         // An object's own record takes precedence over an acceptance, so those in the scope are removed.
         let below = format!("{}/", scope.resource());
         let records =
-            self.gateway.bases.of(run).into_iter().flat_map(|bases| bases.iter()).map(|(key, _)| key);
+            self.gateway.bases().of(run).into_iter().flat_map(|bases| bases.iter()).map(|(key, _)| key);
         let is_covered = |key: &&BasisKey| {
             (matches!(key, BasisKey::Object(..)) && key.path() == scope.resource())
                 || (scope.is_subtree() && key.path().starts_with(&below))
         };
         for key in records.filter(is_covered).cloned().collect::<Vec<_>>() {
-            self.gateway.bases.remove(owner, &key);
+            self.gateway.bases_mut().remove(owner, &key);
         }
 
         let basis = Basis::at(
             self.sample_version(owner.0),
             StoredState::Unknown,
-            self.gateway.bases.next_serial(run),
+            self.gateway.bases_mut().next_serial(run),
         );
-        self.gateway.bases.put(
+        self.gateway.bases_mut().put(
             owner,
             BasisKey::Accepted(scope.as_str().into()),
             Basis { is_informed: true, ..basis },

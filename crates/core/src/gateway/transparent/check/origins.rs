@@ -4,31 +4,16 @@ use crate::{
     level,
     state::{
         State,
-        digest::Digest,
-        gateway::{bases::Basis, object_state::StoredState, transparent_writes::Origin},
+        gateway::{bases::Basis, object_state::StoredState},
     },
 };
 use ringfence_protocol::{
-    OperationState, ResourceId, RunId, Tenant,
+    OperationState, ResourceId, Tenant,
     api::Operation,
     gateway::{CheckRules, Extent, InspectedObject, ObjectState, ReadKind, WriteKind, WrittenObjects},
 };
 
-/// Further objects are treated like those of others.
-const MAX_OBJECTS_PER_RUN: usize = 10_000;
-
 impl State {
-    fn origin(&self, run: RunId, object: &ResourceId) -> Option<&Origin> {
-        self.gateway.origins.get(&run)?.get(&Digest::of(object))
-    }
-
-    fn update_origin(&mut self, run: RunId, object: &ResourceId, change: impl FnOnce(&mut Origin)) {
-        let (all, key) = (self.gateway.origins.get_or_default(&run), Digest::of(object));
-        if all.len() < MAX_OBJECTS_PER_RUN || all.contains_key(&key) {
-            change(all.get_or_default(&key));
-        }
-    }
-
     /// Whether a budget could count the deletion of an object.
     fn has_deletion_budget(&self, tenant: &Tenant, object: &ResourceId) -> bool {
         let rules = self.policies(tenant).into_iter().flat_map(|policies| &policies.rules);
@@ -60,7 +45,7 @@ impl State {
         let creates =
             rules.kind == WriteKind::Create || found.is_some_and(|it| it.state == ObjectState::Missing);
         if creates && self.has_deletion_budget(&operation.tenant, object) {
-            self.update_origin(step.run, object, |origin| origin.creating = Some(operation.id));
+            self.gateway.update_origin(step.run, object, |origin| origin.creating = Some(operation.id));
         }
     }
 
@@ -73,29 +58,29 @@ impl State {
         written: &WrittenObjects,
         adds_member: bool,
     ) {
-        let version = self.gateway.changes.sample();
+        let version = self.gateway.changes_mut().sample();
         for object in objects_of(rules, operation.resources()) {
-            let Some(origin) = self.origin(run, object) else { continue };
+            let Some(origin) = self.gateway.origin(run, object) else { continue };
             if rules.kind == WriteKind::Delete {
-                self.gateway.origins.get_or_default(&run).remove(&Digest::of(object));
+                self.gateway.remove_origin(run, object);
             } else if origin.creating == Some(operation.id) && operation.state == OperationState::Succeeded {
-                self.update_origin(run, object, |origin| origin.created = Some(version));
+                self.gateway.update_origin(run, object, |origin| origin.created = Some(version));
             }
         }
 
         for probe in &written.probes {
             if adds_member && self.has_deletion_budget(tenant, &probe.resource) {
-                self.update_origin(run, &probe.resource, |origin| origin.created = Some(version));
+                self.gateway.update_origin(run, &probe.resource, |origin| origin.created = Some(version));
             } else if let (ReadKind::Unchecked, ObjectState::Version(content)) = (&probe.kind, &probe.state) {
                 let copy = Some((version, *content, operation.resource.clone()));
-                self.update_origin(run, &probe.resource, |origin| origin.copy = copy);
-                self.update_origin(run, &operation.resource, |origin| origin.is_copy = true);
+                self.gateway.update_origin(run, &probe.resource, |origin| origin.copy = copy);
+                self.gateway.update_origin(run, &operation.resource, |origin| origin.is_copy = true);
             }
         }
     }
 
     fn is_untouched_by_others(&self, owner: Owner<'_>, object: &ResourceId, version: u64) -> bool {
-        !self.gateway.change_logs.get(owner.0).is_some_and(|log| log.has_gap(owner.1, version))
+        !self.gateway.change_log(owner.0).is_some_and(|log| log.has_gap(owner.1, version))
             && self
                 .changes_since(owner, object, Extent::Nested, version)
                 .iter()
@@ -104,7 +89,7 @@ impl State {
 
     /// Whether the run has created an object, and no other has written it or anything in it since.
     pub(crate) fn is_own_creation(&self, owner: Owner<'_>, object: &ResourceId) -> bool {
-        let created = self.origin(owner.1, object).and_then(|origin| origin.created);
+        let created = self.gateway.origin(owner.1, object).and_then(|origin| origin.created);
         created.is_some_and(|version| self.is_untouched_by_others(owner, object, version))
     }
 
@@ -117,9 +102,9 @@ impl State {
         found: &InspectedObject,
     ) -> Option<&ResourceId> {
         let object = objects.get(usize::from(found.position)).filter(|_| rules.kind == WriteKind::Delete)?;
-        let (version, content, copy) = self.origin(owner.1, object)?.copy.as_ref()?;
+        let (version, content, copy) = self.gateway.origin(owner.1, object)?.copy.as_ref()?;
         let is_intact = found.state == ObjectState::Version(*content)
-            && self.origin(owner.1, copy)?.is_copy
+            && self.gateway.origin(owner.1, copy)?.is_copy
             && !objects.contains(&copy)
             && self.recorded_state(owner, copy) == Some(StoredState::Version(*content))
             && self.is_untouched_by_others(owner, object, *version);
@@ -128,8 +113,7 @@ impl State {
 
     /// Follows a write that starts now. If it completes the move of an unseen change, the copy must be read before it is replaced.
     pub(in crate::gateway::transparent) fn track_copies(&mut self, step: &Step<'_>, operation: &Operation) {
-        let Some(rules) = step.write.check.as_ref().filter(|_| self.gateway.origins.contains_key(&step.run))
-        else {
+        let Some(rules) = step.write.check.as_ref().filter(|_| self.gateway.has_origins(step.run)) else {
             return;
         };
         let (owner, objects) = ((&operation.tenant, step.run), objects_of(rules, operation.resources()));
@@ -147,7 +131,7 @@ impl State {
                 for basis in
                     self.bases_of(step.run, &copy, rules).into_iter().filter(|basis| basis.is_written)
                 {
-                    self.gateway.bases.put_object(
+                    self.gateway.bases_mut().put_object(
                         owner,
                         &copy,
                         Basis { state: StoredState::Version(!content), ..basis },
@@ -157,8 +141,8 @@ impl State {
         }
 
         for object in objects {
-            if self.origin(step.run, object).is_some_and(|origin| origin.is_copy) {
-                self.update_origin(step.run, object, |origin| origin.is_copy = false);
+            if self.gateway.origin(step.run, object).is_some_and(|origin| origin.is_copy) {
+                self.gateway.update_origin(step.run, object, |origin| origin.is_copy = false);
             }
         }
     }

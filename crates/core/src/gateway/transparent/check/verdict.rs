@@ -173,11 +173,8 @@ impl State {
             change.run_name = self.lessor.run(made.run).map(|run| run.name.clone());
 
             // If the other run wrote a parent or a child instead of the object, the description names that.
-            let written = self
-                .operations
-                .tables
-                .operation(made.operation)
-                .filter(|it| it.resources().all(|own| own != resource));
+            let written =
+                self.operations.get(made.operation).filter(|it| it.resources().all(|own| own != resource));
             let is_related =
                 |own: &&ResourceId| is_at_or_above(own, resource) || is_at_or_above(resource, own);
             change.written = written.and_then(|operation| operation.resources().find(is_related)).cloned();
@@ -206,12 +203,12 @@ impl State {
             let commit = Basis {
                 is_rejected: true,
                 ..Basis::at(
-                    self.gateway.changes.sample(),
+                    self.gateway.changes_mut().sample(),
                     (&found.state).into(),
-                    self.gateway.bases.next_serial(run),
+                    self.gateway.bases_mut().next_serial(run),
                 )
             };
-            self.gateway.bases.put_object(write.owner, write.object(finding.position), commit);
+            self.gateway.bases_mut().put_object(write.owner, write.object(finding.position), commit);
         }
 
         let live =
@@ -223,6 +220,6 @@ impl State {
             None => return,
         };
         let rejected = Basis { is_rejected: true, follows_conflict: true, ..basis };
-        self.gateway.bases.put_object(write.owner, resource, rejected);
+        self.gateway.bases_mut().put_object(write.owner, resource, rejected);
     }
 }

@@ -1,0 +1,56 @@
+//! The entries of histories that follow the state of an operation.
+use super::Jobs;
+use crate::stored::digest::Digest;
+use ringfence_protocol::{OperationId, RunId, api::HistoryOutcome};
+use serde::{Deserialize, Serialize};
+
+/// The state of an operation, as an entry of a history records it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FollowedOutcome {
+    pub(crate) outcome: HistoryOutcome,
+    pub(crate) status: Option<u16>,
+    /// Whether the operation has ended, and another may take its place if it had no effect.
+    pub(crate) is_replaceable: bool,
+}
+
+impl Jobs {
+    /// Returns the job and the number of each entry that follows an unfinished operation.
+    pub(crate) fn followers(&self, operation: OperationId) -> Option<&[(Digest, u64)]> {
+        self.records.followers.get(&operation).map(|followers| &followers[..])
+    }
+
+    /// Makes an entry of an assignment's history follow an operation.
+    pub(crate) fn follow(&mut self, operation: OperationId, assignment: RunId, number: u64) {
+        if let Some(job) = self.job_of_run(assignment) {
+            self.records.followers.get_or_default(&operation).push((job, number));
+        }
+    }
+
+    pub(crate) fn remove_followers(&mut self, operation: OperationId) {
+        self.records.followers.remove(&operation);
+    }
+
+    /// Returns the outcome of an operation that has changed since a job that follows it was archived.
+    pub(crate) fn late_outcome(&self, operation: OperationId) -> Option<FollowedOutcome> {
+        self.index.late_outcomes.get(&operation).copied()
+    }
+
+    /// Keeps an outcome for an archived job, whose entry gets it when the job is loaded.
+    pub(crate) fn insert_late_outcome(
+        &mut self,
+        operation: OperationId,
+        outcome: FollowedOutcome,
+        now_ms: u64,
+    ) {
+        if self.index.has_archived && self.index.late_outcomes.insert(operation, outcome).is_none() {
+            self.index.late_by_age.insert((now_ms, operation));
+        }
+    }
+
+    /// Replaces an outcome that is kept for an archived job, if there is one.
+    pub(crate) fn update_late_outcome(&mut self, operation: OperationId, outcome: FollowedOutcome) {
+        if let Some(late) = self.index.late_outcomes.get_mut(&operation) {
+            *late = outcome;
+        }
+    }
+}
