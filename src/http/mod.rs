@@ -24,6 +24,7 @@ mod app;
 mod connection;
 mod console;
 mod extract;
+mod grant_input;
 mod handlers;
 mod middleware;
 mod response;

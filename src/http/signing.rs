@@ -6,51 +6,19 @@
 use super::{
     app::{App, ClusterIncarnation},
     extract::call::Call,
+    grant_input::GrantInput,
     middleware::RequestMetadata,
     response::ApiError,
-    write_grant::WriteGrant,
 };
 use crate::{ids, stages::Stage};
-use ringfence_core::{Now, PolicyEvaluator, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
+use ringfence_core::outcome::GrantedLease;
 use ringfence_protocol::{
-    Action, LeaseId, MAX_PORTABLE_GRANT_BYTES, Timestamp,
+    MAX_PORTABLE_GRANT_BYTES, Timestamp,
     api::{Lease, Run},
     claims::{GRANT_TYPE, GrantClaims, GrantPayload, GrantScope, RUN_TYPE, RunClaims},
 };
 use serde::Serialize;
 use std::sync::Arc;
-
-/// A lease and, for each write set entry, the actions that require approval. The list is empty if none do.
-#[derive(Debug)]
-pub(crate) struct GrantInput {
-    pub(crate) granted: GrantedLease,
-    pub(crate) wanted: Vec<Vec<Action>>,
-    /// Set for the grant of one gateway write.
-    pub(crate) of_write: Option<WriteGrant>,
-}
-
-impl GrantInput {
-    /// Returns the lease as a response shows it. Only its grant has a job's private scope.
-    pub(crate) fn into_lease(self) -> Lease {
-        let mut lease = self.granted.lease;
-        lease.write_set.truncate(ringfence_core::requested_entries(&lease.write_set).len());
-        lease
-    }
-
-    /// Makes this the grant of one gateway write.
-    pub(crate) fn for_write(mut self, of_write: Option<WriteGrant>) -> Self {
-        if let Some(policies) = of_write.as_ref().and_then(WriteGrant::policies) {
-            self.wanted = PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
-        }
-        Self { of_write, ..self }
-    }
-
-    /// Reads a lease and its approval requirements from the state.
-    pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
-        let granted = state.granted(lease, now)?;
-        Some(Self { wanted: state.required_approvals(&granted), granted, of_write: None })
-    }
-}
 
 const GRANT_WARNING: &str = "the grant exceeds the 8 KiB header limit of common proxies; send `Prefer: compact-grant`, \
     lease fewer scopes, or raise the limit (nginx: large_client_header_buffers)";
@@ -76,22 +44,32 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
 }
 
 /// Signs the grant for a lease.
-pub(crate) fn sign_grant(
-    Issuer { app, cluster, entry, compact }: &Issuer,
-    GrantInput { granted, wanted, of_write }: &GrantInput,
-) -> Result<String, ApiError> {
-    let received = entry.received;
+pub(crate) fn sign_grant(issuer: &Issuer, input: &GrantInput) -> Result<String, ApiError> {
+    let mut claims = GrantPayload::from(lease_claims(issuer, &input.granted)?);
+    input.add_policy(&issuer.app, &mut claims);
+
+    let token = sign(&issuer.app, GRANT_TYPE, &input.final_claims(&claims))?;
+    if token.len() <= MAX_PORTABLE_GRANT_BYTES {
+        return Ok(token);
+    }
+    shorten(issuer, input, claims, token)
+}
+
+/// Returns the claims that tell a guard who holds which scopes, under which fence.
+fn lease_claims(issuer: &Issuer, granted: &GrantedLease) -> Result<GrantClaims, ApiError> {
     let GrantedLease { lease, tenant, principal, authority } = granted;
     let fence = lease.fence.ok_or_else(|| ApiError::internal("signing", "a queued lease has no grant"))?;
-    let scopes = lease.write_set.iter().enumerate().map(|(at, entry)| GrantScope {
+    let scopes = lease.write_set.iter().map(|entry| GrantScope {
         s: entry.scope.clone(),
         m: entry.mode,
         a: entry.actions.clone(),
-        apr: wanted.get(at).cloned().unwrap_or_default(),
+        apr: Vec::new(),
     });
-    let claims = GrantClaims {
-        iss: cluster.cluster,
-        inc: cluster.incarnation,
+
+    let received = issuer.entry.received;
+    Ok(GrantClaims {
+        iss: issuer.cluster.cluster,
+        inc: issuer.cluster.incarnation,
         tenant: tenant.clone(),
         sub: lease.run,
         principal: principal.clone(),
@@ -102,42 +80,30 @@ pub(crate) fn sign_grant(
         iat: seconds(received),
         exp: seconds(received.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
         jti: ids::hex_id(""),
-    };
-    let mut claims = GrantPayload::from(claims);
-    claims.denials = !wanted.is_empty();
-    let own = of_write.as_ref().and_then(WriteGrant::policies);
-    let rules = app.consensus.read(|state, _| {
-        let policies = own.or_else(|| state.policies(tenant))?;
-        Some((grant_rules(policies, &lease.write_set), state.deletion_rules(policies, &lease.write_set)))
-    });
-    (claims.rules, claims.deletions) = rules.unwrap_or_default();
-    let sign_claims = |claims: &GrantPayload, compacts: bool| {
-        if of_write.is_none() && !compacts {
-            return sign(app, GRANT_TYPE, claims);
-        }
-        let mut claims = claims.clone();
-        of_write.iter().for_each(|changes| changes.apply(&mut claims));
-        if compacts {
-            claims.compact();
-        }
-        sign(app, GRANT_TYPE, &claims)
-    };
+    })
+}
 
-    let mut token = sign_claims(&claims, false)?;
-    // A long policy must not make every grant of its tenant too large for a proxy.
-    if token.len() > MAX_PORTABLE_GRANT_BYTES && !claims.rules.is_empty() {
-        let leased = app.consensus.read(|state, _| {
-            let policies = own.or_else(|| state.policies(tenant));
-            policies.map(|it| leased_grant_rules(it, &lease.write_set)).unwrap_or_default()
-        });
+/// Tries to bring a grant within the header limit of common proxies, and warns the client if that fails.
+fn shorten(
+    Issuer { app, entry, compact, .. }: &Issuer,
+    input: &GrantInput,
+    mut claims: GrantPayload,
+    mut token: String,
+) -> Result<String, ApiError> {
+    // A long policy must not make every grant of its tenant too large.
+    if !claims.rules.is_empty() {
+        let leased = input.leased_rules(app);
         if leased != claims.rules {
             entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
             claims.rules = leased;
-            token = sign_claims(&claims, false)?;
+            token = sign(app, GRANT_TYPE, &input.final_claims(&claims))?;
         }
     }
+
     if token.len() > MAX_PORTABLE_GRANT_BYTES && *compact {
-        token = std::cmp::min_by_key(token, sign_claims(&claims, true)?, String::len);
+        let mut claims = input.final_claims(&claims).into_owned();
+        claims.compact();
+        token = std::cmp::min_by_key(token, sign(app, GRANT_TYPE, &claims)?, String::len);
     }
     if token.len() > MAX_PORTABLE_GRANT_BYTES {
         entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(GRANT_WARNING));

@@ -8,8 +8,9 @@ use crate::{
             call::Call,
             path,
         },
+        grant_input::GrantInput,
         response::{ApiError, ApiResponse, large::EncodedResponse},
-        signing::{self, GrantInput},
+        signing,
     },
     raft::Unavailable,
 };

@@ -6,9 +6,10 @@ use crate::{
     clock,
     http::{
         extract::call::Call,
+        grant_input::GrantInput,
         middleware::tenant_limit::TenantPermit,
         response::{ApiError, ApiResponse},
-        signing::{self, GrantInput},
+        signing,
     },
     raft::{GrantReport, OpenWait, Polling, Unavailable, WaitOutcome, WaiterHandle},
 };
