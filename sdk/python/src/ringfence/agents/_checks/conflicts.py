@@ -82,6 +82,7 @@ class Conflicts:
 
     def lacks_read(self, record: Record, seen: Positions) -> bool:
         """Return whether repeating a call would ask the approver again, only to meet the same conflict."""
+        # The guard finds a conflict on another row, as in a cascade, only after the approval.
         if not record.failure.to_read:
             return False
         origin, *resources = record.failure.to_read
