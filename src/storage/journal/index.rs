@@ -2,6 +2,7 @@
 //!
 //! The index holds only record positions. If it is missing, corrupt or belongs to another segment, it is
 //! rebuilt from the segment.
+//! An embedded database such as sled would compete with Raft for CPU time, so each segment has an immutable file.
 //!
 //! The file is a hash table, so a lookup reads only a few KiB. The header and each bucket have their own
 //! checksums.
