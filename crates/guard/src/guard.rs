@@ -110,6 +110,8 @@ impl Guard {
     /// Enables receipts, signed with the service's key and stored in the same transaction as each decision.
     ///
     /// The service must deliver them from the [`RECEIPTS`] topic of the [`outbox`](crate::effects::outbox).
+    /// Convert each with [`receipt_for_cluster`](crate::receipt_for_cluster), send it with `Client::add_receipt`, then
+    /// call [`Guard::sent`].
     #[must_use]
     pub fn with_receipts(mut self, signer: Signer25519) -> Self {
         self.receipts = Some(Arc::new(signer));

@@ -168,6 +168,9 @@
 //! }
 //! ```
 //!
+//! Events are not signed, so follow only the guard's own cluster and tenant, and monitor `Follow::state`. After a
+//! database restore, start without a revision. On sled, call `SledStore::mark_reseeded` after the stream's snapshot.
+//!
 //! With a database, check the version in the write statement itself: see [`sqlite`](crate::store). The `http`
 //! module (feature `axum`) provides a tower layer and extractors that parse the headers and return error
 //! responses.
