@@ -45,6 +45,9 @@ impl Guard {
     /// Returns a topic's pending messages for this cluster and tenant, oldest first. Acknowledge delivery
     /// with [`Guard::sent`].
     ///
+    /// Use one process, because two would each send every message. A crash between delivery and removal delivers a
+    /// message twice, so each has a stable key by which the receiver can recognize it.
+    ///
     /// # Errors
     /// Returns [`GuardError`] if the store fails.
     pub async fn outbox<S: Transaction>(
