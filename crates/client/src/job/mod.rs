@@ -503,6 +503,7 @@ impl StrictJob {
         self.has_label("history_version")
     }
 
+    /// Returns whether the run has a label, by which the cluster announces that it accepts the fields of a feature.
     fn has_label(&self, name: &str) -> bool {
         self.taken.run().labels.keys().any(|label| label.as_str() == name)
     }

@@ -18,6 +18,10 @@ pub(super) fn can_be_draft(result: &str) -> bool {
 }
 
 /// Returns as many of a result's positions as fit. A result without any counts as stale.
+///
+/// The cluster does not parse this JSON text, but the other SDKs do. `reads` maps each origin to a header. TypeScript
+/// also lists in `steps` the rejected steps for which its direct reads count. In Python, `retries` maps the method and
+/// URL of a rejected write to the direct reads that count only for it.
 pub(super) fn stored(reads: &StepReads) -> Option<String> {
     let texts = reads.save().map(|saved| serde_json::json!({ "reads": saved }).to_string());
     texts.into_iter().find(|text| text.len() <= MAX_BYTES)
