@@ -6,11 +6,16 @@ use ringfence_protocol::Problem;
 
 declare_facts! {
     routes {
+        // This and the next: the request is part of a Git LFS transfer, or lists locks.
         LfsDownload = "lfs_download",
         LfsUpload = "lfs_upload",
+        // The push has no refs.
         Probe = "probe",
+        // Each ref of a push.
         Ref = "ref",
+        // The client asked for the result of each ref.
         Report = "report",
+        // The repository's path.
         Repository = "repository",
     }
     internal {

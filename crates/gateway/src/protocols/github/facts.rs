@@ -7,23 +7,41 @@ use ringfence_protocol::Problem;
 
 declare_facts! {
     routes {
+        // The path is `/`, `/user`, `/meta` or `/rate_limit`.
         Account = "account",
+        // Each mutation is a known one that creates an object.
         CreateMutation = "create_mutation",
+        // The POST acts on an existing object, so it is not a parallel create.
         Verb = "verb",
+        // The request is a merge.
         Merge = "merge",
+        // The name of each mutation.
         Mutation = "mutation",
+        // The resource ID without the upstream's name.
         Object = "object",
+        // The mutations only create objects.
         ObjectCreate = "object_create",
+        // The mutations change recognized objects.
         ObjectEdit = "object_edit",
+        // The query reads recognized objects.
         ObjectQuery = "object_query",
+        // The mutations only set a state of recognized objects.
         ObjectSetting = "object_setting",
+        // The GraphQL document has no mutation.
         Query = "query",
+        // The POST only renders text.
         Rendering = "rendering",
+        // `OWNER/REPOSITORY`.
         Repository = "repository",
+        // The REST POST only sets a state.
         Setting = "setting",
+        // The mutations only set a state.
         SettingMutation = "setting_mutation",
+        // The path is that of a repository's own record.
         Shared = "shared",
+        // The query reads only the schema, the user or a repository's own record.
         SharedQuery = "shared_query",
+        // The request is for a file.
         Versioned = "versioned",
     }
     internal {

@@ -7,11 +7,17 @@ use serde_json::json;
 
 declare_facts! {
     routes {
+        // The API server will not store the change.
         DryRun = "dry_run",
+        // The body is not a JSON Patch, so a second copy changes nothing more.
         Merge = "merge",
+        // The resource ID without the upstream's name.
         Object = "object",
+        // The request is for discovery, or is a review of the caller's own permissions.
         Shared = "shared",
+        // The path names a subresource.
         Subresource = "subresource",
+        // The server will generate the new object's name.
         Unnamed = "unnamed",
     }
     internal {

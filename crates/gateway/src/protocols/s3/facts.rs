@@ -5,9 +5,13 @@ use ringfence_protocol::Problem;
 
 declare_facts! {
     routes {
+        // Each key of a batch delete.
         DeletedKey = "deleted_key",
+        // The `prefix` of a listing, up to its last slash.
         Folder = "folder",
+        // The request has both an upload ID and a part number.
         Part = "part",
+        // The request has an upload ID.
         Upload = "upload",
     }
 }

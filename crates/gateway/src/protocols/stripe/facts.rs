@@ -6,10 +6,15 @@ use ringfence_protocol::Problem;
 
 declare_facts! {
     routes {
+        // The connected account.
         Account = "account",
+        // The path names a collection.
         Collection = "collection",
+        // The resource ID without the upstream's name.
         Object = "object",
+        // The path is one of those for refunds.
         Refund = "refund",
+        // The path names an action on an object.
         Verb = "verb",
     }
 }
