@@ -16,7 +16,7 @@ from .workload import Json
 PAUSE_S = 0.02
 RETRYABLE = ("busy", "no_leader", "overloaded", "operation_in_progress")
 # 0.1.1 spells these numbers differently in a business key, so it rejects the retry of a write that a later
-# release claimed. docs/operating/upgrade.md describes this limit.
+# release claimed.
 RESPELLED = ("-decimal", "-exponent", "-long")
 
 

@@ -1,7 +1,7 @@
 //! Leases at scale: all are held while their run sends heartbeats, expire when it stops, and survive a
 //! restart.
 //!
-//! The default count is small; see `docs/internals/performance.md` for large runs. No assertion depends on
+//! The default count is small; see `bench/README.md` for large runs. No assertion depends on
 //! machine load.
 use crate::harness::{
     cluster::{Cluster, acquire, exclusive},

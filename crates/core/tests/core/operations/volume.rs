@@ -1,4 +1,4 @@
-//! Operation lookups at scale. The default count is small; see `docs/internals/performance.md` for large
+//! Operation lookups at scale. The default count is small; see `bench/README.md` for large
 //! runs.
 use super::{Stage, operation, operation_spec};
 use crate::{histories::fingerprint, world::key};

@@ -150,6 +150,7 @@ export class Execution {
     // Memory comes first, because an event leaves it only after the database has it.
     const refusal = failed ?? this.services.pending.refusalOf(this.attempt);
     if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
+    // The handler runs in a savepoint, so that a failed write still records its fence.
     const verdict = await enterEitherForm(
       this.attempt,
       () => this.#record.enter(["SAVEPOINT ringfence_write"]),
