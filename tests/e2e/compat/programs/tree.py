@@ -17,6 +17,8 @@ CURRENT = (
     "crates/guard/schema",
     "crates/guard/sql",
     "docs/reference/errors.md",
+    # Tests look up the commits of earlier releases here.
+    "tests/fixtures/releases",
     # Installed by scripts/setup.
     "sdk/typescript/node_modules",
     "tests/e2e/guard/prisma/stack/node_modules",
