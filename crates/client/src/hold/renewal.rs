@@ -167,6 +167,11 @@ impl Batch {
         for (view, _) in &self.members {
             match &lost {
                 Some(lost) => view.end(lost.clone()),
+                // A lease that reaches its limit leaves no time for an attempt, which says nothing about the cluster.
+                None if matches!(error, Error::Unreachable { tries: 0, .. }) => {
+                    tracing::debug!(lease = %view.id(), "no time is left to renew the lease");
+                    view.unreachable();
+                }
                 None => {
                     tracing::warn!(lease = %view.id(), %error, "lease renewal failed; retrying until the deadline");
                     view.unreachable();
