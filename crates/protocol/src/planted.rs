@@ -18,6 +18,7 @@ pub const LEVELS_AHEAD: &str = "RINGFENCE_LEVELS_AHEAD";
 static INJECTED: AtomicU8 = AtomicU8::new(0);
 
 /// An injectable bug that violates one guarantee.
+// A new variant would break a caller's `match`, so further bugs go in `OTHER_BUGS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Bug {
@@ -41,13 +42,11 @@ pub enum Bug {
     MarksOutsideTransaction,
     /// A running operation can be started again.
     SecondExecutor,
-    /// The first member of a pool is chosen although it is held.
-    PoolMemberTwice,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 10] = [
         Self::AckBeforeFsync,
         Self::FenceFromRows,
         Self::ExpiryByWallClock,
@@ -58,7 +57,6 @@ impl Bug {
         Self::GuardChecksWrittenScopeOnly,
         Self::MarksOutsideTransaction,
         Self::SecondExecutor,
-        Self::PoolMemberTwice,
     ];
 
     /// Returns the value of [`VARIABLE`] that selects this bug.
@@ -75,7 +73,6 @@ impl Bug {
             Self::GuardChecksWrittenScopeOnly => "guard-checks-written-scope-only",
             Self::MarksOutsideTransaction => "marks-outside-transaction",
             Self::SecondExecutor => "second-executor",
-            Self::PoolMemberTwice => "pool-member-twice",
         }
     }
 }
@@ -171,6 +168,39 @@ pub fn has_job_bug() -> bool {
     cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == JOB_BUG_ID
 }
 
+/// The value of [`VARIABLE`] with which the first member of a pool is chosen although it is held.
+#[doc(hidden)]
+pub const POOL_BUG: &str = "pool-member-twice";
+const POOL_BUG_ID: u8 = 65;
+
+/// Returns whether [`POOL_BUG`] is injected in this process.
+#[doc(hidden)]
+#[must_use]
+pub fn has_pool_bug() -> bool {
+    cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == POOL_BUG_ID
+}
+
+/// The bugs that [`VARIABLE`] can select besides those of [`Bug`], with their IDs.
+const OTHER_BUGS: [(&str, u8); 2] = [(JOB_BUG, JOB_BUG_ID), (POOL_BUG, POOL_BUG_ID)];
+
+fn selectable_bugs() -> impl Iterator<Item = (&'static str, u8)> {
+    Bug::ALL.into_iter().map(|bug| (bug.name(), bug as u8)).chain(OTHER_BUGS)
+}
+
+/// Returns every valid value of [`VARIABLE`].
+#[doc(hidden)]
+pub fn names() -> impl Iterator<Item = &'static str> {
+    selectable_bugs().map(|(name, _)| name)
+}
+
+/// Returns the value of [`VARIABLE`] for the bug that is injected in this process.
+#[doc(hidden)]
+#[must_use]
+pub fn injected_name() -> Option<&'static str> {
+    let injected = INJECTED.load(Ordering::Relaxed);
+    selectable_bugs().find(|(_, id)| *id == injected).map(|(name, _)| name)
+}
+
 /// Error for an unknown bug name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownBug(pub String);
@@ -178,7 +208,7 @@ pub struct UnknownBug(pub String);
 impl fmt::Display for UnknownBug {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{VARIABLE} is `{}`; expected one of:", self.0)?;
-        Bug::ALL.iter().try_for_each(|bug| write!(f, " {}", bug.name()))
+        names().try_for_each(|name| write!(f, " {name}"))
     }
 }
 
@@ -198,8 +228,8 @@ pub fn plant(bug: Bug) {
 pub fn plant_from_environment() -> Result<Option<Bug>, UnknownBug> {
     extern crate std;
     let Some(name) = std::env::var_os(VARIABLE) else { return Ok(None) };
-    if name == JOB_BUG {
-        INJECTED.store(JOB_BUG_ID, Ordering::Relaxed);
+    if let Some((_, id)) = OTHER_BUGS.into_iter().find(|(other, _)| name == *other) {
+        INJECTED.store(id, Ordering::Relaxed);
         return Ok(None);
     }
 

@@ -118,9 +118,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
 #[cfg(feature = "planted")]
 fn inject_bug() -> Result<(), Failure> {
     use ringfence_protocol::planted;
-    let planted = planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
-    if let Some(bug) = planted.map(planted::Bug::name).or(planted::has_job_bug().then_some(planted::JOB_BUG))
-    {
+    planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
+    if let Some(bug) = planted::injected_name() {
         tracing::warn!(bug, "injected bug enabled; this node deliberately violates a guarantee");
     }
     Ok(())
