@@ -8,6 +8,9 @@ use ringfence_protocol::planted;
 /// The highest level that this build implements.
 const MAX_SUPPORTED: u32 = QUEUE;
 
+/// The lowest level at which a node serves requests. Below it, a node replays its log and takes part in Raft.
+pub const MIN_SERVED: u32 = QUEUE;
+
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
 pub fn supported() -> u32 {

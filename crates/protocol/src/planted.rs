@@ -18,7 +18,6 @@ pub const LEVELS_AHEAD: &str = "RINGFENCE_LEVELS_AHEAD";
 static INJECTED: AtomicU8 = AtomicU8::new(0);
 
 /// An injectable bug that violates one guarantee.
-// A new variant would break a caller's `match`, so further bugs go in `OTHER_BUGS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Bug {
@@ -42,11 +41,15 @@ pub enum Bug {
     MarksOutsideTransaction,
     /// A running operation can be started again.
     SecondExecutor,
+    /// Each attempt at a job starts with an empty history.
+    TakeoverForgetsHistory,
+    /// The first member of a pool is chosen although it is held.
+    PoolMemberTwice,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::AckBeforeFsync,
         Self::FenceFromRows,
         Self::ExpiryByWallClock,
@@ -57,6 +60,8 @@ impl Bug {
         Self::GuardChecksWrittenScopeOnly,
         Self::MarksOutsideTransaction,
         Self::SecondExecutor,
+        Self::TakeoverForgetsHistory,
+        Self::PoolMemberTwice,
     ];
 
     /// Returns the value of [`VARIABLE`] that selects this bug.
@@ -73,6 +78,8 @@ impl Bug {
             Self::GuardChecksWrittenScopeOnly => "guard-checks-written-scope-only",
             Self::MarksOutsideTransaction => "marks-outside-transaction",
             Self::SecondExecutor => "second-executor",
+            Self::TakeoverForgetsHistory => "takeover-forgets-history",
+            Self::PoolMemberTwice => "pool-member-twice",
         }
     }
 }
@@ -156,49 +163,20 @@ pub fn has_small_archive_cache() -> bool {
     *IS_SMALL.get_or_init(|| std::env::var_os("RINGFENCE_SMALL_ARCHIVE_CACHE").is_some())
 }
 
-/// The value of [`VARIABLE`] with which each attempt at a strict job starts with an empty history.
 #[doc(hidden)]
-pub const JOB_BUG: &str = "takeover-forgets-history";
-const JOB_BUG_ID: u8 = 64;
-
-/// Returns whether [`JOB_BUG`] is injected in this process.
+pub const JOB_BUG: &str = Bug::TakeoverForgetsHistory.name();
 #[doc(hidden)]
-#[must_use]
-pub fn has_job_bug() -> bool {
-    cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == JOB_BUG_ID
-}
+pub const POOL_BUG: &str = Bug::PoolMemberTwice.name();
 
-/// The value of [`VARIABLE`] with which the first member of a pool is chosen although it is held.
-#[doc(hidden)]
-pub const POOL_BUG: &str = "pool-member-twice";
-const POOL_BUG_ID: u8 = 65;
-
-/// Returns whether [`POOL_BUG`] is injected in this process.
-#[doc(hidden)]
-#[must_use]
-pub fn has_pool_bug() -> bool {
-    cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == POOL_BUG_ID
-}
-
-/// The bugs that [`VARIABLE`] can select besides those of [`Bug`], with their IDs.
-const OTHER_BUGS: [(&str, u8); 2] = [(JOB_BUG, JOB_BUG_ID), (POOL_BUG, POOL_BUG_ID)];
-
-fn selectable_bugs() -> impl Iterator<Item = (&'static str, u8)> {
-    Bug::ALL.into_iter().map(|bug| (bug.name(), bug as u8)).chain(OTHER_BUGS)
-}
-
-/// Returns every valid value of [`VARIABLE`].
 #[doc(hidden)]
 pub fn names() -> impl Iterator<Item = &'static str> {
-    selectable_bugs().map(|(name, _)| name)
+    Bug::ALL.into_iter().map(Bug::name)
 }
 
-/// Returns the value of [`VARIABLE`] for the bug that is injected in this process.
 #[doc(hidden)]
 #[must_use]
 pub fn injected_name() -> Option<&'static str> {
-    let injected = INJECTED.load(Ordering::Relaxed);
-    selectable_bugs().find(|(_, id)| *id == injected).map(|(name, _)| name)
+    Bug::ALL.into_iter().find(|bug| has(*bug)).map(Bug::name)
 }
 
 /// Error for an unknown bug name.
@@ -208,7 +186,7 @@ pub struct UnknownBug(pub String);
 impl fmt::Display for UnknownBug {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{VARIABLE} is `{}`; expected one of:", self.0)?;
-        names().try_for_each(|name| write!(f, " {name}"))
+        Bug::ALL.into_iter().try_for_each(|bug| write!(f, " {}", bug.name()))
     }
 }
 
@@ -228,11 +206,6 @@ pub fn plant(bug: Bug) {
 pub fn plant_from_environment() -> Result<Option<Bug>, UnknownBug> {
     extern crate std;
     let Some(name) = std::env::var_os(VARIABLE) else { return Ok(None) };
-    if let Some((_, id)) = OTHER_BUGS.into_iter().find(|(other, _)| name == *other) {
-        INJECTED.store(id, Ordering::Relaxed);
-        return Ok(None);
-    }
-
     let bug = Bug::ALL.into_iter().find(|bug| name == bug.name());
     let bug = bug.ok_or_else(|| UnknownBug(name.to_string_lossy().into_owned()))?;
     plant(bug);

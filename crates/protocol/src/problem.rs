@@ -54,57 +54,60 @@ macro_rules! codes {
     ($( $(#[$doc:meta])* $name:ident = $text:literal, $status:literal, $category:ident, $resolver:ident, $retryable:literal, $title:literal, $advice:literal; )*) => {
         /// A stable, machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
         #[serde(rename_all = "snake_case")]
         #[non_exhaustive]
         pub enum ErrorCode {
             $( $(#[$doc])* #[doc = $title] $name, )*
+            /// A code that this build does not know. Its methods describe an internal error, so read the status and
+            /// the other properties from the [`Problem`].
+            #[serde(other)]
+            Other,
         }
 
         impl ErrorCode {
-            /// All codes.
+            /// All codes that this build returns, which excludes [`Self::Other`].
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             /// Returns the wire representation, which is the last segment of `type`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$name => $text),* }
+                match self { $(Self::$name => $text,)* Self::Other => "other" }
             }
 
             /// Returns the HTTP status.
             #[must_use]
             pub const fn status(self) -> u16 {
-                match self { $(Self::$name => $status),* }
+                match self { $(Self::$name => $status,)* Self::Other => 500 }
             }
 
             /// Returns the error category.
             #[must_use]
             pub const fn category(self) -> Category {
-                match self { $(Self::$name => Category::$category),* }
+                match self { $(Self::$name => Category::$category,)* Self::Other => Category::Internal }
             }
 
             /// Returns the party or action that can resolve the error.
             #[must_use]
             pub const fn resolver(self) -> Resolver {
-                match self { $(Self::$name => Resolver::$resolver),* }
+                match self { $(Self::$name => Resolver::$resolver,)* Self::Other => Resolver::Operator }
             }
 
             /// Returns whether the identical request can be retried without rereading state.
             #[must_use]
             pub const fn retryable(self) -> bool {
-                match self { $(Self::$name => $retryable),* }
+                match self { $(Self::$name => $retryable,)* Self::Other => false }
             }
 
             /// Returns a short title that is the same for every occurrence.
             #[must_use]
             pub const fn title(self) -> &'static str {
-                match self { $(Self::$name => $title),* }
+                match self { $(Self::$name => $title,)* Self::Other => "The error code is unknown to this build" }
             }
 
             /// Returns the recommended next step.
             #[must_use]
             pub const fn advice(self) -> &'static str {
-                match self { $(Self::$name => $advice),* }
+                match self { $(Self::$name => $advice,)* Self::Other => "Follow the advice in `detail`." }
             }
         }
     };
@@ -244,6 +247,22 @@ codes! {
     ForeignAssignment = "foreign_assignment", 403, Forbidden, Caller, false, "The job is not for this worker",
         "Use a token of the same cluster and tenant, whose name the job lists in `workers`.";
 }
+
+// The derived schema would list `other`, which no node returns.
+#[cfg(feature = "openapi")]
+impl utoipa::PartialSchema for ErrorCode {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        use utoipa::openapi::schema::{ObjectBuilder, Type};
+        ObjectBuilder::new()
+            .schema_type(Type::String)
+            .description(Some("A stable, machine-readable error code."))
+            .enum_values(Some(Self::ALL.iter().map(|code| code.as_str())))
+            .into()
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::ToSchema for ErrorCode {}
 
 impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -555,6 +574,35 @@ mod tests {
             assert_eq!(serde_json::to_string(code).unwrap(), alloc::format!("\"{code}\""));
             assert_eq!(code.as_str().parse(), Ok(*code));
         }
+    }
+
+    #[test]
+    fn a_problem_with_an_unknown_code_decodes_with_its_other_members() {
+        let mut sent = Problem::new(ErrorCode::Overloaded, "try again");
+        let mut json = serde_json::to_value(&sent).unwrap();
+        json["error"] = "not_invented_yet".into();
+        sent.error = ErrorCode::Other;
+
+        assert_eq!(serde_json::from_value::<Problem>(json).unwrap(), sent);
+        assert_eq!(serde_json::to_value(&sent).unwrap()["error"], "other");
+        assert_eq!("not_invented_yet".parse::<ErrorCode>(), Err(()));
+        assert!(serde_json::from_str::<ErrorCode>("null").is_err());
+    }
+
+    #[test]
+    fn a_code_is_stored_as_its_position() {
+        for (position, code) in (0_u8..).zip(ErrorCode::ALL) {
+            assert_eq!(postcard::to_allocvec(code).unwrap(), [position]);
+            assert_eq!(postcard::from_bytes(&[position]), Ok(*code));
+        }
+    }
+
+    #[cfg(feature = "openapi")]
+    #[test]
+    fn the_schema_lists_only_the_codes_that_a_node_returns() {
+        let schema = serde_json::to_value(<ErrorCode as utoipa::PartialSchema>::schema()).unwrap();
+        assert_eq!(schema["enum"], serde_json::json!(ErrorCode::ALL));
+        assert!(!ErrorCode::ALL.contains(&ErrorCode::Other));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{
     Principal, Reason, RunId, Tenant,
     api::{AttentionCause, HistoryOutcome, JobAttempt, RunState},
+    planted::{self, Bug},
 };
 
 impl State {
@@ -114,7 +115,7 @@ impl State {
             record.attempts.push(attempt);
         });
         let bases = self.jobs.update_history(id, |history| {
-            if ringfence_protocol::planted::has_job_bug() {
+            if planted::has(Bug::TakeoverForgetsHistory) {
                 *history = History::default();
             }
             history.calls = OrdMap::default();

@@ -8,7 +8,11 @@ use super::{
     blockers::{Blocker, LeaseRequestRef},
     handoff::Rechecks,
 };
-use ringfence_protocol::{RunId, api::WriteSetEntry, planted};
+use ringfence_protocol::{
+    RunId,
+    api::WriteSetEntry,
+    planted::{self, Bug},
+};
 
 /// Whether a request can be granted now.
 pub(crate) enum Availability {
@@ -41,7 +45,8 @@ impl Lessor {
 
     fn free_member<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<&'a WriteSetEntry> {
         self.usable_members(request).find(|member| {
-            planted::has_pool_bug() || self.blockers_of(request.for_member(member)).next().is_none()
+            planted::has(Bug::PoolMemberTwice)
+                || self.blockers_of(request.for_member(member)).next().is_none()
         })
     }
 
