@@ -14,7 +14,7 @@ const headers = { Authorization: "Bearer bot-token", "Content-Type": "applicatio
 
 async function reply(lease: TakenLease, chat: ai.UIMessage[], writer: ai.UIMessageStreamWriter) {
   const shop = guardFetch(lease);
-  const job = new AgentJob(lease, { reads: ["getPrice"], guarded: true, allowUnapplied: true });
+  const job = new AgentJob(lease, { reads: ["getPrice"], guarded: true });
   const tools = job.wrap({
     getPrice: ai.tool({
       inputSchema: z.object({ id: z.number() }),

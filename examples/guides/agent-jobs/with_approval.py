@@ -16,7 +16,7 @@ client, assignment = ringfence.Client(), sys.argv[1]
 
 def attempt() -> list[UnappliedCall]:
     with client.take(assignment) as lease:
-        job = AgentJob(lease, reads=["get_price"], guarded=True, allow_unapplied=True)
+        job = AgentJob(lease, reads=["get_price"], guarded=True)
         result = agent.run_sync("Lower the price of product 1 by 10%.", capabilities=[job.capability])
         try:
             return job.finish(result)

@@ -23,7 +23,7 @@ INTRODUCTION = """\
 | One function | [`once`](#clientonce) | [Run-once functions](../guides/run-once.md) |
 | A service | [`ringfence.guard`](#ringfenceguard), with `protect` | [Guard](../guides/guard-python.md) |
 
-This page lists every public module of the `ringfence` package, including [superseded](superseded.md) calls.
+This page lists every public module of the `ringfence` package.
 The [client guide](../guides/python.md) explains how to connect. The cluster's `/openapi.json` describes
 the fields of its JSON objects; see the [HTTP API](http-api.md)."""
 

@@ -22,7 +22,7 @@ INTRODUCTION = """\
 | One function | [`once`](#clientonce) | [Run-once functions](../guides/run-once.md#typescript) |
 | A service | [`ringfence/guard`](#ringfenceguard), with `protect` | [Guard](../guides/guard-typescript.md) |
 
-This page lists every public module of the `ringfence` package, including [superseded](superseded.md) calls.
+This page lists every public module of the `ringfence` package.
 The [client guide](../guides/typescript.md) explains how to connect. The cluster's `/openapi.json` describes
 the fields of its JSON objects; see the [HTTP API](http-api.md)."""
 

@@ -35,15 +35,6 @@ def test_vectors(cluster):
     assert inexact.json()["error"] == "inexact_number"
 
 
-def test_steps(cluster):
-    step = {**DEPLOY, "command": {"n": 2}, "compensation": {"action": "undo", "command": {"n": 1}}}
-    request = {**DEPLOY, "steps": [{**step, "expected_version": "7"}]}
-    operation = cluster.run().call("POST", "/v1/operations", request)
-    assert operation["fingerprint"] == fingerprint(**DEPLOY, command={"command": None, "steps": [step]})
-    key = f"{operation['id']}.1"
-    assert operation["step_keys"] == [{"key": key, "compensation_key": f"{key}.undo"}]
-
-
 def test_guard_preview(cluster, service):
     resource = "notification-policy/a"
     grant = cluster.run().acquire(resource)["grant"]

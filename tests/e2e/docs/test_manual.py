@@ -10,12 +10,7 @@ from manual import navigation
 from .pages import read
 
 PAGES = sorted(str(page.relative_to(REPOSITORY / "docs")) for page in REPOSITORY.glob("docs/**/*.md"))
-ABOUT_UPGRADES = {
-    "operating/advisories.md",
-    "operating/earlier-releases.md",
-    "operating/upgrade.md",
-    "reference/formats.md",
-}
+ABOUT_UPGRADES = {"operating/advisories.md", "operating/upgrade.md", "reference/formats.md"}
 RELEASES = re.findall(r"(?m)^\d\S+", (REPOSITORY / "tests/fixtures/releases").read_text())
 HISTORY = re.compile(
     rf"(?i)(?<![\d.])(?:{'|'.join(map(re.escape, RELEASES))})(?!\.?\d)|\bfeature\s+levels?\b|\blevel\s+\d+"

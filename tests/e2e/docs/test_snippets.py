@@ -14,7 +14,6 @@ def test_resource_id(binaries, name, expected):
     ("page", "command", "exit_code"),
     [
         ("reference/policies.md", "policy check", 0),
-        ("reference/superseded.md", "op create --key handover-41c7 --file", 0),
         ("guides/planning.md", "plan", 3),
     ],
 )

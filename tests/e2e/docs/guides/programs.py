@@ -7,8 +7,6 @@ from pathlib import Path
 from harness import REPOSITORY
 
 EXAMPLES = REPOSITORY / "examples/guides"
-# The only reference page with whole programs.
-SUPERSEDED = REPOSITORY / "docs/reference/superseded.md"
 SUFFIXES = {"python": (".py",), "ts": (".ts", ".mts", ".cts"), "js": (".js", ".mjs", ".cjs")}
 # Other names that Markdown renderers accept for these languages. They must not hide a program.
 ALIASES = {"py", "python3", "pycon", "typescript", "tsx", "mts", "javascript", "jsx", "mjs", "cjs", "node"}
@@ -48,7 +46,7 @@ def pages() -> list[Path]:
     """Return the guides that have examples, or a Python, TypeScript or JavaScript block."""
     return [
         page
-        for page in [*sorted((REPOSITORY / "docs/guides").rglob("*.md")), SUPERSEDED]
+        for page in sorted((REPOSITORY / "docs/guides").rglob("*.md"))
         if (EXAMPLES / page.stem).is_dir()
         or any(
             (found["language"] or "").lower() in {*SUFFIXES, *ALIASES}
