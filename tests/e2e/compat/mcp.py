@@ -21,7 +21,7 @@ class Mcp:
             env["RINGFENCE_GATEWAY_URL"] = gateway_url
         self._ids = itertools.count(1)
         self._server = subprocess.Popen(
-            [binaries.ringfence, "mcp", "--notebook", notebook],
+            [binaries.ringfence, "mcp", "--intent-store", notebook],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

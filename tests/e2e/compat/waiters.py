@@ -17,6 +17,7 @@ from .workload import HOUR_MS, Json, lease_request
 WAIT_MS = 300_000
 # The waiters that are granted together. `behind` conflicts with no holder, but only with earlier waiters.
 ORDER = [["first"], ["reader-1", "reader-2"], ["job"], ["subtree"], ["behind"], ["continued"]]
+POOL_ORDER = [["first"], ["with-fixed"], ["job"]]
 
 
 class Waiters:
@@ -33,12 +34,15 @@ class Waiters:
         for request in self._record["requests"].values():
             self._keep_asking(request)
 
+    @property
+    def _order(self) -> Any:
+        return self._record.get("order", ORDER)
+
     def close(self) -> None:
         self._closed.set()
 
     def leave(self, tenant: str) -> None:
-        for role in ("admin", "orchestrator"):
-            self._record["tokens"][role] = self._cluster.role(role, tenant=tenant).token
+        self._create_tenant(tenant)
         self._grant_despite_a_new_rule()
         self._resolve_a_cycle_of_break_glass()
 
@@ -53,9 +57,21 @@ class Waiters:
         self._wait_for_lease("behind", "app/queue/b")
         self._wait("continued", "orchestrator", f"/v1/assignments/{paused}/continue", {})
 
+    def leave_pools(self, tenant: str) -> None:
+        """All wait for a pool of two, whose other member stays held."""
+        self._create_tenant(tenant)
+        self._record["order"] = POOL_ORDER
+        pool = lease_request("gpu/0", "gpu/1")["write_set"]
+
+        self._create_run("other").call("POST", "/v1/leases", lease_request(pool=pool))
+        self._hold("holder", "gpu/1")
+        self._wait_for_lease("first", pool=pool, wait_ms=24 * HOUR_MS)
+        self._wait_for_lease("with-fixed", "repo/one", pool=pool)
+        self._wait("job", "orchestrator", "/v1/assignments", self._job("job", "repo/two") | {"pool": pool})
+
     def save(self) -> Json:
         shown = {state: self._list(state) for state in ("held", "waiting")}
-        assert len(shown["waiting"]) == sum(map(len, ORDER)), shown
+        assert len(shown["waiting"]) == sum(map(len, self._order)), shown
         return self._record | {"shown": shown}
 
     def assert_unchanged(self) -> None:
@@ -63,13 +79,13 @@ class Waiters:
             assert_preserved(leases, self._list(state), state)
 
     def has_dropped_a_waiter(self) -> bool:
-        return any(self._lease(name).get("reason") == "expired" for group in ORDER for name in group)
+        return any(self._lease(name).get("reason") == "expired" for group in self._order for name in group)
 
     def resume(self) -> None:
         """End the holders of one group after another."""
-        waiting = [name for group in ORDER for name in group]
+        waiting = [name for group in self._order for name in group]
         holders = [self._lease("holder")]
-        for group in ORDER:
+        for group in self._order:
             for holder in holders:
                 self._api("orchestrator").call(
                     "POST", f"/v1/runs/{holder['run']}/end", {"reason": "canceled"}
@@ -122,15 +138,19 @@ class Waiters:
         write_set = lease_request(scope)["write_set"]
         return {"job": name, "strict": True, "write_set": write_set, "expires_in_ms": HOUR_MS}
 
+    def _create_tenant(self, tenant: str) -> None:
+        for role in ("admin", "orchestrator"):
+            self._record["tokens"][role] = self._cluster.role(role, tenant=tenant).token
+
     def _hold(self, name: str, scope: str) -> None:
         self._record["leases"][name] = self._create_run(name).acquire(scope, ttl_ms=HOUR_MS)["id"]
 
     def _release(self, name: str) -> None:
         self._api(name).call("DELETE", f"/v1/leases/{self._record['leases'][name]}")
 
-    def _wait_for_lease(self, name: str, scope: str, **fields: Any) -> None:
+    def _wait_for_lease(self, name: str, *scopes: str, **fields: Any) -> None:
         self._create_run(name)
-        self._wait(name, name, "/v1/leases", lease_request(scope, **fields))
+        self._wait(name, name, "/v1/leases", lease_request(*scopes, **fields))
 
     def _wait(self, name: str, actor: str, path: str, body: Json) -> None:
         def new_waiters() -> set[str]:
@@ -138,7 +158,7 @@ class Waiters:
             return {lease["id"] for lease in self._list("waiting")} - {*self._record["leases"].values()}
 
         key = str(uuid.uuid4())
-        request = {"actor": actor, "path": path, "body": body | {"wait_ms": WAIT_MS}, "key": key}
+        request = {"actor": actor, "path": path, "body": {"wait_ms": WAIT_MS} | body, "key": key}
         self._record["requests"][name] = request
         self._keep_asking(request)
         [self._record["leases"][name]] = wait_until(f"{name} is in the queue", new_waiters)

@@ -114,6 +114,14 @@ class Workload:
         self._record("approver", f"{path}/resolve", decision)
         return self
 
+    def extend(self) -> "Workload":
+        """Add the keyed request of level 16, and a lease on a member of a pool."""
+        self._record("orchestrator", f"/v1/runs/{self._holder}/extend", {"by_ms": HOUR_MS})
+        pool = lease_request("app/rival", "app/pool/b")["write_set"]
+        lease = self._record("holder", "/v1/leases", lease_request("app/pool/fixed", pool=pool))
+        assert lease["chosen"] == "app/pool/b", lease
+        return self
+
     def api(self, actor: str) -> Api:
         return Api(self._urls, self.tokens[actor])
 

@@ -10,12 +10,12 @@ from harness import Binaries
 from ..clock import WRITTEN_AT_S, backdated
 from . import (
     added,
-    api,
     archived_jobs,
     compressed,
     credentials,
     membership,
     node,
+    open_work,
     peers,
     protected,
     queue,
@@ -34,12 +34,12 @@ GROUPS = {
     "settling": transparent.write_settling,
     "archived-jobs": archived_jobs.write,
     "queue": queue.write,
+    "open-work": open_work.write,
     "protected": protected.write,
     "up": up.write,
     "added": added.write,
     "credentials": credentials.write,
     "settings": settings.write,
-    "api": api.write,
     "rust": rust.write,
 }
 # This group is large, and an earlier release's file covers its formats while they are unchanged.

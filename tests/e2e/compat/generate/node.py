@@ -35,7 +35,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         _write_run_without_positions(cluster, output)
         write_bytes(output / "openapi.json.xz", node.get("/openapi.json").content)
         # The workload runs twice, so that its results are in the snapshot and in the log.
-        in_snapshot = Workload(cluster.operator, "snapshot").run().recover().assign().replace().resolve()
+        in_snapshot = _run_workload(cluster, "snapshot")
         gateways.run("snapshot", in_snapshot)
         _write_audit_export(cluster, in_snapshot.api("auditor"), output / "audit-export.tar.xz")
         # With a second tenant, an export hides the records of the other one.
@@ -52,7 +52,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         member = cluster.add_member()
         cluster.cli("cluster", "remove", member.id)
         member.kill()
-        in_log = Workload(cluster.operator, "default").run().recover().assign().replace().resolve()
+        in_log = _run_workload(cluster, "default")
         _write_client_files(cluster, in_log, output)
         _write_sdk_stores(build, cluster, in_log, output)
         gateways.run("default", in_log)
@@ -76,9 +76,13 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         requests = [r | {"retry": replay(cluster.urls, r)} for each in workloads.values() for r in each.keyed]
         write_json(output / "keyed-requests.json.xz", requests)
         _write_client_frames(node, in_log, output)
-        waiters = stack.enter_context(closing(Waiters(cluster)))
-        waiters.leave("queue")
+        stack.enter_context(closing(Waiters(cluster))).leave("queue")
+        stack.enter_context(closing(Waiters(cluster))).leave_pools("pools")
         cluster.cli("cluster", "backup", output / "cluster.backup")
+
+
+def _run_workload(cluster: Cluster, tenant: str) -> Workload:
+    return Workload(cluster.operator, tenant).run().recover().assign().replace().resolve().extend()
 
 
 def wait_signed(node: Node) -> None:

@@ -15,9 +15,11 @@ def write(build: Build, scratch: Path, output: Path) -> None:
     with ExitStack() as stack:
         cluster = stack.enter_context(closing(Cluster(scratch, build.binaries, 1, CONFIG))).start()
         [node] = cluster.nodes
-        queues = {tenant: stack.enter_context(closing(Waiters(cluster))) for tenant in ("snapshot", "log")}
+        tenants = ("snapshot", "snapshot-pools", "log", "log-pools")
+        queues = {tenant: stack.enter_context(closing(Waiters(cluster))) for tenant in tenants}
 
         queues["snapshot"].leave("snapshot")
+        queues["snapshot-pools"].leave_pools("snapshot-pools")
         append_entries(cluster, cluster.run(), 250)
         node.stop()
         before = snapshots(node)
@@ -25,6 +27,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         node.start().wait_ready()
 
         queues["log"].leave("log")
+        queues["log-pools"].leave_pools("log-pools")
         write_json(scratch / "waiters.json", {tenant: queue.save() for tenant, queue in queues.items()})
         node.kill()
     assert before and snapshots(node) == before, "the last queue must be in the log only"
