@@ -1,15 +1,12 @@
 //! A shop whose prices people and agents edit. `docs/guides/guard.md` explains it.
 use axum::{
-    Json, Router,
+    Json,
     extract::{Path, State},
-    http::{HeaderMap, Method, StatusCode, request::Parts},
-    response::Response,
-    routing::get,
+    http::{HeaderMap, StatusCode, request::Parts},
 };
 use ringfence_guard::{
     Guard,
-    cluster::Client,
-    http::{ProtectLayer, Route, Writer},
+    http::{GuardedRouter, Tx},
     postgres,
 };
 use serde::{Deserialize, Serialize};
@@ -28,23 +25,38 @@ pub(crate) async fn main() -> anyhow::Result<()> {
 
     let pool = PgPool::connect(&env::var("DATABASE_URL")?).await?;
     postgres::sqlx::migrate(pool.begin().await?).await?;
-    raw_sql("SELECT ringfence.protect('products', 'product/{id}')").execute(&pool).await?;
+    raw_sql("SELECT ringfence.protect_schema('shop')").execute(&pool).await?;
 
-    let client = Client::new(env::var("RINGFENCE_URL")?.split(','), &env::var("RINGFENCE_TOKEN")?)?;
-    let guard = Guard::start(move || Ok(client.clone()), "default".parse()?, pool.clone());
-    guard.after_first_attempt().await;
-
-    let routes = [
-        Route::read("/products/{id}", "product/{id}").direct(),
-        Route::write(Method::PUT, "/products/{id}", "product/{id}", "edit").positions(),
-    ];
-    let app = Router::new()
-        .route("/products/{id}", get(read).put(edit))
-        .layer(ProtectLayer::new(guard, routes, agent))
-        .with_state(pool);
+    let app = GuardedRouter::new()
+        .direct("/products/{id}", "shop/products/{id}", read)
+        .put("/products/{id}", edit)
+        .with_state(pool.clone())
+        .protect(Guard::from_env(pool.clone())?, pool, "shop", agent);
 
     let address = env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:8080".to_owned());
-    Ok(axum::serve(TcpListener::bind(address).await?, app).await?)
+    Ok(axum::serve(TcpListener::bind(address).await?, app.into_make_service()).await?)
+}
+
+async fn read(State(pool): State<PgPool>, Path(id): Path<i32>) -> Result<Json<Price>, StatusCode> {
+    let select = query_scalar("SELECT cents FROM products WHERE id = $1").bind(id);
+    Ok(Json(Price { cents: select.fetch_one(&pool).await.map_err(|e| status(&e))? }))
+}
+
+async fn edit(
+    mut tx: Tx,
+    Path(id): Path<i32>,
+    headers: HeaderMap,
+    Json(price): Json<Price>,
+) -> Result<Json<Price>, StatusCode> {
+    user(&headers).ok_or(StatusCode::UNAUTHORIZED)?;
+    let update = query_scalar("UPDATE products SET cents = $2 WHERE id = $1 RETURNING cents");
+    let cents = update.bind(id).bind(price.cents).fetch_one(&mut *tx).await.map_err(|e| status(&e))?;
+    Ok(Json(Price { cents }))
+}
+
+/// Returns the account of an agent, and `None` for a person.
+async fn agent(request: Parts) -> Result<Option<String>, StatusCode> {
+    Ok(user(&request.headers).filter(|name| name.starts_with("bot-")).map(str::to_owned))
 }
 
 /// Stands for the application's own login.
@@ -54,32 +66,6 @@ fn user(headers: &HeaderMap) -> Option<&'static str> {
         b"Bearer bot-token" => Some("bot-pricing"),
         _ => None,
     }
-}
-
-async fn agent(request: Parts) -> Result<Option<String>, StatusCode> {
-    Ok(user(&request.headers).filter(|name| name.starts_with("bot-")).map(str::to_owned))
-}
-
-async fn read(State(pool): State<PgPool>, Path(id): Path<i32>) -> Result<Json<Price>, StatusCode> {
-    let select = query_scalar("SELECT cents FROM products WHERE id = $1");
-    Ok(Json(Price { cents: select.bind(id).fetch_one(&pool).await.map_err(|e| status(&e))? }))
-}
-
-async fn edit(
-    State(pool): State<PgPool>,
-    Path(id): Path<i32>,
-    headers: HeaderMap,
-    writer: Writer,
-    Json(price): Json<Price>,
-) -> Result<Response, StatusCode> {
-    user(&headers).ok_or(StatusCode::UNAUTHORIZED)?;
-    writer
-        .write(pool.begin().await.map_err(|e| status(&e))?, &price, async |db| {
-            let update = query_scalar("UPDATE products SET cents = $2 WHERE id = $1 RETURNING cents");
-            let cents = update.bind(id).bind(price.cents).fetch_one(db).await.map_err(|e| status(&e))?;
-            Ok(Json(Price { cents }))
-        })
-        .await
 }
 
 fn status(error: &sqlx::Error) -> StatusCode {

@@ -1,4 +1,3 @@
-#![allow(deprecated, reason = "a released program keeps the names of its release")]
 //! A protected shop, an orchestrator that assigns a discount, and the worker that applies it.
 //!
 //! `docs/guides/rust-jobs.md` runs all three, and `docs/guides/job-approvals.md` adds a takeover and an approval.
@@ -8,16 +7,14 @@ mod worker;
 
 use anyhow::Result;
 use clap::Parser;
-use ringfence_client::Client;
-use ringfence_protocol::RunId;
+use ringfence_client::{Client, ClientBuilder, Role, RunId};
 use std::{
-    env,
     io::{self, Write},
     time::Duration,
 };
 use tokio::net::TcpListener;
 
-/// Each command finds the cluster through `RINGFENCE_URL` and `RINGFENCE_TOKEN`.
+/// Each command finds the cluster through `RINGFENCE_DIR`, or `RINGFENCE_URL` and `RINGFENCE_TOKEN`.
 #[derive(Parser)]
 enum Command {
     /// Serve the shop, with a `target` token.
@@ -40,32 +37,24 @@ enum Command {
     },
 }
 
-fn cluster() -> Result<Client> {
-    let variable = |name| env::var(name).map_err(|_| anyhow::anyhow!("{name} is not set"));
-    Ok(Client::new(variable("RINGFENCE_URL")?.split(','), variable("RINGFENCE_TOKEN")?.trim())?)
-}
-
 #[tokio::main]
 async fn main() -> Result<()> {
     let command = Command::parse();
     tracing_subscriber::fmt().with_env_filter("warn").with_writer(io::stderr).init();
-    let client = cluster()?;
 
     match command {
         Command::Serve { database, listen } => {
+            let client = ClientBuilder::from_env(Role::Target)?.build()?;
             let (app, listener) =
                 (service::start(&database, client).await?, TcpListener::bind(listen).await?);
             writeln!(io::stdout(), "listening on http://{}", listener.local_addr()?)?;
             axum::serve(listener, app).await?;
         }
         Command::Assign { sale, product } => {
-            writeln!(io::stdout(), "{}", orchestrator::assign(&client, &sale, product).await?)?;
+            writeln!(io::stdout(), "{}", orchestrator::assign(&Client::from_env()?, &sale, product).await?)?;
         }
         Command::Work { job, url, ttl } => {
-            let result = worker::work(&client, job, &url, Duration::from_secs(ttl)).await;
-            // A failed job is released in the background, so that the next worker need not wait for the TTL.
-            client.settled().await;
-            result?;
+            worker::work(&Client::from_env()?, job, &url, Duration::from_secs(ttl)).await?;
         }
     }
     Ok(())
