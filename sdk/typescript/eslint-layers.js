@@ -17,7 +17,7 @@ const LAYERS = [
   ["."],
   ["guard/common"],
   ["guard/database"],
-  ["guard/superseded"],
+  ["guard/superseded", "guard/upgrade"],
   ["guard/cluster"],
   ["guard/write"],
   ["guard/route"],

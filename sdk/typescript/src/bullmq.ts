@@ -9,7 +9,6 @@ import {
   OutcomeUnknown,
   RingfenceError,
   Unavailable,
-  warnOnce,
 } from "./common/errors.js";
 import type { TakenLease } from "./lease.js";
 
@@ -63,7 +62,7 @@ export function assignedProcessor<Message extends JobMessage, Result>(
       const result = await take(async (job) => {
         try {
           const result = await work(job, message);
-          isWaiting = Boolean(job.worker?.waitsFor.length);
+          isWaiting = Boolean(job.worker.waitsFor.length);
           return result;
         } catch (error) {
           const approvals = await awaitedApprovals(job, error);
@@ -123,12 +122,8 @@ async function awaitedApprovals(job: TakenLease, error: unknown): Promise<readon
   };
   const isOwn = error instanceof RingfenceError && hasCode(error, "approval_pending", "job_unfinished");
   const isFromGateway = response?.headers?.get?.("Ringfence-Error") === "approval_pending";
-  if (!job.worker || !(isOwn || isFromGateway)) return [];
+  if (!isOwn && !isFromGateway) return [];
   if (job.worker.waitsFor.length > 0) return job.worker.waitsFor;
-  if (!job.worker.hasReadiness) {
-    warnOnce("`waitForApproval` needs a cluster at feature level 14, so the message fails", "upgrade it");
-    return [];
-  }
   if (isOwn) return approvals;
 
   if (response?.bodyUsed !== false) return [];

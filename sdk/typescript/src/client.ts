@@ -2,23 +2,13 @@ import { ConfigurationError, Gone } from "./common/errors.js";
 import { type PooledScopes, rejectUnknown } from "./common/options.js";
 import { now } from "./common/time.js";
 import type { AssignedJob, RunInfo } from "./common/types.js";
-import {
-  assign,
-  assignJob,
-  type AssignJobOptions,
-  type AssignOptions,
-  checkId,
-  take,
-  type TakeOptions,
-} from "./job/assignments.js";
+import { assignJob, type AssignJobOptions, checkId, take, type TakeOptions } from "./job/assignments.js";
 import { cancel, type CancelOptions, FailedTakes } from "./job/cancel.js";
 import { continueJob, type JobWaitOptions, waitUntilReady } from "./job/readiness.js";
-import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease.js";
 import { Lifetime } from "./lease/lifetime.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { Run, type RunOrigin, type Work } from "./run.js";
-import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./superseded/run-jobs.js";
 import { Api } from "./transport/api.js";
 import { closedError, Nodes } from "./transport/nodes.js";
 import { Session } from "./transport/session.js";
@@ -26,9 +16,6 @@ import { type ClientOptions, resolveSettings } from "./transport/settings.js";
 import { parseJson } from "./transport/wire.js";
 
 export type { ClientOptions };
-
-/** All handles of a joined job count its writes together, or two writes would get one key. */
-const joinedKeys = new Map<string, WriteKeys>();
 
 /** The options of a run. A joined run keeps the labels and lifetime that its creator gave it. */
 export interface RunOptions {
@@ -79,9 +66,7 @@ export class Client extends Api {
   async run<T>(name: string, options: RunOptions | Work<Run, T> = {}, work?: Work<Run, T>): Promise<T | Run> {
     if (typeof options === "function") return this.run(name, {}, options);
     const { id, token, lifetime } = await this.#createOrJoin(name, options);
-    // `ringfence exec --assignment` names the job of the run that its command joins. If that is strict, its writes are new.
-    const job = process.env.RINGFENCE_HISTORY_FILE ? undefined : process.env.RINGFENCE_JOB;
-    const run = this.track(id, token, this.joinedRun && job, { lifetime });
+    const run = this.track(id, token, { lifetime });
     return work ? run.endAfter(work) : run;
   }
 
@@ -96,16 +81,6 @@ export class Client extends Api {
    */
   assignJob(name: string, scopes: PooledScopes, options: AssignJobOptions = {}): Promise<string> {
     return assignJob(this, name, scopes, options);
-  }
-
-  /**
-   * Superseded by `assignJob`, which is this call with `strict: true`.
-   *
-   * Without `strict`, a retry can skip or repeat a write, and the process gets one warning.
-   * See docs/reference/superseded.md#non-strict-assignments.
-   */
-  assign(job: string, scopes: PooledScopes, options: AssignOptions = {}): Promise<string> {
-    return assign(this, job, scopes, options);
   }
 
   /**
@@ -184,18 +159,6 @@ export class Client extends Api {
     return once({ client: this }, options, work);
   }
 
-  /**
-   * Superseded by `assignJob` with `waitMs`. See docs/reference/superseded.md#run_jobs.
-   *
-   * Runs conflicting jobs in list order and the others in parallel. Returns their results by name.
-   */
-  runJobs<const Jobs extends readonly PlannedJob[]>(
-    jobs: Jobs,
-    options: JobOptions = {},
-  ): Promise<JobResults<Jobs>> {
-    return runJobs(this, jobs, options) as Promise<JobResults<Jobs>>;
-  }
-
   /** Ends this client's runs, leases and streams, and closes its connections. */
   close(): Promise<void> {
     this.#closed ??= Promise.all([...this.#runs].map((run) => run.end("client closed"))).then(() =>
@@ -215,11 +178,9 @@ export class Client extends Api {
   }
 
   /** Returns a handle for a run, which ends when the client closes. @internal */
-  track(id: string, token: string, job: string | undefined, origin: RunOrigin): Run {
+  track(id: string, token: string, origin: RunOrigin): Run {
     if (this.#closed) throw closedError();
-    const keys = joinedKeys.get(id) ?? new WriteKeys(job);
-    if (job && id === this.joinedRun) joinedKeys.set(id, keys);
-    const run = new Run(this, id, token, keys, origin);
+    const run = new Run(this, id, token, origin);
     this.#runs.add(run);
     return run;
   }

@@ -25,7 +25,6 @@ import { type Caller, readsOf, WriteReads } from "./request/reads.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Rereader, RunWriter } from "./request/writers.js";
 import type { Run } from "./run.js";
-import { replaceRejected } from "./superseded/rejected-keys.js";
 
 /** The options of `guardFetch`. For a private CA, set `NODE_EXTRA_CA_CERTS`. */
 export interface FetchOptions {
@@ -217,15 +216,7 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
         if (isWrite(url, request.init)) keys.noteWrite(lease?.id);
         return exchange();
       }
-
-      const { headers } = request.init;
-      const job = !headers.has("Idempotency-Key") && keys.job;
-      return withKey(
-        keys,
-        adapter,
-        request,
-        job ? () => replaceRejected(run, job, headers, exchange) : exchange,
-      );
+      return withKey(keys, adapter, request, exchange);
     });
   };
 }

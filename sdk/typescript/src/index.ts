@@ -7,7 +7,7 @@
  * - For a service, add the guard from `ringfence/guard`, and `protect` its tables.
  */
 export type { Api, WriteOptions } from "./transport/api.js";
-export type { AssignJobOptions, AssignOptions, TakeOptions } from "./job/assignments.js";
+export type { AssignJobOptions, TakeOptions } from "./job/assignments.js";
 export type { CancelOptions } from "./job/cancel.js";
 export { Client, type ClientOptions, type RunOptions } from "./client.js";
 export {
@@ -28,7 +28,6 @@ export {
   ForeignAssignment,
   Gone,
   InvalidRequest,
-  JobsFailed,
   LeaseLost,
   NoEffect,
   NotFound,
@@ -44,7 +43,6 @@ export {
 export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
 export { resourcesToRead } from "./request/evidence.js";
 export { canonicalJson, fingerprint } from "./common/fingerprint.js";
-export type { Job, JobOptions, JobResults, PlannedJob } from "./superseded/run-jobs.js";
 export type { LeaseOptions } from "./lease/holder.js";
 export type { Lease, StepOptions, TakenLease } from "./lease.js";
 export { isResourceId, resourceId, scopeFromName } from "./common/names.js";

@@ -10,11 +10,10 @@ import type { LeaseState } from "./lease/state.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { noteWrite } from "./request/invocation.js";
 import type { Run, Work } from "./run.js";
-import { stepKey } from "./superseded/counted-keys.js";
 import { readGatewayUrl } from "./transport/directory.js";
 import { quoteKey } from "./transport/wire.js";
 
-/** These would give a child process the worker's own tokens, or the run or the keys of another job. */
+/** These would give a child process the worker's own tokens, or the run or the history of another job. */
 const NOT_INHERITED = ["RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE"];
 
 /** A lease that is renewed in the background until it is released or lost. */
@@ -83,7 +82,7 @@ export class Lease {
    * the same one for its retries.
    */
   headers(key?: string): Record<string, string> {
-    if (this.worker) throw this.worker.refuse(unrecordedWrite("headers"));
+    if (this.worker) throw this.worker.refuse(unrecordedWrite());
     if (key !== undefined) this.#run.keys.noteWrite(this.id);
     noteWrite();
     return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };
@@ -171,9 +170,14 @@ export class TakenLease extends Lease {
     this.job = job;
   }
 
-  /** The cluster's number for this attempt, starting at 1, or `undefined` for a superseded, non-strict assignment. */
-  get attempt(): number | undefined {
-    return this.worker?.attempt;
+  /** The cluster's number for this attempt, starting at 1. */
+  get attempt(): number {
+    return this.worker.attempt;
+  }
+
+  /** @internal */
+  override get worker(): Worker {
+    return this.run.worker!;
   }
 
   /**
@@ -221,7 +225,7 @@ export class TakenLease extends Lease {
         "invalid_field",
         'a step needs a name, an input and a function, as in `lease.step("notify-ann", "ann", notify)`',
       );
-    return this.strictWorker("step").step(name, input, work, { undoes, rerunnable });
+    return this.worker.step(name, input, work, { undoes, rerunnable });
   }
 
   /**
@@ -231,7 +235,7 @@ export class TakenLease extends Lease {
    * done can no longer take effect. Throws `StepError` if this attempt has called a step.
    */
   async resume(): Promise<History> {
-    return this.strictWorker("resume").resume();
+    return this.worker.resume();
   }
 
   /**
@@ -239,13 +243,10 @@ export class TakenLease extends Lease {
    *
    * It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any client's gateway
    * write with that credential is the write of the running step. It is rejected unless exactly one step is running.
-   * Throws `StepError` if the cluster needs an upgrade.
    */
   async env(): Promise<Record<string, string> & { RINGFENCE_TOKEN: string }> {
-    const worker = this.strictWorker("env");
-    worker.requireLevel12("`lease.env()`");
     this.check();
-    await worker.adopt();
+    await this.worker.adopt();
 
     const { urls, dir, tls } = this.run.session.nodes;
     const { ca, cert, key } = tls.files;
@@ -264,25 +265,9 @@ export class TakenLease extends Lease {
    * any of them is no longer pending. Without the option it never becomes ready, and an empty list throws `InvalidRequest`.
    *
    * Return from the callback of `take` afterwards. Another `take` of this assignment throws `AssignmentPaused`. Throws
-   * `StepError` while a step is running or if the cluster needs an upgrade, and `OutcomeUnknown` while
-   * a step's write is unknown.
+   * `StepError` while a step is running, and `OutcomeUnknown` while a step's write is unknown.
    */
   async pause(options?: { approvals?: readonly string[] }): Promise<void> {
-    return this.strictWorker("pause").pause(options?.approvals);
-  }
-
-  /** Superseded by `step`. Returns a key that all workers of a non-strict assignment share. A job throws `StepError`. */
-  key(step: string): string {
-    if (this.worker) throw this.worker.refuse(unrecordedWrite("key"));
-    return stepKey(this.job, step);
-  }
-
-  /** @internal */
-  strictWorker(method: string): Worker {
-    if (this.worker) return this.worker;
-    throw new StepError(
-      "invalid_transition",
-      `the job ${this.job} has no history, which \`lease.${method}()\` needs; assign it with \`assignJob\`, which sets \`strict: true\``,
-    );
+    return this.worker.pause(options?.approvals);
   }
 }

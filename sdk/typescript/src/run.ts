@@ -3,7 +3,7 @@ import { STOP_ATTEMPT, warn } from "./common/errors.js";
 import type { PooledScopes } from "./common/options.js";
 import type { LeaseInfo } from "./common/types.js";
 import type { Worker } from "./job/worker.js";
-import type { WriteKeys } from "./keys/writes.js";
+import { WriteKeys } from "./keys/writes.js";
 import { Lease, TakenLease } from "./lease.js";
 import { Holder, type LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
@@ -34,20 +34,19 @@ export interface RunOrigin {
 export class Run extends Api {
   /** The run's ID. */
   readonly id: string;
-  /** Set if this run has taken a strict assignment. @internal */
+  /** Set if this run has taken a job. @internal */
   declare worker?: Worker;
   readonly #client: Client;
   readonly #holder: Holder;
-  readonly #keys: WriteKeys;
+  readonly #keys = new WriteKeys();
   readonly #lifetime?: Lifetime;
   #ended?: Promise<void>;
 
   /** @internal */
-  constructor(client: Client, id: string, token: string, keys: WriteKeys, { shared, lifetime }: RunOrigin) {
+  constructor(client: Client, id: string, token: string, { shared, lifetime }: RunOrigin) {
     super(new Session(client.session.nodes, token));
     this.id = id;
     this.#client = client;
-    this.#keys = keys;
     this.#lifetime = lifetime;
     // A worker is not the creator of its run.
     const polling = shared ? this.session : client.session;

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
-import { isRefusal, Unfinished } from "ringfence/ai";
+import { Unfinished } from "ringfence/ai";
 import { Conflicts } from "../dist/agents/checks/conflicts.js";
 import { AttemptState, decideWrite, unknownWrite } from "../dist/agents/checks/decisions.js";
 import { kindOf } from "../dist/agents/common/failures.js";
@@ -10,13 +10,12 @@ import { Finishing } from "../dist/agents/checks/finishing.js";
 import { Ledger } from "../dist/agents/history/ledger.js";
 import { Positions } from "../dist/agents/conversation/positions.js";
 import { Reading } from "../dist/agents/execution/requests.js";
-import { SupersededFinishing, SupersededLedger } from "../dist/agents/execution/superseded.js";
 import { requestOf, rereadReceipt, rowOf, toldReceipt } from "../dist/agents/history/table.js";
 import { hold } from "../dist/agents/execution/texts.js";
 import { undoneWork } from "../dist/agents/history/undone.js";
 import { tag, Versions } from "../dist/agents/conversation/versions.js";
 
-const DISMISS = { refusals: isRefusal, all: () => true };
+const DISMISS = { all: () => true };
 const POSITION = `${"a".repeat(20)}.${"1".padStart(13, "0")}`;
 
 function describeVectors(title, file, check) {
@@ -26,7 +25,7 @@ function describeVectors(title, file, check) {
   });
 }
 
-function ledgerOf({ attempt, history, allow_unapplied = true }, job = "job") {
+function ledgerOf({ attempt, history }, job = "job") {
   const entries = history.map(({ tool, ...entry }, at) => ({
     number: at + 1,
     order: at + 1,
@@ -34,7 +33,7 @@ function ledgerOf({ attempt, history, allow_unapplied = true }, job = "job") {
     arguments: `${tool.name} ${entry.arguments}`,
     tool: { conversation: "", reply: "", ...tool, arguments: entry.name },
   }));
-  return new (allow_unapplied ? Ledger : SupersededLedger)(job, attempt, entries);
+  return new Ledger(job, attempt, entries);
 }
 
 function callOf({ arguments: name, id = "new#0", tool = "save", conversation = "" }, receipts = []) {
@@ -114,8 +113,7 @@ describeVectors("the calls that block a job", "finishing", async (vector) => {
   if (vector.parts) assert.deepEqual(parts, vector.parts);
   assert.ok(hold([], new Map(), rows, new Versions()).includes(vector.notice ?? ""));
 
-  const Rule = vector.allow_unapplied === false ? SupersededFinishing : Finishing;
-  const finishing = new Rule(stateOf(vector, ledger), new Conflicts());
+  const finishing = new Finishing(stateOf(vector, ledger), new Conflicts());
   const error = refusalOf(finishing, ledger, rows, DISMISS[vector.dismiss]);
   assert.deepEqual(error?.calls.map((each) => each.arguments) ?? [], vector.blocking);
   assert.deepEqual(error?.approvals ?? [], vector.approvals);
@@ -124,11 +122,13 @@ describeVectors("the calls that block a job", "finishing", async (vector) => {
   if (vector.details) assert.deepEqual(given, vector.details);
   if (!vector.unapplied) return;
 
-  const details = ({ state, laterWrites }) =>
-    state ? [state, ...laterWrites.map((each) => each.arguments)] : [];
   const unapplied = await finishing.unapplied(ledger, rows, ({ subjects }) => subjects);
   assert.deepEqual(
-    finishing.result(unapplied).map((each) => [each.arguments, ...details(each)]),
+    unapplied.map((each) => [
+      each.arguments,
+      each.state,
+      ...each.laterWrites.map((later) => later.arguments),
+    ]),
     vector.unapplied,
   );
 });

@@ -3,12 +3,10 @@ import { InvalidRequest, messageOf } from "../common/errors.js";
 import type { TakenLease } from "../lease.js";
 import { type Message, type ModelOutput, Replies, withReceipt } from "./frameworks/ai-messages.js";
 import type { FailedCall, UnappliedCall } from "./common/calls.js";
-import { asUnapplied } from "./checks/finishing.js";
 import { type AgentJobOptions, Rule } from "./execution/rule.js";
 
 export { type FailedCall, Refused, type ToolCall, type UnappliedCall, Unfinished } from "./common/calls.js";
 export type { AgentJobOptions } from "./execution/rule.js";
-export { isRefusal } from "./execution/superseded.js";
 
 /** The result of a wrapped tool. It keeps its marker in stored model messages and UI messages. */
 export interface ToolResult {
@@ -70,8 +68,7 @@ export class AgentJob {
 
   /**
    * Finishes the job, given the result of the last `generateText` or `streamText`. Returns every call of the job that was
-   * not applied. Without `allowUnapplied`, it returns only those that this attempt has held, and has not sent later with
-   * the same arguments.
+   * not applied, such as one that was refused or denied, or that the model has given up. Pass them on to a person.
    *
    * Throws `Unfinished` if the model has not given its final reply, or if a call blocks the job. Throws
    * `OutcomeUnknown` if a write may have taken effect, which cannot be dismissed, and `StepError` if a tool has run
@@ -87,8 +84,7 @@ export class AgentJob {
       .flatMap(({ content }) => content)
       .filter(({ type, output }) => type === "tool-result" && !output?.ringfenceReceipt)
       .map(({ toolName }) => toolName!);
-    const calls = await this.#rule.finish(steps.length > 0 && isFinal(steps.at(-1)!), dismiss, bypassed);
-    return calls.map((call) => ("state" in call ? call : asUnapplied(call)));
+    return this.#rule.finish(steps.length > 0 && isFinal(steps.at(-1)!), dismiss, bypassed);
   }
 
   #wrap(name: string, tool: AiTool): object {

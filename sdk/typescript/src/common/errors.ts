@@ -175,20 +175,6 @@ export class NoEffect extends RingfenceError {
   }
 }
 
-/** At least one job failed. Both records are keyed by job name. */
-export class JobsFailed extends RingfenceError {
-  /** The errors of the jobs that failed or did not start. */
-  readonly errors: Record<string, unknown>;
-  /** The return values of the other jobs. */
-  readonly results: Record<string, unknown>;
-
-  constructor(errors: Record<string, unknown>, results: Record<string, unknown>) {
-    super("jobs_failed", `jobs failed: ${Object.keys(errors).join(", ")}; see \`errors\` for the causes`);
-    this.errors = errors;
-    this.results = results;
-  }
-}
-
 const BY_CODE: Record<string, typeof ApiError> = {
   approval_pending: ApprovalPending,
   approval_denied: ApprovalDenied,

@@ -76,6 +76,7 @@ export interface AssignedJob extends Extensible {
   id: string;
   job: string;
   state: "waiting" | "reserved" | "taken" | "finished" | "canceled" | "expired";
+  /** False only for a stored assignment without a history, which `take` rejects. */
   strict: boolean;
   /** Empty unless the job is reserved or taken. */
   write_set: WriteSetEntry[];
@@ -209,21 +210,11 @@ export interface Plan extends Extensible {
   blocked: { job: string; by: { lease: string; run: string; scope: string }[] }[];
 }
 
-/** One write of a saga, with the write that undoes it. Sagas are superseded by `Client.assignJob`. */
-export interface Step {
-  resource: string;
-  action: string;
-  command: unknown;
-  expected_version?: string | null;
-  compensation: { action: string; command: unknown };
-}
-
 /** The request that claims an operation. */
 export interface OperationRequest {
   resource: string;
   action: string;
   command?: unknown;
-  steps?: Step[];
   expected_version?: string | null;
   /** The member of that name in a preview or in `409 approval_required`. The approval is bound to it. */
   read_positions?: string | null;
@@ -267,7 +258,6 @@ export interface Operation extends OperationRequest, Extensible {
   check?: Record<string, unknown>;
   /** The idempotency key that the gateway sent to the upstream. Absent unless it is the client's own. */
   upstream_key?: string;
-  step_keys: { key: string; compensation_key: string }[];
 }
 
 /** A request for a decision, or the decision. */
@@ -282,7 +272,6 @@ export interface Approval extends Extensible {
   fingerprint?: string | null;
   reason?: string | null;
   statement?: string | null;
-  step_statements: { key: string; statement: string }[];
   expires_in_ms: number;
 }
 

@@ -53,20 +53,16 @@ interface Wait {
 }
 
 /** Returns the operation that a guard wants approved, if its response describes one. */
-export async function claimFor(
-  { init }: Prepared,
-  response: Response,
-  withSummary: boolean,
-): Promise<Claim | undefined> {
+export async function claimFor({ init }: Prepared, response: Response): Promise<Claim | undefined> {
   const problem = (await problemOf(response)) as Partial<Claim & { error: string }>;
-  const { error, resource, action, command, further_actions, covers, read_positions } = problem;
+  const { error, resource, action, command, further_actions, covers, read_positions, summary } = problem;
   if (error !== "approval_required" || !resource || !action) return undefined;
 
-  // Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header has never
-  // bound an approval, so released steps that read again in each attempt would be asked twice.
+  // Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header binds no
+  // approval, or the approver would be asked twice for a step that reads again in each attempt.
   const etag = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
   const version = etag && ONE_VERSION.exec(init.headers.get("Ringfence-If-Version") ?? etag)?.[1];
-  const claim = {
+  return {
     resource,
     action,
     command,
@@ -74,8 +70,8 @@ export async function claimFor(
     further_actions,
     covers,
     read_positions,
+    summary,
   };
-  return withSummary ? { ...claim, summary: problem.summary } : claim;
 }
 
 /** Returns the key's request for approval, if it has a summary. */

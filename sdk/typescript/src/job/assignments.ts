@@ -1,6 +1,13 @@
 import { randomUUID } from "node:crypto";
 import type { Client } from "../client.js";
-import { ForeignAssignment, hasCode, InvalidRequest, LeaseLost, STOP_ATTEMPT } from "../common/errors.js";
+import {
+  AssignmentError,
+  ForeignAssignment,
+  hasCode,
+  InvalidRequest,
+  LeaseLost,
+  STOP_ATTEMPT,
+} from "../common/errors.js";
 import { type PooledScopes, rejectUnknown, writeSetFields } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { RunInfo } from "../common/types.js";
@@ -9,7 +16,6 @@ import type { LeaseOptions } from "../lease/holder.js";
 import { Revocations } from "../lease/revocations.js";
 import { declare } from "../request/route.js";
 import type { Work } from "../run.js";
-import { finish, warnNotStrict } from "../superseded/assignments.js";
 import type { Reply } from "../transport/call.js";
 import { noteTakeError } from "./cancel.js";
 import { reserve } from "./reservation.js";
@@ -42,12 +48,6 @@ export interface AssignJobOptions {
   signal?: AbortSignal;
 }
 
-/** The options of `assign`, which is superseded by `assignJob`. */
-export interface AssignOptions extends AssignJobOptions {
-  /** Whether to act as `assignJob`. Otherwise, a retry can skip or repeat a write. Default: false. */
-  strict?: boolean;
-}
-
 /** The options of `take`. */
 export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | "stallMs" | "signal"> {
   /** Time to wait while another worker holds the job. Default: 60 s. */
@@ -76,44 +76,25 @@ export async function assignJob(
   scopes: PooledScopes,
   options: AssignJobOptions,
 ): Promise<string> {
-  // Overriding `strict: false` silently would leave the caller's worker unable to write.
-  if ("strict" in options) {
-    throw new InvalidRequest("unknown_field", "`assignJob` has no option `strict`; remove it");
-  }
-  return assign(client, name, scopes, { ...options, strict: true });
-}
+  if ("strict" in options)
+    throw new InvalidRequest(
+      "unknown_field",
+      "`assignJob` has no option `strict`, because every job has a history; remove it, and make each write in a step",
+    );
 
-export async function assign(
-  client: Client,
-  job: string,
-  scopes: PooledScopes,
-  options: AssignOptions,
-): Promise<string> {
-  const {
-    workers,
-    expiresInMs,
-    waitMs: totalMs = 0,
-    lifetimeMs,
-    allow,
-    strict,
-    redo,
-    signal,
-    ...rest
-  } = options;
+  const { workers, expiresInMs, waitMs: totalMs = 0, lifetimeMs, allow, redo, signal, ...rest } = options;
   rejectUnknown(rest);
-  if (!strict) warnNotStrict();
   const request = {
-    job,
+    job: name,
     ...writeSetFields(scopes),
     workers,
     expires_in_ms: expiresInMs,
     lifetime_ms: lifetimeMs,
     allow,
-    // Older nodes reject these fields.
-    strict: strict || undefined,
-    redo: redo || undefined,
+    strict: true,
+    redo,
   };
-  return reserve(client.session, "/v1/assignments", request, { totalMs, strict, signal });
+  return reserve(client.session, "/v1/assignments", request, { totalMs, signal });
 }
 
 export async function take<T>(
@@ -133,26 +114,29 @@ export async function take<T>(
   const info = body.leases?.[0];
   // The response to a resend can come after the next takeover.
   if (!info || !body.token) throw new LeaseLost(info?.id ?? `of ${assignment}`, "run_ended", STOP_ATTEMPT);
-  const attempt = Number(body.labels.strict_attempt ?? 0);
-  if (!attempt) warnNotStrict();
 
-  // Only a job that is not strict derives its keys by counting its writes.
-  const countingJob = attempt ? undefined : body.name;
-  const run = client.track(body.id, body.token, countingJob, {
-    shared: Revocations.sharedBy(client.session),
-  });
+  const run = client.track(body.id, body.token, { shared: Revocations.sharedBy(client.session) });
   return run.endAfter(async () => {
-    const lease = run.adopt({ body: info, sentAt }, body.name, options);
-    const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
-    const job = () => takeovers.run(takeover, () => lease.during(() => work(lease)));
-    if (attempt) run.worker = new Worker(assignment, body.labels, lease, { fetch, declared });
+    // Without a history, this attempt could repeat the writes of an earlier one.
+    if (!body.labels.strict_attempt) throw withoutHistory(assignment, body.name);
 
-    const result = await (run.worker ? run.worker.run(job) : job());
-    if (!run.worker) await finish(run, lease, assignment);
+    const lease = run.adopt({ body: info, sentAt }, body.name, options);
+    const worker = (run.worker = new Worker(assignment, body.labels, lease, { fetch, declared }));
+    const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
+
+    const result = await worker.run(() => takeovers.run(takeover, () => lease.during(() => work(lease))));
     client.failedTakes.delete(assignment);
-    takeover.isFinished = run.worker?.isFinished ?? true;
+    takeover.isFinished = worker.isFinished;
     return result;
   });
+}
+
+function withoutHistory(assignment: string, job: string): AssignmentError {
+  return new AssignmentError(
+    "invalid_transition",
+    `the assignment ${assignment} of "${job}" is not strict, so it has no history of its writes; finish it with the ` +
+      "worker that it was made for, or cancel it, check its target, and call `assignJob` with a new name",
+  );
 }
 
 async function takeWhenFree(
@@ -171,20 +155,14 @@ async function takeWhenFree(
   rejectUnknown(rest);
   const deadline = now() + checkDuration("waitMs", waitMs);
   const terms = { ttl_ms: ttlMs, max_hold_ms: maxHoldMs, stall_ms: stallMs };
-  const call = {
-    body: { ...terms, strict: true, queue_attempt: attempt } as object,
-    key: randomUUID(),
-    signal,
-  };
+  const call = { body: { ...terms, strict: true, queue_attempt: attempt }, key: randomUUID(), signal };
 
   for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, MAX_TAKE_PAUSE_MS)) {
     try {
       return await client.session.send("POST", `/v1/assignments/${assignment}/take`, call);
     } catch (error) {
-      // The node is too old to have strict assignments.
-      if (hasCode(error, "unknown_field") && call.body !== terms) call.body = terms;
-      else if (!hasCode(error, "write_set_conflict") || now() >= deadline) throw error;
-      else await sleep(Math.min(pauseMs, deadline - now()), signal);
+      if (!hasCode(error, "write_set_conflict") || now() >= deadline) throw error;
+      await sleep(Math.min(pauseMs, deadline - now()), signal);
     }
   }
 }

@@ -66,10 +66,9 @@ export async function cancel(
 
 /** Ends an ID, and returns whether it was outdated instead, so that its job can continue under another. */
 async function endUnlessOutdated(client: Client, assignment: string, options: CallOptions): Promise<boolean> {
-  // Ending an ID that was paused would also end the later one. An old node has no such route, and no pauses.
+  // Ending an ID that was paused would also end the later one.
   const job = await client.getJob(assignment, options).catch(ignoreNotFound);
-  if (job && (hasContinued(job, assignment) || (job.state === "expired" && !job.is_paused)))
-    return job.strict;
+  if (job && (hasContinued(job, assignment) || (job.state === "expired" && !job.is_paused))) return true;
   await end(client, assignment, "end", options);
   return false;
 }

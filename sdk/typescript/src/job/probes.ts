@@ -25,7 +25,10 @@ import { type Access, lookUp, originOf } from "./lookup.js";
 
 /** After this many probes have found nothing at an origin, the IDs in its responses show when to probe again. */
 const MAX_IDLE_PROBES = 3;
-/** An older guard has an ID for each replica. In this order, two routes meet even if replicas take turns. */
+/**
+ * A guard that cannot name its database, such as a hand-written one, has a random ID for each replica. In this order,
+ * two routes meet even if replicas take turns.
+ */
 const TURNS = [0, 1, 1, 1, 0, 0, 1, 0] as const;
 
 /** `refused`: a route is not answered, as for lack of a credential. `unclear`: it leads to replicas whose IDs differ. */

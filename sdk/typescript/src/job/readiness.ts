@@ -7,8 +7,6 @@ import {
   AssignmentFinished,
   AssignmentPaused,
   Busy,
-  Conflict,
-  NotFound,
   Unavailable,
 } from "../common/errors.js";
 import { rejectUnknown } from "../common/options.js";
@@ -73,16 +71,5 @@ export async function continueJob(
 ): Promise<string> {
   rejectUnknown(rest);
   const path = `/v1/assignments/${checkId(assignment)}/continue`;
-  try {
-    return await reserve(client.session, path, {}, { totalMs: waitMs, strict: true, signal });
-  } catch (cause) {
-    if (!(cause instanceof NotFound)) throw cause;
-    // If the job exists, the node lacks the route.
-    const { job } = await client.getJob(assignment, { signal });
-    throw new Conflict(
-      "invalid_transition",
-      `continuing job "${job}" needs a cluster at feature level 14; upgrade it, or assign the job again`,
-      { cause },
-    );
-  }
+  return reserve(client.session, path, {}, { totalMs: waitMs, signal });
 }

@@ -32,12 +32,6 @@ const DECLARE_ROUTING =
 export class Recorder {
   readonly begins = new DeferredBegins();
   readonly attempt: number;
-  readonly hasLevel12: boolean;
-  readonly hasGuardApprovals: boolean;
-  readonly hasReadiness: boolean;
-  /** Whether the cluster accepts the summary of a request, and stores a job's unapplied calls. */
-  readonly hasSummaries: boolean;
-  readonly hasStepPositions: boolean;
   readonly known: KnownEntries;
   readonly routing: Routing;
   #sequence = 0;
@@ -49,13 +43,8 @@ export class Recorder {
     { fetch, declared }: LookupOptions,
   ) {
     this.attempt = Number(labels.strict_attempt);
-    this.hasLevel12 = Number(labels.history_version) >= 2;
-    this.hasGuardApprovals = "guard_approvals" in labels;
-    this.hasReadiness = "job_readiness" in labels;
-    this.hasSummaries = "summaries" in labels;
-    this.hasStepPositions = "step_positions" in labels;
-    this.known = new KnownEntries(this.attempt === 1 && this.hasLevel12 && !labels.history_incomplete);
-    this.routing = new Routing(lease, this.hasLevel12, declared, fetch);
+    this.known = new KnownEntries(this.attempt === 1 && !labels.history_incomplete);
+    this.routing = new Routing(lease, declared, fetch);
   }
 
   async job(): Promise<AssignedJob> {
@@ -130,7 +119,7 @@ export class Recorder {
   }
 
   async end(verb: "finish" | "pause", body?: object): Promise<void> {
-    await this.#call("POST", `/${verb}`, this.hasReadiness ? body : undefined);
+    await this.#call("POST", `/${verb}`, body);
   }
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */
@@ -177,15 +166,14 @@ export class Recorder {
     const { name, key, operation, outcome, is_in_flight, called_in } = entry;
     const resolve = `check the target and run \`ringfence op resolve ${operation}\``;
     const retry = called_in ? "call the step again" : "send the same request again";
-    let advice =
+    const advice =
       operation && outcome === "unknown" && !is_in_flight
         ? `${resolve}. Until then, another call helps only if the target recognizes retries`
         : `${retry}, or ${operation ? resolve : "let the job fail and retry"}`;
-    if (this.hasLevel12)
-      advice += `. If the job stays stuck, a person can run ${resolveCommand(this.lease.job, entry, "--done|--again")}`;
+    const ifStuck = `If the job stays stuck, a person can run ${resolveCommand(this.lease.job, entry, "--done|--again")}`;
 
     const subject = called_in ? `the write of the step "${name}"` : `the write "${name ?? key}"`;
-    return new OutcomeUnknown(`${subject} may have taken effect; ${advice}`, {
+    return new OutcomeUnknown(`${subject} may have taken effect; ${advice}. ${ifStuck}`, {
       key,
       operation: operation ?? undefined,
       cause,

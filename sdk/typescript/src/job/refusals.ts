@@ -1,4 +1,4 @@
-/** The errors for a write that a strict job must not make. */
+/** The errors for a write that a job must not make. */
 import { randomUUID } from "node:crypto";
 import { Forbidden, fromProblem, StepError } from "../common/errors.js";
 import type { Problem } from "../common/types.js";
@@ -15,10 +15,10 @@ export function unnamedWrite(what: string): StepError {
   return new StepError("forbidden", `a job records every write, so ${what} was not sent. ${BOTH_WAYS}`);
 }
 
-export function unrecordedWrite(method: string): StepError {
+export function unrecordedWrite(): StepError {
   return new StepError(
     "forbidden",
-    `the job's history would miss a write that uses \`lease.${method}()\`; ` +
+    "the job's history would miss a write that uses `lease.headers()`; " +
       `send it with guardFetch or gatewayFetch. ${BOTH_WAYS}`,
   );
 }

@@ -2,7 +2,7 @@
 import { Conflict, fromProblem, hasCode, OutcomeUnknown, Unavailable } from "../common/errors.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import { POLL_PATH, type PolledLease, Poller } from "../lease/polls.js";
-import { ask, LATE_MS, RETRY_MS } from "../lease/queueing.js";
+import { LATE_MS, requestedWaitMs, RETRY_MS } from "../lease/queueing.js";
 import type { Session } from "../transport/session.js";
 
 interface Assignment {
@@ -25,7 +25,7 @@ export async function reserve(
   session: Session,
   path: string,
   request: { redo?: boolean },
-  { totalMs, strict, signal }: { totalMs: number; strict?: boolean; signal?: AbortSignal },
+  { totalMs, signal }: { totalMs: number; signal?: AbortSignal },
 ): Promise<string> {
   const deadline = now() + checkDuration("waitMs", totalMs);
   for (;;) {
@@ -35,7 +35,7 @@ export async function reserve(
       return await waitOnce({ session, path, request, deadline, signal });
     } catch (error) {
       // If the assignment ended while it waited, the next response shows whether it was canceled.
-      const hasEnded = strict && waits && hasCode(error, "run_ended", "canceled");
+      const hasEnded = waits && hasCode(error, "run_ended", "canceled");
       const mayWait = hasCode(error, "write_set_conflict") && (isReopening || now() + RETRY_MS < deadline);
       if (!hasEnded && !mayWait) throw error;
 
@@ -50,21 +50,22 @@ async function waitOnce(reserving: Reserving): Promise<string> {
   if (!reservation) return id;
 
   const outcome = await poll(reserving, reservation);
-  // The polls have reached an older node. A resend keeps the queue position, and blocks.
+  // The shared polls cannot serve this job, as behind a proxy that rejects them. A resend keeps the queue position, and blocks.
   if (outcome === "dropped") return (await send(reserving)).id;
   if (outcome.error) throw fromProblem(outcome.error);
   if (outcome.state === "waiting") throw stillWaiting(job, outcome);
   return id;
 }
 
-function send({ session, path, request, deadline, signal }: Reserving, prefer?: string): Promise<Assignment> {
-  const sendOnce = async (waitMs: number) => {
-    // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
-    // it must to reopen the job, and the next one continues without `redo`.
-    const body = { ...request, wait_ms: request.redo ? Math.min(waitMs, 1) : waitMs };
-    return (await session.send<Assignment>("POST", path, { body, prefer, waitMs, signal })).body;
-  };
-  return ask(sendOnce, Math.max(0, deadline - now()));
+async function send(
+  { session, path, request, deadline, signal }: Reserving,
+  prefer?: string,
+): Promise<Assignment> {
+  const waitMs = requestedWaitMs(Math.max(0, deadline - now()));
+  // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
+  // it must to reopen the job, and the next one continues without `redo`.
+  const body = { ...request, wait_ms: request.redo ? Math.min(waitMs, 1) : waitMs };
+  return (await session.send<Assignment>("POST", path, { body, prefer, waitMs, signal })).body;
 }
 
 async function poll(

@@ -55,12 +55,11 @@ export class Routing {
 
   constructor(
     private readonly lease: TakenLease,
-    private readonly storesRoutes: boolean,
     declared: Declared | undefined,
     private readonly fetch: Fetch = globalThis.fetch,
   ) {
     this.declared = declared ?? [];
-    this.hasProbes = storesRoutes && !declared;
+    this.hasProbes = !declared;
     this.#probes = new Probes(lease, fetch);
   }
 
@@ -77,7 +76,7 @@ export class Routing {
     this.#latestByOrigin.set(originOf(target), access);
     const probed = this.hasProbes && (await this.#probes.beforeWrite(target, access));
     if (probed) return probed;
-    const hasRoute = this.storesRoutes && counted(access.parts, this.declared).length > 0;
+    const hasRoute = counted(access.parts, this.declared).length > 0;
     return hasRoute ? routeOf(this.lease.job, access.parts, this.declared) : undefined;
   }
 
@@ -94,7 +93,7 @@ export class Routing {
   /** Checks that a request reaches the database in which the entry's key protects it. */
   async checkResend(entry: HistoryEntry, access: Access, route: Route | undefined): Promise<ResendCheck> {
     const sent = this.#sentByKey.get(entry.key);
-    let isAllowed = sent ? isSame(sent, access) : !this.storesRoutes;
+    let isAllowed = sent !== undefined && isSame(sent, access);
     if (!isAllowed) {
       entry = { ...entry, route: (await this.correctedRoute(entry)) ?? entry.route };
       isAllowed = await this.#mayResend(entry, access, route);
@@ -115,7 +114,7 @@ export class Routing {
     // Two functions look alike, whichever credentials they add.
     if (hasRoute && this.#hasProbed(entry, DATABASE, access.parts)) return true;
 
-    // A guard from before lookups can show nothing, and its service has always been sent such a retry.
+    // A service that answers no lookups can show nothing, so it gets the retry.
     const result = await lookUp(this.lease, entry.target!, access, { keys: [entry.key] });
     if (!result || result.records.has(entry.key) || this.#isGuardOf(entry, result)) return true;
     // Only the credential is new, which is usual unless it has led to another database.
@@ -126,7 +125,7 @@ export class Routing {
       earlier && (await this.#probes.compare(entry.target!, [earlier, access], true).catch(ignoreOutage));
     if (compared?.verdict === "same") return true;
 
-    // Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
+    // A stored history can lack the route, even for a service that rejects a request without one.
     const isRecorded = this.#recordedIdentity(entry).size > 0 || selectors.length > 0;
     return !isRecorded && !(await this.find([entry], false));
   }
@@ -161,7 +160,7 @@ export class Routing {
 
     warnOnce(
       `${originOf(last.target!)} does not answer lookups, so unknown or lost writes cannot be found`,
-      "pass `take` a `fetch` that has the service's credentials and trusts its CA, or upgrade its guard",
+      "pass `take` a `fetch` that has the service's credentials and trusts its CA",
     );
     return undefined;
   }

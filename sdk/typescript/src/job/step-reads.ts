@@ -64,7 +64,7 @@ export class JobReads {
 
   /** Returns as many of a result's positions as fit. A result without any counts as stale. */
   stored(result: string, step: StepReads | undefined): string | undefined {
-    if (!step || !this.recorder.hasStepPositions || EMPTY_RESULTS.includes(result)) return undefined;
+    if (!step || EMPTY_RESULTS.includes(result)) return undefined;
     const texts = [step.renewed, new Map() as DirectReads].map((each) => {
       const steps = each.size > 0 ? [...this.#stale.keys()] : undefined;
       return JSON.stringify({ reads: this.#run.remembered.save(step.reader, each), steps });

@@ -53,12 +53,12 @@ export class StepWrite {
 
   /** Unless a write is approved, it goes to the guard again before each claim, so a stale one reaches no approver. */
   async toGuard(adapter: Adapter, request: Prepared): Promise<Response> {
-    const [{ lease, hasGuardApprovals, hasSummaries }, { headers, signal }] = [this.recorder, request.init];
+    const [{ lease }, { headers, signal }] = [this.recorder, request.init];
     const wait = { deadline: now() + (adapter.approvalWaitMs ?? 0), signal };
-    const mayAsk = hasGuardApprovals && adapter.approvalWaitMs !== undefined && !headers.has(STATEMENT);
+    const mayAsk = adapter.approvalWaitMs !== undefined && !headers.has(STATEMENT);
     let roundsLeft = mayAsk ? MAX_APPROVAL_ROUNDS : 0;
     this.#hasEarlierStatement = false;
-    const earlier = mayAsk && hasSummaries ? await this.#skipKnownDryRun(request) : undefined;
+    const earlier = mayAsk ? await this.#skipKnownDryRun(request) : undefined;
 
     for (;;) {
       const response = await this.#sendUntilAnswered(adapter, request);
@@ -71,9 +71,7 @@ export class StepWrite {
         continue;
       }
       const claim =
-        roundsLeft-- > 0 &&
-        this.finding?.kind === "rejected" &&
-        (await claimFor(request, response, hasSummaries));
+        roundsLeft-- > 0 && this.finding?.kind === "rejected" && (await claimFor(request, response));
       if (!claim) return response;
 
       // A guard that skips its dry run does not find the actions that depend on the rows.

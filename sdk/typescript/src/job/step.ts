@@ -169,12 +169,12 @@ export class StepCall {
   }
 
   async #fail(error: unknown, hadNoEffect?: boolean): Promise<void> {
-    const { lease, begins, hasLevel12 } = this.recorder;
+    const { lease, begins } = this.recorder;
     debugJob(lease, "the step %j has thrown %s", this.name, isError(error) ? error.name : typeof error);
     this.#write.hasEnded = true;
     await this.#write.noteFailure();
 
-    const end = hasLevel12 ? { stale: this.#staleCondition, no_effect: hadNoEffect || undefined } : {};
+    const end = { stale: this.#staleCondition, no_effect: hadNoEffect || undefined };
     if (!this.ending)
       await this.#end(end).catch((cause) => {
         // The cluster has rejected the deferred `begin`, as when the history is full.

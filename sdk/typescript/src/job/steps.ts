@@ -56,7 +56,7 @@ export class Steps {
       if (error instanceof StepError && hasCode(error, "invalid_transition") && this.#isRepeated(begin)) {
         debugJob(recorder.lease, "the name %j is used twice", step);
         // A retry that starts at the second call would otherwise replay the first.
-        if (recorder.hasLevel12) await recorder.recordWithBegin({ repeat: step }, step);
+        await recorder.recordWithBegin({ repeat: step }, step);
       } else if (error instanceof RingfenceError && error.inDoubt && error.problem?.field !== "step") {
         // The cluster may count the step as running, and would take another call for a mistake in the job.
         await recorder

@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { InvalidRequest, StepError, warn } from "../common/errors.js";
+import { InvalidRequest, StepError } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import type { AssignedJob, HistoryEntry } from "../common/types.js";
 import type { StepOptions, TakenLease } from "../lease.js";
@@ -25,14 +25,12 @@ const MAX_AWAITED_APPROVALS = 100;
 /** The fields of the request to finish a job that list its unapplied calls. */
 export type UndoneWork = Pick<AssignedJob, "unapplied_calls" | "unapplied_count">;
 
-/** One attempt at a strict job. It passes each write to the running step, or records it as new after a resumption. */
+/** One attempt at a job. It passes each write to the running step, or records it as new after a resumption. */
 export class Worker {
   readonly attempt: number;
   /** If set, a return of the job's code does not finish it, and this is the error's message. */
   finishRefusal?: string;
   isFinished = false;
-  /** Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval. */
-  shouldWithdraw = false;
   /** The approvals that the job has paused for. */
   waitsFor: readonly string[] = [];
   /** Whether a write outside any step was refused. */
@@ -54,11 +52,6 @@ export class Worker {
     this.attempt = this.#recorder.attempt;
   }
 
-  /** Whether the cluster can report the job as ready, and withdraw all of its requests. */
-  get hasReadiness(): boolean {
-    return this.#recorder.hasReadiness;
-  }
-
   /** The job's run-once function that the caller is inside. Its operation stands for its write in the history. */
   get runOnceAttempt(): Attempt | undefined {
     return enclosingAttempts().find(({ lease }) => lease === this.#recorder.lease);
@@ -74,16 +67,12 @@ export class Worker {
     return result;
   }
 
-  finish(undone: UndoneWork = {}): Promise<void> {
-    const body = {
-      ...(this.shouldWithdraw && { withdraw: true }),
-      ...(this.#recorder.hasSummaries && undone),
-    };
-    return this.#endOnce("finish", Object.keys(body).length > 0 ? body : undefined);
+  /** With `withdraw`, it also withdraws the job's gateway, MCP and run-once requests for approval. */
+  finish(request?: UndoneWork & { withdraw: boolean }): Promise<void> {
+    return this.#endOnce("finish", request);
   }
 
   async pause(approvals?: readonly string[]): Promise<void> {
-    this.requireLevel12("`lease.pause()`");
     const { job } = this.#recorder.lease;
     if (approvals?.length === 0)
       throw new InvalidRequest(
@@ -94,13 +83,7 @@ export class Worker {
 
     const [named, isFirst] = [approvals?.slice(0, MAX_AWAITED_APPROVALS), !this.#ending];
     await this.#endOnce("pause", named && { approvals: named });
-    if (!named || !isFirst) return;
-    if (this.hasReadiness) this.waitsFor = named;
-    else
-      warn(
-        `job "${job}" will not become ready, because that needs a cluster at feature level 14`,
-        "assign it again after the decision",
-      );
+    if (named && isFirst) this.waitsFor = named;
   }
 
   async #endOnce(verb: "finish" | "pause", body?: object): Promise<void> {
@@ -129,14 +112,6 @@ export class Worker {
       debugJob(lease, "the attempt has %s", outcome);
       await lease.run.end(outcome);
     }
-  }
-
-  requireLevel12(feature: string): void {
-    if (this.#recorder.hasLevel12) return;
-    throw new StepError(
-      "invalid_transition",
-      `${feature} needs a cluster at feature level 12; upgrade all of its nodes`,
-    );
   }
 
   read(): Promise<AssignedJob> {
@@ -186,13 +161,8 @@ export class Worker {
       );
     };
 
-    const { lease, hasLevel12 } = this.#recorder;
-    const begin = {
-      step: name,
-      arguments: digest,
-      undoes,
-      rerunnable: (rerunnable && hasLevel12) || undefined,
-    };
+    const { lease } = this.#recorder;
+    const begin = { step: name, arguments: digest, undoes, rerunnable: rerunnable || undefined };
     const rules = { encode: (value: unknown) => serializeResult(name, value, lease) };
     if (this.#call?.runInner) return parseResult(await this.#call.runInner(begin, checkedWork, rules));
     const result = await this.callStep(begin, checkedWork, rules);
@@ -236,7 +206,7 @@ export class Worker {
 
   /** Sends a message of an MCP client. Only the gateway knows which are writes, and the cluster finds their step. */
   async sendMcp(adapter: Adapter, preparing: Promise<Prepared>): Promise<Response> {
-    if (this.#isResuming || !this.#recorder.hasLevel12) return this.write(adapter, preparing);
+    if (this.#isResuming) return this.write(adapter, preparing);
     const request = await preparing;
     await this.adopt();
     request.init.headers.set("Idempotency-Key", randomUUID());

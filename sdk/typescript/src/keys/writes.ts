@@ -5,25 +5,16 @@ import { invocations } from "../request/invocation.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import { counted, type Declared, isShard, isTenant, partsOf } from "../request/route.js";
 import type { Adapter } from "../request/send.js";
-import { JobKeys } from "../superseded/counted-keys.js";
-import { type Usage, usageOf } from "./usage.js";
+import { isKeyOpen } from "./usage.js";
 
 /** Limits the memory of a long-lived holder that never retries. */
 const MAX_OPEN = 10_000;
 const UPDATES = ["PUT", "PATCH", "DELETE"];
 
-export interface IssuedKey {
-  readonly key: string;
-  /** A rebuilt write may conflict with its own lost attempt, which no later write must replay. */
-  isRebuilt?: boolean;
-  /** Notes a response. Returns whether the key has changed, so that the write must be resent. */
-  renumber?(usage: Usage): boolean;
-}
-
 interface Identity {
   url: string;
   method: string;
-  /** The writes that a job numbers together. */
+  /** The method, the path with its query, and the enclosing run-once attempt. */
   series: string;
   digest: string;
   tenant: string;
@@ -38,7 +29,7 @@ interface Identity {
 }
 
 interface OpenWrite extends Identity {
-  issued: IssuedKey;
+  key: string;
   /** False if it only waits, as for an approval. Its key then suits both a retry and a new write. */
   mayHaveEffect: boolean;
   /** The number of writes that began after this one had failed, and that may have taken effect. */
@@ -58,13 +49,8 @@ interface OpenWrite extends Identity {
  * as a retry, and in another one it is executed as a write of its own.
  */
 export class WriteKeys {
-  readonly #jobKeys?: JobKeys;
   /** The writes without an outcome that are not in flight, oldest first. */
   readonly #open = new Set<OpenWrite>();
-
-  constructor(readonly job?: string) {
-    if (job) this.#jobKeys = new JobKeys(job);
-  }
 
   /** Sets the write's key unless it has one, and calls `send`. `chooseKey` can replace a random key. `declared` is missing outside a job. */
   async send(
@@ -72,45 +58,39 @@ export class WriteKeys {
     request: Prepared,
     send: () => Promise<Response>,
     chooseKey?: () => string | undefined,
-    declared: Declared | undefined = this.job ? [] : undefined,
+    declared?: Declared,
   ): Promise<Response> {
     const [given, identity] = [keyOf(request), identityOf(adapter, request, declared)];
     const earlier =
       given === undefined
         ? this.#takeRetried(identity, request)
-        : (this.#take((open) => open.issued.key === given && open.shard === identity.shard) ??
-          this.#take(({ issued }) => issued.key === given));
-    if (earlier && earlier.digest !== identity.digest) earlier.issued.isRebuilt = true;
-    const issued =
-      earlier?.issued ?? (given === undefined ? this.#issue(identity, chooseKey?.()) : undefined);
+        : (this.#take((open) => open.key === given && open.shard === identity.shard) ??
+          this.#take(({ key }) => key === given));
+    const key = earlier?.key ?? (given === undefined ? (chooseKey?.() ?? randomUUID()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
     const keySource = earlier && given === undefined && this.#leaveBehind(earlier, identity);
 
-    for (let isRetry = earlier !== undefined; ; isRetry = false) {
-      if (issued) request.init.headers.set("Idempotency-Key", issued.key);
-      let usage: Usage = "open";
-      let evidence: Evidence = "unknown";
-      try {
-        const response = await send();
-        usage = await usageOf(response, isRetry).catch(() => "open" as const);
-        if (response.ok) for (const open of overwritten) this.#open.delete(open);
-        // A replay shows that the write for another shard went to the same database.
-        if (keySource && response.headers.get("Idempotency-Replayed") === "true")
-          this.#open.delete(keySource);
-        if (issued?.renumber?.(usage)) continue;
-        evidence = await evidenceOf(response);
-        return response;
-      } catch (error) {
-        evidence = evidenceOfError(error);
-        throw error;
-      } finally {
-        if (evidence === "rejected") retract?.();
-        const mayHaveEffect = evidence !== "rejected" || earlier?.mayHaveEffect === true;
-        if (usage === "open" && issued)
-          this.#keep({ ...identity, issued, mayHaveEffect, laterWrites: 0, hasLaterLease: false });
-      }
+    if (key) request.init.headers.set("Idempotency-Key", key);
+    let isOpen = true;
+    let evidence: Evidence = "unknown";
+    try {
+      const response = await send();
+      isOpen = await isKeyOpen(response, earlier !== undefined).catch(() => true);
+      if (response.ok) for (const open of overwritten) this.#open.delete(open);
+      // A replay shows that the write for another shard went to the same database.
+      if (keySource && response.headers.get("Idempotency-Replayed") === "true") this.#open.delete(keySource);
+      evidence = await evidenceOf(response);
+      return response;
+    } catch (error) {
+      evidence = evidenceOfError(error);
+      throw error;
+    } finally {
+      if (evidence === "rejected") retract?.();
+      const mayHaveEffect = evidence !== "rejected" || earlier?.mayHaveEffect === true;
+      if (isOpen && key)
+        this.#keep({ ...identity, key, mayHaveEffect, laterWrites: 0, hasLaterLease: false });
     }
   }
 
@@ -127,12 +107,8 @@ export class WriteKeys {
     for (const open of this.#open) open.hasLaterLease = true;
   }
 
-  #issue({ series }: Identity, chosen?: string): IssuedKey {
-    return this.#jobKeys?.issue(series) ?? { key: chosen ?? randomUUID() };
-  }
-
   #takeRetried(identity: Identity, request: Prepared): OpenWrite | undefined {
-    const { method, series, digest, route, tenant } = identity;
+    const { series, digest, route, tenant } = identity;
     const isEqual = (open: OpenWrite) =>
       open.series === series &&
       open.digest === digest &&
@@ -150,18 +126,14 @@ export class WriteKeys {
 
     // For the same tenant, another route can lead to the same database or to another one.
     const ambiguous = [...this.#open].find((open) => isEqual(open) && open.mayHaveEffect);
-    if (ambiguous) throw needsKey(request, ambiguous.issued.key);
-
-    // A job that rereads after a lost update sends another body, which must not land under a second number.
-    return this.#jobKeys && UPDATES.includes(method)
-      ? this.#take((open) => open.series === series && open.route === route)
-      : undefined;
+    if (ambiguous) throw needsKey(request, ambiguous.key);
+    return undefined;
   }
 
   /** Keeps a write in doubt on its own shard, where a retry with a new key could repeat it. */
   #leaveBehind(earlier: OpenWrite, { shard }: Identity): OpenWrite | undefined {
     if (earlier.shard === shard || !earlier.mayHaveEffect) return undefined;
-    this.#take((open) => open.issued === earlier.issued && open.shard === shard);
+    this.#take((open) => open.key === earlier.key && open.shard === shard);
     const left = { ...earlier, laterWrites: 1, hasPassedKeyOn: true };
     this.#keep(left);
     return left;
@@ -194,10 +166,10 @@ function identityOf(
 ): Identity {
   const { method, headers } = init;
   const { pathname, search } = new URL(url);
-  // A repeated job skips the run-once functions that have finished, so each of them counts its own writes.
+  // Equal writes of two run-once functions are separate effects.
   const series = `${invocations.getStore()?.attempt.key ?? ""} ${method} ${pathname}${search}`.trimStart();
   const parts = counted(partsOf(url, headers, declared), declared ?? []);
-  // A job numbers its writes or records them, so it needs a key for each shard.
+  // A job records its writes, so it needs a key for each shard.
   const shards = declared ? [] : parts.filter(isShard);
   const tenants = parts.filter((part) => isTenant(part) && !shards.includes(part));
   const [tenant, location, shard] = [JSON.stringify(tenants), JSON.stringify(parts), JSON.stringify(shards)];

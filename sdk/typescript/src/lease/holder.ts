@@ -6,7 +6,7 @@ import type { LeaseInfo } from "../common/types.js";
 import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 import { isRunOver, Keeper } from "./keeper.js";
-import { ask, RETRY_MS } from "./queueing.js";
+import { requestedWaitMs, RETRY_MS } from "./queueing.js";
 import type { Revocations } from "./revocations.js";
 import { LeaseState, type LossAdvice } from "./state.js";
 import { Wait, type WaitingRun } from "./wait.js";
@@ -66,8 +66,7 @@ export class Holder {
       max_hold_ms: maxHoldMs,
       stall_ms: stallMs,
       lock_delay_ms: lockDelayMs,
-      // Nodes of 0.1.0 reject the field.
-      grant: grant === true ? undefined : grant,
+      grant,
     };
 
     const totalMs = checkDuration("waitMs", waitMs ?? 0);
@@ -99,19 +98,19 @@ export class Holder {
     signal?.throwIfAborted();
     this.#checkActive();
     const key = randomUUID();
-    const send = (waitMs: number) =>
-      this.session.send<LeaseInfo>("POST", "/v1/leases", {
-        body: { ...request, wait_ms: waitMs || undefined },
-        prefer: waitMs ? "respond-async, batch-poll" : undefined,
-        timeoutMs: this.session.nodes.timeoutMs + waitMs,
-        key,
-        signal,
-      });
+    const waitMs = requestedWaitMs(leftMs);
+    const call = {
+      body: { ...request, wait_ms: waitMs || undefined },
+      prefer: waitMs ? "respond-async, batch-poll" : undefined,
+      timeoutMs: this.session.nodes.timeoutMs + waitMs,
+      key,
+      signal,
+    };
 
     let reply: Reply<LeaseInfo> | undefined;
     this.#pendingKeys.add(key);
     try {
-      reply = await ask(send, leftMs);
+      reply = await this.session.send<LeaseInfo>("POST", "/v1/leases", call);
       if (reply.body.state === "waiting") reply = await wait.forGrant(reply.body, request.grant);
       return [this.keep(reply, options), reply.body];
     } catch (error) {

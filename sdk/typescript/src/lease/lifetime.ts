@@ -75,7 +75,7 @@ export class Lifetime {
         this.#book(-byMs);
         this.#retryAt = now() + RETRY_MS;
       } else {
-        // The cluster is too old, or the run has ended or reached its limit.
+        // The run has ended or reached its limit.
         this.#endsAt = Infinity;
       }
     }

@@ -150,14 +150,8 @@ export class Claims {
 }
 
 /** Cancels a queued operation, so that its slot continues under another key. */
-export async function cancelAsReplaced(api: Api, id: string, signal?: AbortSignal): Promise<Operation> {
-  try {
-    return await api.request("POST", `/v1/operations/${id}/cancel`, { body: { replaced: true }, signal });
-  } catch (error) {
-    if (!hasCode(error, "unknown_field")) throw error;
-    // The node is too old to record the reason.
-    return api.cancelOperation(id, { signal });
-  }
+export function cancelAsReplaced(api: Api, id: string, signal?: AbortSignal): Promise<Operation> {
+  return api.request("POST", `/v1/operations/${id}/cancel`, { body: { replaced: true }, signal });
 }
 
 function hasNoEffect({ state }: Operation): boolean {

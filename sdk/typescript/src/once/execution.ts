@@ -172,7 +172,7 @@ export class Execution {
         await run.preemptOperation(id, lease.id, { signal: this.intent.signal });
       } catch (error) {
         if (!hasCode(error, "not_found", "invalid_transition")) throw error;
-        // Either the operation has moved on, or the cluster is below feature level 9.
+        // The operation has moved on, or this lease may not preempt it.
         this.#blocker = { id, preemptAt: Infinity };
         return;
       }

@@ -84,8 +84,6 @@ export class Executor {
       return resumed.state === "unknown" ? resumed : undefined;
     } catch (error) {
       if (await this.#hasMoved(operation, error)) return undefined;
-      // A cluster below feature level 9 cannot resume, so the retry gets no approval statement.
-      if (hasCode(error, "not_found", "invalid_transition")) return operation;
       throw unknown(operation, `it cannot be resumed: ${messageOf(error)}`, error);
     }
   }

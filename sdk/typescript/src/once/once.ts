@@ -13,7 +13,7 @@ import type { Context } from "./intent.js";
 
 /** A field of a Python template, such as `{alert}` or `{order.id}`. */
 const PLACEHOLDER = /\{[a-z_]\w*(\.\w+|\[\w+\])*(![rsa])?\}/i;
-/** Programs for 0.1.1, which always have a store, can be correct despite the doubts that this accompanies. */
+/** A program with a store can be correct despite the doubts that this accompanies. */
 const STORE_ONLY = "without a `store`, this is an error";
 
 /** A constant, or a function of the input. */

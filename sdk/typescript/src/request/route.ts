@@ -11,8 +11,8 @@ const MAX_ROUTE_BYTES = 2000;
 const OVERFLOW = "*";
 const MAX_SHORT_CHARS = 7;
 
-// A probe leaves these marks among a route's withheld parts. Earlier workers ignore the last two.
-/** The ID of the write's guard. Release 0.1.5 also recorded it for the replicas of one database. */
+// A probe leaves these marks among a route's withheld parts.
+/** The ID of the write's guard. A stored history can also have it for the replicas of one database. */
 export const GUARD = "ringfence-guard";
 /** Every part of the route selects the database, whatever its name. */
 export const SELECTS = "ringfence-selects";
@@ -104,7 +104,7 @@ export function storedParts(route: HistoryEntry["route"]): Part[] {
   return [...(route?.headers ?? []), ...(route?.query ?? []).map(queryPart)];
 }
 
-/** Returns the digests by which routes are compared. Release 0.1.5 also recorded other parts. */
+/** Returns the digests by which routes are compared. A stored history can also have other parts. */
 export function identityOf(job: string, route: HistoryEntry["route"], declared: Declared): Set<string> {
   const stored = counted(storedParts(route), declared).map((part) => digested(job, part));
   return new Set([...stored, ...counted(route?.withheld ?? [], declared)].map(String));

@@ -78,7 +78,7 @@ export class Records {
     const key = record.binding?.key;
     if (record.binding && record.binding.command !== this.#command) throw this.#otherCommand();
     if (record.binding && (!outcome || outcome.binding)) return { key, outcome: outcome?.value };
-    // The store was read after the operation, which a process of 0.1.1 may have started since.
+    // The store was read after the operation, which a process that writes unbound records may have started since.
     if (!hasStarted(operation) && !hasStarted(await this.api.getOperation(operation.id)))
       throw this.#unknownLegacy();
     const isSame = started?.value === operation.id && outcome?.value.fingerprint === operation.fingerprint;
@@ -168,9 +168,7 @@ export class Records {
   }
 
   #unknownLegacy(): Conflict {
-    return this.#mismatch(
-      "has a record from release 0.1.1 of an execution that this cluster does not know; check the target",
-    );
+    return this.#mismatch("has a record of an execution that this cluster does not know; check the target");
   }
 
   #otherCommand(): Conflict {

@@ -12,7 +12,7 @@ const FORMAT = 1;
 /** An outcome without its result, which a reader of format 1 would take for `null`. */
 const FORMAT_OMITTED = 2;
 
-/** The call that a record is about. Release 0.1.1 writes none. */
+/** The call that a record is about. A stored record can lack it. */
 export interface Binding {
   cluster: string;
   tenant: string;
@@ -42,7 +42,7 @@ export interface LaneId {
 }
 
 /**
- * Superseded by `once` without a `store`. See docs/reference/superseded.md#intent-stores.
+ * Superseded by `once` without a `store`. See docs/reference/operations.md#intent-stores.
  *
  * A store is a directory of idempotency keys and results that survives a crash.
  *

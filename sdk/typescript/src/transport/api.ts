@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { ApprovalPending } from "../common/errors.js";
+import { ApprovalPending, InvalidRequest } from "../common/errors.js";
 import { type Scopes, writeSet } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import { extendRun } from "./runs.js";
@@ -62,8 +62,8 @@ export class Api {
   /**
    * Adds time to the lifetime of a run or a job, as its creator or an admin. A `maxHoldMs` stays as it is.
    *
-   * `id` is the run's ID, or any ID of the job. Throws `Conflict` if the run has ended or the cluster needs an upgrade,
-   * and `InvalidRequest` if the run would last longer than 30 days from its creation.
+   * `id` is the run's ID, or any ID of the job. Throws `Conflict` if the run has ended, and `InvalidRequest` if it
+   * would last longer than 30 days from its creation.
    */
   extendRun(id: string, byMs: number, options?: WriteOptions): Promise<wire.RunInfo> {
     return extendRun(this.#session, id, byMs, options);
@@ -101,7 +101,7 @@ export class Api {
 
   /** Returns the holders and waiters of a resource. */
   getResource(id: string, options?: CallOptions): Promise<wire.Resource> {
-    // A valid ID needs no escaping, and older nodes reject it.
+    // A valid ID needs no escaping, so its slashes stay in the path.
     return this.#send("GET", `/v1/resources/${id.replace(/[^\w.~:@+/-]/gu, encodeURIComponent)}`, options);
   }
 
@@ -128,11 +128,16 @@ export class Api {
   }
 
   /** Claims an operation. The key must be the same after a restart. */
-  createOperation(
+  async createOperation(
     key: string,
     request: wire.OperationRequest,
     options?: CallOptions,
   ): Promise<wire.Operation> {
+    if ((request as { steps?: unknown[] }).steps?.length)
+      throw new InvalidRequest(
+        "unknown_field",
+        "an operation has no `steps`; use `assignJob`, with steps that undo others",
+      );
     return this.#post("/v1/operations", request, { ...options, key });
   }
 

@@ -3,17 +3,17 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { setTimeout } from "node:timers/promises";
 import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";
-import { isRefusal, Refused } from "ringfence/ai";
+import { Refused } from "ringfence/ai";
 import { Rule } from "../../dist/agents/execution/rule.js";
 
 const POSITION = "Ringfence-Read-Position";
 const client = new Client();
 const workers = new Map();
 
-function take({ worker, assignment, attempt, roles, allows }) {
+function take({ worker, assignment, attempt, roles }) {
   return new Promise((resolve, reject) => {
     const left = client.take(assignment, { attempt, ttlMs: 120_000 }, (lease) => {
-      const rule = new Rule(lease, { ...roles, allowUnapplied: allows });
+      const rule = new Rule(lease, roles);
       resolve({});
       return new Promise((leave) => workers.set(worker, { lease, rule, leave, left }));
     });
@@ -70,10 +70,7 @@ const OPERATIONS = {
     return { text: notice ?? String(output), receipts };
   },
   finish: async ({ dismiss }, { rule }) => ({
-    calls: await rule.finish(
-      true,
-      dismiss.includes("refusals") ? isRefusal : ({ tool }) => dismiss.includes(tool),
-    ),
+    calls: await rule.finish(true, ({ tool }) => dismiss.includes(tool)),
     dismissed: rule.dismissed,
   }),
   finishAsync: async ({ dismiss }, { rule }) => ({

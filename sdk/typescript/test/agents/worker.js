@@ -1,7 +1,7 @@
 // The AI SDK's worker for tests/e2e/jobs/agents/test_frameworks.py. It prints the outcome of one attempt.
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { Client, gatewayFetch } from "ringfence";
-import { AgentJob, isRefusal, Unfinished } from "ringfence/ai";
+import { AgentJob, Unfinished } from "ringfence/ai";
 import { z } from "zod";
 
 const [framework, isStreaming] = process.argv.slice(2);
@@ -130,10 +130,9 @@ async function finish(lease) {
     reads: ["read", "echo"],
     delegates: ["helper"],
     guarded: true,
-    allowUnapplied: task.allow_unapplied,
   });
   try {
-    await job.finish(await run(toolsOf(lease, job)), { dismiss: task.chat ? isRefusal : undefined });
+    await job.finish(await run(toolsOf(lease, job)));
     return true;
   } catch (error) {
     if (error instanceof Unfinished && error.calls.length === 0) return false;

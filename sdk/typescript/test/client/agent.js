@@ -5,7 +5,7 @@ import os from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { Client, gatewayFetch, guardFetch } from "ringfence";
+import { Client, guardFetch } from "ringfence";
 
 const client = new Client();
 const hold = (scope, ttlMs, work) => client.run("agent", (run) => run.lease(scope, { ttlMs }, work));
@@ -45,12 +45,9 @@ const scenarios = {
     }),
 
   killedWorker: ({ assignment, url, request }) =>
-    client.take(assignment, (lease) => guardFetch(lease)(url, request).then(crash)),
-
-  async joined({ url }) {
-    for (const name of ["first", "second"])
-      await client.run(name, (run) => gatewayFetch(run, { url })("/notes", { method: "POST" }));
-  },
+    client.take(assignment, { attempt: 1 }, (lease) =>
+      lease.step("create", null, () => guardFetch(lease)(url, request).then(crash)),
+    ),
 
   async uploading({ scope, mebibytes }) {
     setFlagsFromString("--expose-gc");

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { before, describe, it, mock } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import {
@@ -26,12 +25,17 @@ import {
   queued,
   slotOn,
   throughProxy,
+  token,
   versionOf,
 } from "./fixture.js";
 
 async function assigned(options) {
   const [job, scope] = [randomUUID(), newScope()];
-  return { job, scope, assignment: await client.assign(job, scope, { workers: ["worker-*"], ...options }) };
+  return {
+    job,
+    scope,
+    assignment: await client.assignJob(job, scope, { workers: ["worker-*"], ...options }),
+  };
 }
 
 /** Does `work` as a worker that then fails. */
@@ -49,9 +53,9 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
 
   it("reserves its write set until a worker has finished it", async () => {
     const { job, scope, assignment } = await assigned();
-    assert.equal(await client.assign(job, scope, { workers: ["worker-*"] }), assignment);
-    await assert.rejects(client.assign(randomUUID(), scope), { code: "write_set_conflict" });
-    const next = client.assign(randomUUID(), scope, { waitMs: Infinity });
+    assert.equal(await client.assignJob(job, scope, { workers: ["worker-*"] }), assignment);
+    await assert.rejects(client.assignJob(randomUUID(), scope), { code: "write_set_conflict" });
+    const next = client.assignJob(randomUUID(), scope, { waitMs: Infinity });
     await queued(scope, 1);
     await failAfter(assignment, () => {});
     assert.equal(await worker.take(assignment, (lease) => lease.job), job);
@@ -64,10 +68,11 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
 
   it("fences out the first worker if it is delivered twice", async () => {
     const { scope, assignment } = await assigned();
-    const first = client.take(assignment, async ({ fence, grant }) => {
-      await worker.take(assignment, async (second) => {
+    const first = client.take(assignment, { attempt: 1 }, async ({ fence, grant }) => {
+      await worker.take(assignment, { attempt: 2 }, async (second) => {
         assert.ok(second.fence > fence);
-        assert.equal((await guardFetch(second)(membersUrl(scope), creation())).status, 200);
+        const create = async () => (await guardFetch(second)(membersUrl(scope), creation())).status;
+        assert.equal(await second.step("create", null, create), 200);
       });
       const headers = { "Ringfence-Grant": grant, "Idempotency-Key": randomUUID(), "If-Match": '"1"' };
       const late = await fetch(membersUrl(scope), json("PUT", { members: ["eve"] }, headers));
@@ -79,20 +84,26 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
   it("replays a killed worker's write under another token", async (t) => {
     const { scope, assignment } = await assigned();
     await agent(t, "killedWorker", { assignment, url: membersUrl(scope), request: creation() }).exited;
-    const response = await worker.take(assignment, (lease) =>
-      guardFetch(lease)(membersUrl(scope), creation()),
+    const replayed = await worker.take(assignment, { attempt: 2 }, (lease) =>
+      lease.step("create", null, async () => {
+        const { headers } = await guardFetch(lease)(membersUrl(scope), creation());
+        return headers.get("Idempotency-Replayed");
+      }),
     );
-    assert.equal(response.headers.get("Idempotency-Replayed"), "true");
+    assert.equal(replayed, "true");
     assert.equal(await versionOf(scope), '"1"');
   });
 
-  it("runs a run-once function once on all workers, inside and outside its write set", async () => {
+  it("runs a run-once function once on all workers", async () => {
     const { scope, assignment } = await assigned();
-    const [slots, work] = [[slotOn(scope), slotOn()], mock.fn(() => "paid")];
-    const pay = (owner) => Promise.all(slots.map((slot) => owner.once({ ...slot, waitMs: 0 }, work)()));
-    await failAfter(assignment, () => pay(client));
-    assert.deepEqual(await worker.take(assignment, () => pay(worker)), ["paid", "paid"]);
-    assert.equal(work.mock.callCount(), 2);
+    const work = mock.fn(() => "paid");
+    const pay = (owner) => async (lease) => {
+      await lease.resume();
+      return owner.once({ ...slotOn(scope), waitMs: 0 }, work)();
+    };
+    await failAfter(assignment, pay(client));
+    assert.equal(await worker.take(assignment, pay(worker)), "paid");
+    assert.equal(work.mock.callCount(), 1);
   });
 
   it("survives the loss of each response", async () => {
@@ -100,7 +111,7 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
       ({ path }) => path.includes("/assignments") && sent(path).length === 1,
     );
     const scope = newScope();
-    assert.equal(await lossy.take(await lossy.assign(randomUUID(), scope), () => "done"), "done");
+    assert.equal(await lossy.take(await lossy.assignJob(randomUUID(), scope), () => "done"), "done");
     await assertFree(scope);
   });
 
@@ -138,59 +149,27 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
     await worker.take(assignment, () => {});
   });
 
-  it("derives the same keys as the other SDKs", async () => {
-    const { cases } = JSON.parse(
-      readFileSync(new URL("../../../vectors/assignment-keys.json", import.meta.url)),
-    );
-    await worker.take((await assigned()).assignment, (lease) => {
-      for (const { job, step, key } of cases) assert.equal(lease.key.call({ job }, step), key);
-    });
-  });
-
-  it("numbers its writes, except for retries and rejections", async () => {
-    const conflict = (state) => [422, { error: "fingerprint_conflict", state }];
-    const script = [[502], [200], [412], [200], ...["succeeded", "succeeded", "failed"].map(conflict), [200]];
-    const { url, requests } = await keep(
-      serve((_, response) => {
-        const [status, body] = script.shift();
-        response.writeHead(status, { "Content-Type": "application/problem+json" }).end(JSON.stringify(body));
+  it("is not worked on without a history, and its run is ended", async () => {
+    // No node creates such an assignment, so a proxy hides the history of a job.
+    const { url } = await keep(
+      serve(async ({ method, path, headers, body }, response) => {
+        const { authorization, "content-type": type = "application/json", "idempotency-key": key } = headers;
+        const init = {
+          method,
+          headers: { authorization, "content-type": type, "idempotency-key": key },
+          body,
+        };
+        const answer = await fetch(cluster.urls[0] + path, init);
+        const run = await answer.json();
+        delete run.labels?.strict_attempt;
+        response.writeHead(answer.status, { "Content-Type": "application/json" }).end(JSON.stringify(run));
       }),
     );
-    await worker.take((await assigned()).assignment, async (lease) => {
-      for (const body of "aabcde") await guardFetch(lease)(`${url}/notes?x=1`, json("POST", body));
-      assert.deepEqual(
-        requests.map(({ headers }) => headers["idempotency-key"]),
-        [1, 1, 2, 2, 3, 3, 4, 5].map((number) => lease.key(`POST /notes?x=1 ${number}`)),
-      );
+    const { assignment } = await assigned();
+    await assert.rejects(cluster.connect({ url, token }).take(assignment, assert.fail), {
+      name: "AssignmentError",
+      message: /not strict.*`assignJob` with a new name/,
     });
-  });
-
-  it("keeps its numbers if a run-once function is skipped, or a lost update is rebuilt", async () => {
-    const { url, requests } = await keep(
-      serve(({ body }, response) => response.writeHead(body === '"lost"' ? 502 : 200).end()),
-    );
-    const { scope, assignment } = await assigned();
-    const job = async (lease) => {
-      const put = async (body) => (await guardFetch(lease)(url, json("PUT", body))).status;
-      await client.once(slotOn(scope), put)("once");
-      for (const body of ["lost", "rebuilt"]) await put(body);
-      return lease.key("PUT / 1");
-    };
-    await failAfter(assignment, job);
-    const key = await client.take(assignment, job);
-    assert.deepEqual(
-      requests.map(({ headers }) => headers["idempotency-key"] === key),
-      [false, true, true, true, true],
-    );
-  });
-
-  it("gives its keys to a command that joins the worker's run", async (t) => {
-    const { url, requests } = await keep(serve((_, response) => response.end()));
-    const { job, assignment } = await assigned();
-    await worker.take(assignment, async (lease) => {
-      await agent(t, "joined", { url }, { RINGFENCE_TOKEN: lease.run.token, RINGFENCE_JOB: job }).exited;
-      const keys = requests.map(({ headers }) => headers["idempotency-key"]);
-      assert.deepEqual(keys, [lease.key("POST /notes 1"), lease.key("POST /notes 2")]);
-    });
+    assert.equal(await worker.take(assignment, { waitMs: 0 }, (lease) => lease.attempt), 2);
   });
 });

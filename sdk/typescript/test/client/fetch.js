@@ -166,32 +166,27 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
     });
   }
 
-  it("sends an assignment's write once, although two workers make it", async () => {
+  it("sends a job's write once, although two workers make it", async () => {
     const scope = newScope();
-    const assignment = await client.assign(scope, scope, { workers: ["second"] });
+    const assignment = await client.assignJob(scope, scope, { workers: ["second"] });
     const second = cluster.connect({ token: await cluster.token("orchestrator", "second") });
     const put = (lease) => gatewayFetch(lease, { url, waitMs: 60_000 })(`/api/${scope}`, json("PUT", {}));
+    const step = (after) => (lease) => lease.step("put", null, () => put(lease).then(after));
     await assert.rejects(
-      client.take(assignment, (lease) => put(lease).then(() => Promise.reject(new RangeError()))),
+      client.take(
+        assignment,
+        step(() => Promise.reject(new RangeError())),
+      ),
       RangeError,
     );
-    assert.equal((await second.take(assignment, put)).headers.get("Idempotency-Replayed"), "true");
+    assert.equal(
+      await second.take(
+        assignment,
+        step(({ headers }) => headers.get("Idempotency-Replayed")),
+      ),
+      "true",
+    );
     assert.deepEqual(received(scope), ["{}"]);
-  });
-
-  it("lets a job correct a rejected write, which later workers replay", async () => {
-    const scope = newScope();
-    const assignment = await client.assign(scope, scope);
-    for (const mistake of [1, 1, 3, undefined]) {
-      const job = async (lease) => {
-        const send = (init) => gatewayFetch(lease, { url, waitMs: 60_000 })(`/api/${scope}`, init);
-        if (mistake) assert.ok(!(await send(json("PUT", mistake, { "If-Match": '"outdated"' }))).ok);
-        assert.equal(await (await send(json("PUT", 2))).text(), "done");
-        throw new RangeError();
-      };
-      await assert.rejects(client.take(assignment, job), RangeError);
-    }
-    assert.deepEqual(received(scope), ["2"]);
   });
 
   it("keeps the credential from other origins", async (t) => {

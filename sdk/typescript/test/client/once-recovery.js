@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { createHash, randomUUID } from "node:crypto";
 import { before, describe, it, mock } from "node:test";
 import { NoEffect } from "ringfence";
-import { forward, serve } from "../support/servers.js";
 import { until } from "../support/wait.js";
 import {
   agent,
@@ -11,7 +10,6 @@ import {
   client,
   cluster,
   collect,
-  keep,
   newRun,
   newScope,
   queued,
@@ -19,7 +17,6 @@ import {
   states,
   store,
   throughProxy,
-  token,
   withRejections,
 } from "./fixture.js";
 
@@ -109,20 +106,6 @@ for (const [name, base] of Object.entries({ "without a store": {}, "with a store
       assert.equal(await client.once(options, (input) => input)("A"), "A");
     });
 
-    it("is corrected on a node that cannot record the replacement", async () => {
-      const [options, unknown] = [slot(), { status: 400, error: "unknown_field", category: "invalid" }];
-      const { url } = await keep(
-        serve((request, response) =>
-          request.body.includes('"replaced"')
-            ? response.writeHead(400).end(JSON.stringify(unknown))
-            : forward(cluster.urls[0], request, response),
-        ),
-      );
-      const call = cluster.connect({ url, token }).once(options, declined);
-      for (const input of "AB") await assert.rejects(call(input), NoEffect);
-      await assert.rejects(call("A"), { code: "fingerprint_conflict" });
-    });
-
     it("cannot return to a command that a person has canceled", async () => {
       const options = slot();
       const call = client.once(options, declined);
@@ -155,14 +138,17 @@ for (const [name, base] of Object.entries({ "without a store": {}, "with a store
       assert.deepEqual(all, [["unknown"], ["unknown"], ["queued"]]);
     });
 
-    it("is unknown on a cluster that cannot requeue, where an idempotent retry still works", async () => {
+    it("is unknown if it cannot be requeued, until an idempotent retry has resumed it", async () => {
       const options = slot();
-      const old = await withRejections((path) =>
-        /requeue|resume/.test(path) ? [404, "not_found"] : undefined,
+      const rejecting = await withRejections((path) =>
+        /requeue|resume/.test(path) ? [409, "invalid_transition"] : undefined,
       );
-      await assert.rejects(old.once(options, declined)(), NoEffect);
+      await assert.rejects(rejecting.once(options, declined)(), NoEffect);
       assert.deepEqual(await states(options), ["unknown"]);
-      assert.equal(await old.once({ ...options, idempotent: true }, () => "done")(), "done");
+
+      const retry = (owner) => owner.once({ ...options, idempotent: true }, () => "done")();
+      await assert.rejects(retry(rejecting), { name: "OutcomeUnknown", message: /cannot be resumed/ });
+      assert.equal(await retry(client), "done");
       assert.deepEqual(await states(options), ["succeeded"]);
     });
   });

@@ -142,13 +142,7 @@ describe("a write to a route that has asked for a version", () => {
   ])
     it(`is resent without one after a ${status} that asks for none`, async () => {
       routes.add("PUT http://shop.test/orders/1", "order/1");
-      const call = new Writing(
-        "save",
-        new Versions(["v,order/2,/a,5"]),
-        [],
-        false,
-        new WritePositions(positions()),
-      );
+      const call = new Writing("save", new Versions(["v,order/2,/a,5"]), [], new WritePositions(positions()));
       const request = { url: "http://shop.test/orders/2", init: { method: "PUT", headers: new Headers() } };
       const resend = call.onWrite(request, false);
       assert.deepEqual([...request.init.headers.values()], ['"5"', "order/2", "true"]);

@@ -1,9 +1,10 @@
-// The parts of a strict job that depend on JavaScript. The scenarios in tests/e2e/jobs/workers cover the rest.
+// The parts of a job that depend on JavaScript. The scenarios in tests/e2e/jobs/workers cover the rest.
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
 import { AlreadyWritten, gatewayFetch, guardFetch, StepError, WriteRejected } from "ringfence";
+import { AgentJob } from "ringfence/ai";
 import { declare, partsOf, routeOf } from "../../dist/request/route.js";
 import { until } from "../support/wait.js";
 import {
@@ -133,7 +134,7 @@ describe("a step", { timeout: 120_000 }, () => {
     await job.take(async (lease, create) => {
       const outside = AsyncResource.bind((callback) => callback().then(String, String));
       const write = () => create("a");
-      for (const refused of [write, async () => lease.headers(), async () => lease.key("a")])
+      for (const refused of [write, async () => lease.headers()])
         await assert.rejects(
           lease.step("a", null, () => outside(refused)),
           misuse(/AsyncResource\.bind/),
@@ -173,6 +174,22 @@ describe("a step", { timeout: 120_000 }, () => {
   });
 });
 
+describe("an agent's job", () => {
+  it("accepts only true as `allowUnapplied`", async () => {
+    const calls = await (
+      await newJob()
+    ).take((lease) => {
+      assert.throws(() => new AgentJob(lease, { allowUnapplied: false }), {
+        name: "InvalidRequest",
+        message: /handle the calls that `finish` returns/,
+      });
+      const job = new AgentJob(lease, { allowUnapplied: true });
+      return job.finish({ steps: [{ finishReason: "stop", content: [] }] });
+    });
+    assert.deepEqual(calls, []);
+  });
+});
+
 describe("assignJob", () => {
   it("returns an ID that still cancels the job after it has expired", async () => {
     const scope = newScope();
@@ -183,12 +200,15 @@ describe("assignJob", () => {
     await assert.rejects(client.take(second, assert.fail), { name: "AssignmentCanceled" });
   });
 
-  it("creates the job of a strict assign, and has no option to turn that off", async () => {
+  it("creates a job with a history, and has no option to turn that off", async () => {
     const scope = newScope();
-    await assert.rejects(client.assignJob(scope, scope, { strict: false }), { code: "unknown_field" });
+    await assert.rejects(client.assignJob(scope, scope, { strict: false }), {
+      code: "unknown_field",
+      message: /make each write in a step/,
+    });
 
     const id = await client.assignJob(scope, scope);
-    assert.equal(await client.assign(scope, scope, { strict: true }), id);
+    assert.equal((await client.getJob(id)).strict, true);
     assert.equal(await client.take(id, (job) => job.attempt), 1);
   });
 

@@ -17,14 +17,13 @@ const holdJob = async (own, scope, { name = randomUUID(), ...options } = {}) =>
   own.take(await own.assignJob(name, scope, { waitMs: Infinity, ...options }), (job) => job.fence);
 const waiters = async (scope) => (await client.getResource(scope)).waiting.map(({ lease }) => lease);
 
-/** Returns a client for which `respond` can answer in place of the node, by returning a problem or a proxy's status. */
+/** Returns a client for which `respond` can answer in place of the node, by returning a proxy's status. */
 async function answering(respond) {
   const { url, requests } = await keep(
     serve((request, response) => {
-      const answer = respond(request.path, request.body ? JSON.parse(request.body) : {});
-      if (!answer) forward(cluster.urls[0], request, response);
-      else if (typeof answer === "number") response.writeHead(answer).end();
-      else response.writeHead(answer.status).end(JSON.stringify({ category: "invalid", ...answer }));
+      const status = respond(request.path);
+      if (status) response.writeHead(status).end();
+      else forward(cluster.urls[0], request, response);
     }),
   );
   return { own: cluster.connect({ url, token }), polls: () => requests.filter(({ path }) => path === POLL) };
@@ -65,16 +64,12 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
   }
 
   for (const hold of [holdLease, holdJob]) {
-    it(`of ${hold.name} falls back to five minutes and single requests on an older cluster`, async (t) => {
+    it(`of ${hold.name} uses single requests if a proxy rejects the shared polls`, async (t) => {
       const scope = newScope();
-      const { own, polls } = await answering((path, body) => {
-        if (path === POLL) return { status: 405, error: "method_not_allowed" };
-        return body.wait_ms > 300_000 && { status: 400, error: "invalid_field", field: "wait_ms" };
-      });
+      const { own, polls } = await answering((path) => path === POLL && 405);
       const first = await (await newRun(t)).lease(scope);
       const held = hold(own, scope);
       await until("it has tried the route", () => polls().length > 0);
-      assert.ok((await client.getLease((await waiters(scope))[0])).expires_in_ms <= 300_000);
       await first.release();
       assert.ok((await held) > first.fence);
       assert.equal(polls().length, 1);
@@ -138,14 +133,12 @@ describe("a pool", { concurrency: 4, timeout: 120_000 }, () => {
     });
   });
 
-  it("is rejected if it is misused, or the node is too old", async (t) => {
+  it("is rejected if it is misused", async (t) => {
     const [pool, run] = [oneOf("staging/a"), await newRun(t)];
     await assert.rejects(run.lease(oneOf()), /at least one scope/);
     await assert.rejects(run.lease([pool, pool]), /2 pools/);
     await assert.rejects(run.lease(oneOf(pool)), /name one member/);
     await assert.rejects(async () => client.plan([{ name: "deploy", scopes: pool }]), /name one member/);
-    const { own } = await answering(() => ({ status: 400, error: "unknown_field", field: "pool" }));
-    await assert.rejects(own.assignJob("deploy", pool), { name: "Conflict", message: /feature level 16/ });
   });
 });
 
@@ -157,11 +150,6 @@ describe("a lifetime", { concurrency: 4, timeout: 120_000 }, () => {
     await assert.rejects(run.extend(MONTH_MS), { name: "InvalidRequest" });
     const joined = await cluster.connect({ token: run.token }).run("child");
     await assert.rejects(joined.extend(1000), { name: "Forbidden" });
-
-    const { own } = await answering(
-      (path) => path.endsWith("/extend") && { status: 404, error: "not_found", category: "not_found" },
-    );
-    await assert.rejects(own.extendRun(run.id, 1000), { name: "Conflict", message: /feature level 16/ });
   });
 
   it("is named as the cause only if it ends the lease", async (t) => {

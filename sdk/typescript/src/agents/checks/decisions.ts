@@ -70,7 +70,7 @@ export function decideWrite(
     if (owner !== record) return { action: "block", record: owner };
   }
 
-  return ledger.mayWrite(call) ? { action: "send", record } : { action: "hold" };
+  return ledger.hasSeenWrites(call) ? { action: "send", record } : { action: "hold" };
 }
 
 /** The outcome of a recorded write does not show what else an unguarded tool has done, or omitted. */

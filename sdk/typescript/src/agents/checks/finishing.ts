@@ -11,14 +11,14 @@ import type { AttemptState } from "./decisions.js";
 import { type CallRecord, failedCallOf, type Ledger } from "../history/ledger.js";
 import { awaitedApprovals, blocks, type Row } from "../history/table.js";
 
-export const AWAITS_APPROVAL =
+const AWAITS_APPROVAL =
   ", and one awaits approval; call `lease.pause()`, and after the decision assign the job again " +
   "and have the agent repeat that call";
 
 /** The end of one attempt. `rows` are the calls in the history that were not applied. */
 export class Finishing {
   constructor(
-    protected readonly state: AttemptState,
+    private readonly state: AttemptState,
     private readonly conflicts: Conflicts,
   ) {}
 
@@ -26,9 +26,9 @@ export class Finishing {
   check(ledger: Ledger, rows: Row[], dismiss?: (call: FailedCall) => boolean): FailedCall[] {
     // A run has ended only after a reply without tool calls, so the model has replied to every result.
     const answered = new Set([...this.state.told, ...this.conflicts.reread]);
-    const blocking = rows.filter((each) => this.blocks(each, ledger, answered));
+    const blocking = rows.filter((each) => this.#blocks(each, ledger, answered));
     const failed = [
-      ...blocking.map((each) => this.failedCall(each)),
+      ...blocking.map(({ record, state }) => failedCallOf(record, state)),
       ...[...this.state.waiting].map(summaryOf),
     ];
 
@@ -38,13 +38,9 @@ export class Finishing {
     return failed;
   }
 
-  protected blocks(row: Row, ledger: Ledger, answered: Set<string>): boolean {
+  #blocks(row: Row, ledger: Ledger, answered: Set<string>): boolean {
     // A gateway checks no positions, so its admission of a later write does not show such a read.
     return this.conflicts.awaitsRead(row.record) || blocks(row, ledger, answered);
-  }
-
-  protected failedCall({ record, state }: Row): FailedCall {
-    return failedCallOf(record, state, state === "refused" || state === "denied");
   }
 
   #unfinished(calls: FailedCall[], rows: Row[]): Unfinished {
@@ -54,13 +50,13 @@ export class Finishing {
       ", which await approval; call `lease.pause()` with `{ approvals: error.approvals }`, and continue the " +
       "job when it is ready";
     return new Unfinished(
-      problem + (approvals.length > 0 ? pause : this.advice(calls, rows)),
+      problem + (approvals.length > 0 ? pause : this.#advice(calls, rows)),
       calls,
       approvals,
     );
   }
 
-  protected advice(calls: FailedCall[], rows: Row[]): string {
+  #advice(calls: FailedCall[], rows: Row[]): string {
     if (calls.every(({ approval }) => approval === "pending")) return AWAITS_APPROVAL;
     const halfDone = rows.find(({ state }) => state === "half_done");
     if (halfDone)
@@ -97,13 +93,8 @@ export class Finishing {
     for (const { entry } of ledger.records) others.delete(entry.arguments!);
     return [...recorded, ...ended.map((each) => asUnapplied(each)), ...others.values()];
   }
-
-  /** Returns the calls that `finish` gives to the program. */
-  result(unapplied: UnappliedCall[]): (ToolCall | UnappliedCall)[] {
-    return unapplied;
-  }
 }
 
-export function asUnapplied(call: ToolCall, state: "held" | "failed" = "held"): UnappliedCall {
+function asUnapplied(call: ToolCall, state: "held" | "failed" = "held"): UnappliedCall {
   return { ...summaryOf(call), state, laterWrites: [] };
 }

@@ -19,13 +19,8 @@ export interface ToolCall {
 export interface FailedCall extends ToolCall {
   /** The HTTP status with which its write was rejected, if it has one. */
   readonly status?: number;
-  /**
-   * Whether the write awaits an approver, or a person or a rule has denied it. Without `allowUnapplied`, it stays
-   * `pending` after an approval, until the call runs again.
-   */
+  /** Whether the write awaits an approver, or a person or a rule has denied it. */
   readonly approval?: "pending" | "denied";
-  /** @internal */
-  readonly isRefused?: boolean;
 }
 
 /** A writing call that a job has not applied. */

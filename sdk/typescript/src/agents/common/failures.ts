@@ -16,10 +16,9 @@ const INVALID_COMMANDS = [
 export interface Failure {
   /**
    * After `unread`, the gateway requires a read that the conversation has not made in this job. After `forbidden`, the guard
-   * or the gateway has no such route for agents, or will never admit this write of the job. Without `allowUnapplied`, these
-   * two count as `other`, so that no program finishes a job that it left open. After `rejected`, the service has rejected
-   * the write for a cause that may pass, such as an expired credential. After `slot_used`, the call has finished without a
-   * write, because another has used its run-once slot.
+   * or the gateway has no such route for agents, or will never admit this write of the job. After `rejected`, the
+   * service has rejected the write for a cause that may pass, such as an expired credential. After `slot_used`, the call
+   * has finished without a write, because another has used its run-once slot.
    */
   kind:
     "refused" | "denied" | "pending" | "stale" | "unread" | "forbidden" | "rejected" | "slot_used" | "other";

@@ -15,7 +15,7 @@ export const UNVERSIONED = "c";
 export const TOOL = "n";
 /** The service and the read position of what a result shows, and the resource if the read was direct. */
 export const POSITION = "p";
-/** The position, resource and version of a direct read. Release 0.1.7 would fail on a longer `POSITION`. */
+/** The position, resource and version of a direct read. */
 export const DIRECT_VERSION = "d";
 /** A job, a service and the oldest position there. Each result repeats it, in case others are trimmed. */
 export const OLDEST = "o";

@@ -17,7 +17,6 @@ const MAX_WINDOWS = 20;
 const MAX_RESOURCES = 20;
 
 export class Holds {
-  readonly holdsFirstReply: boolean = true;
   readonly #turns = new Turns();
   /** The first reply of each conversation in this attempt, and whether it is held. */
   readonly #firstReplies = new Map<string, { reply: string; isHeld: boolean }>();
@@ -80,7 +79,7 @@ export class Holds {
     this.#listed.set(call.reply, { id: call.id, notice });
 
     const receipts = latest(writes, call.conversation).map((each) => each.receipt);
-    receipts.push(...rows.map((each) => this.receiptOf(each)));
+    receipts.push(...rows.map((each) => each.receipt));
     // A conversation that keeps only its last results would otherwise lose its reads to the hold.
     const windows = readWindows(job, call).slice(-MAX_WINDOWS);
     receipts.push(...windows.map((window) => readReceipt(job, call, window)));
@@ -91,10 +90,6 @@ export class Holds {
     // After an older checkpoint, the writes that the conversation has not seen can have its writer ID.
     if (unseen.length > 0 && positions.pin()) receipts.push(WRITER);
     return { notice, receipts };
-  }
-
-  protected receiptOf(row: Row): string {
-    return row.receipt;
   }
 
   /**

@@ -28,9 +28,7 @@ export class ToolRun<T> {
   }
 
   async #confirm(step: StepCall): Promise<boolean> {
-    const { isGuarded, isSuperseded, latest } = this.writing;
-    // The superseded rule gives the model the gateway's stored response instead.
-    if (!isGuarded || (isSuperseded && latest?.isGateway)) return false;
+    if (!this.writing.isGuarded) return false;
     // A failed lookup must not replace the tool's own error.
     return step.confirmLostWrite().catch(() => false);
   }

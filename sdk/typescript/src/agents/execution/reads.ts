@@ -111,7 +111,7 @@ export class Reads {
     return tools;
   }
 
-  /** A receipt of release 0.1.5 is only a window, so any read in this job has to stand for it. */
+  /** A stored conversation can have a receipt that is only a window, so any read in this job has to stand for it. */
   #hasUnnamedForeignRead(call: Call): boolean {
     if (readWindows(this.job, call).length > 0) return false;
 

@@ -109,7 +109,6 @@ export class Writing implements Observer {
     readonly tool: string,
     readonly versions: Versions,
     readonly pin: string[],
-    readonly isSuperseded: boolean,
     readonly positions: WritePositions,
   ) {
     this.outdated = versions.changedSince(pin);
@@ -324,7 +323,7 @@ class Write {
       return false;
     }
 
-    const [kind, { versions, isSuperseded }] = [await kindOf(response, this.isGateway), this.call];
+    const [kind, { versions }] = [await kindOf(response, this.isGateway), this.call];
     const resources = await resourcesToRead(response);
     if (resources.length > 0) {
       this.resource = resources[0];
@@ -337,7 +336,7 @@ class Write {
       this.advice = texts.unread(this.resource, versions.toolsOf(path));
     } else if (kind === "stale" && resource && (version || status === 428)) {
       const paths = versions.of(resource).map(({ path }) => path);
-      this.advice = texts.stale(resource, paths, versions.toolsOf(resource), isSuperseded);
+      this.advice = texts.stale(resource, paths, versions.toolsOf(resource));
     }
     this.reason = kind === "forbidden" ? (await problemOf(response)).detail : undefined;
     this.failure = { kind, status, subjects: this.subjects };

@@ -4,7 +4,7 @@
  * This module reads the history, and carries out what decisions.ts and finishing.ts decide.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { Conflict, LeaseLost, StepError, warnOnce, WriteLost } from "../../common/errors.js";
+import { Conflict, InvalidRequest, LeaseLost, StepError, warnOnce, WriteLost } from "../../common/errors.js";
 import type { Worker } from "../../job/worker.js";
 import type { TakenLease } from "../../lease.js";
 import { debugJob } from "../../common/log.js";
@@ -37,7 +37,6 @@ import { Reads } from "./reads.js";
 import { TOLD } from "../common/receipts.js";
 import type { Writing } from "./requests.js";
 import { hadNoEffect, Notice, Steps } from "./steps.js";
-import { SupersededFinishing, SupersededHolds, SupersededSteps } from "./superseded.js";
 import * as texts from "./texts.js";
 import { Turns } from "../common/turns.js";
 import { undoneWork } from "../history/undone.js";
@@ -58,10 +57,10 @@ export interface AgentJobOptions {
    */
   guarded?: boolean | readonly string[];
   /**
-   * Whether the job can finish without a call that was refused or denied, or that the model has given up. Pass the calls
-   * that `finish` then returns on to a person. Default: false.
+   * Lets the job finish without a call that was refused or denied, or that the model has given up. It cannot be turned
+   * off. Default: true.
    */
-  allowUnapplied?: boolean;
+  allowUnapplied?: true;
 }
 
 /** A call in progress, with the receipts that its sub-agent has seen. */
@@ -100,23 +99,25 @@ export class Rule {
 
   constructor(
     lease: TakenLease,
-    { reads, delegates, guarded = false, allowUnapplied = false, ...rest }: AgentJobOptions,
+    { reads, delegates, guarded = false, allowUnapplied = true, ...rest }: AgentJobOptions,
   ) {
     rejectUnknown(rest);
+    if (!allowUnapplied)
+      throw new InvalidRequest(
+        "invalid_field",
+        "`allowUnapplied` cannot be false; remove it, and handle the calls that `finish` returns, which were not applied",
+      );
+
     this.reads = new Set(reads);
     this.#delegates = new Set(delegates);
     this.#guarded = typeof guarded === "boolean" ? guarded : [...new Set(guarded)];
     this.#lease = lease;
-    this.#worker = lease.strictWorker("AgentJob");
+    this.#worker = lease.worker;
     this.#reads = new Reads(this.#worker, lease.job, this.#turns, this.reads);
-    this.#steps = new (allowUnapplied ? Steps : SupersededSteps)(this.#worker, lease);
-    this.#holds = new (allowUnapplied ? Holds : SupersededHolds)(lease, this.#steps, this.#reads);
-    this.#finishing = new (allowUnapplied ? Finishing : SupersededFinishing)(
-      this.#state,
-      this.#reads.conflicts,
-    );
+    this.#steps = new Steps(this.#worker, lease);
+    this.#holds = new Holds(lease, this.#steps, this.#reads);
+    this.#finishing = new Finishing(this.#state, this.#reads.conflicts);
 
-    this.#worker.requireLevel12("wrapping an agent");
     if (this.#worker.finishRefusal)
       throw new StepError(
         "invalid_transition",
@@ -194,7 +195,7 @@ export class Rule {
     if (!isRead && !isDelegation) this.#state.waiting.add(call);
 
     const readLedger = () => this.#ledger({ settle: false });
-    let outcome = this.#holds.holdsFirstReply ? await this.#holds.notice(call, readLedger) : undefined;
+    let outcome = await this.#holds.notice(call, readLedger);
     if (outcome && !isRead) this.#state.noteHeld(call);
 
     if (isRead) outcome ??= await this.#reads.run(call, frame.versions, frame.work);
@@ -295,7 +296,7 @@ export class Rule {
       const isRepetition = record?.entries.some(({ outcome }) => outcome === "unknown");
       const ledger = isRepetition || writing.isRejectedByGuard ? await this.#ledger() : undefined;
       if (ledger?.unknown[0]) throw (this.#fatal ??= unknownWrite(ledger, ledger.unknown[0], this.#state));
-      if (!writing.isSuperseded || writing.failed?.conflict) await this.#noteConflicts(call, writing);
+      await this.#noteConflicts(call, writing);
       throw error;
     }
   }
@@ -383,7 +384,7 @@ export class Rule {
     hasEnded: boolean,
     dismiss?: (call: FailedCall) => boolean | PromiseLike<boolean>,
     bypassed: string[] = [],
-  ): Promise<(ToolCall | UnappliedCall)[]> {
+  ): Promise<UnappliedCall[]> {
     this.check();
     this.#checkWrapped(bypassed);
     if (this.#frames.size > 0 || !hasEnded)
@@ -391,11 +392,10 @@ export class Rule {
         "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person",
       );
 
-    let ledger = await this.#ledger();
+    const ledger = await this.#ledger();
     const failure = unguardedFailure(ledger, this.#guarded, this.#state);
     if (failure) throw failure;
     if (ledger.unknown[0]) throw unknownWrite(ledger, ledger.unknown[0], this.#state);
-    if (await this.#steps.reopenUnread?.(ledger, this.#reads.conflicts)) ledger = await this.#ledger();
 
     const rows = await rowsOf(this.#lease, ledger.openCalls());
     const accepted = new Set<string>();
@@ -406,10 +406,9 @@ export class Rule {
     const unapplied = await this.#finishing.unapplied(ledger, rows, (each) => this.#steps.subjectsOf(each));
     const owed = await withoutUnapprovedReplacements(this.#lease, ledger, rows, unapplied);
 
-    this.#worker.shouldWithdraw = !this.#steps.isSuperseded;
-    await this.#worker.finish(undoneWork(owed, (call) => this.#isPrivate(call)));
+    await this.#worker.finish({ withdraw: true, ...undoneWork(owed, (call) => this.#isPrivate(call)) });
     this.dismissed = dismissed;
-    return this.#finishing.result(unapplied);
+    return unapplied;
   }
 
   #isPrivate(call: ToolCall): boolean {

@@ -20,7 +20,6 @@ import { decodeResult, encodeResult } from "../../common/values.js";
 import type { HistoryEntry } from "../../common/types.js";
 import { operationsByStep, rowsOf } from "./approvals.js";
 import { type Call, causes, digestOf, type Outcome, Refused, shorten, shortHash } from "../common/calls.js";
-import type { Conflicts } from "../checks/conflicts.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "../common/failures.js";
 import { formatLabel } from "../history/label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "../history/ledger.js";
@@ -82,8 +81,6 @@ function unobservedFailure(
 }
 
 export class Steps {
-  readonly isSuperseded: boolean = false;
-  protected readonly ledgerType = Ledger;
   readonly #secret = randomUUID();
 
   constructor(
@@ -92,7 +89,7 @@ export class Steps {
   ) {}
 
   ledger(history: HistoryEntry[]): Ledger {
-    return new this.ledgerType(this.lease.job, this.worker.attempt, history);
+    return new Ledger(this.lease.job, this.worker.attempt, history);
   }
 
   writing(
@@ -103,7 +100,7 @@ export class Steps {
   ): Writing {
     // A conversation that repeats an open call can have copied arguments that build on an older read.
     const pin = record?.label.pin.length && !record.isConflict ? record.label.pin : versions.pin();
-    return new Writing(call.tool, versions, pin, this.isSuperseded, positions);
+    return new Writing(call.tool, versions, pin, positions);
   }
 
   async positions(ledger: Ledger, call: Call, seen: Positions): Promise<WritePositions> {
@@ -222,12 +219,12 @@ export class Steps {
 
     // Beginning the step again clears the cluster's own record of the rejection.
     const isStale = record.isStale && ["other", "rejected"].includes(failure.kind);
-    const kind = isStale ? "stale" : this.storedKind(failure.kind);
+    const kind = isStale ? "stale" : failure.kind;
     const subjects = [...new Set([...failure.subjects, ...record.subjects])].slice(0, MAX_SUBJECTS);
     const toRead = failure.toRead ?? (await this.#readsBeforeAsking(record, writing));
     const reply = formatLabel({ ...record.label, failure: { ...failure, kind, subjects, toRead } });
     debugJob(this.lease, "the call %s has failed (%s, status %s)", record.step, kind, failure.status);
-    await this.recordOpen({
+    await this.#recordOpen({
       step: record.step,
       arguments: call.digest,
       tool: { ...record.entry.tool!, reply },
@@ -244,20 +241,13 @@ export class Steps {
       : undefined;
   }
 
-  protected storedKind(kind: Failure["kind"]): Failure["kind"] {
-    return kind;
-  }
-
   /** Adds a failed step for the rest of a call. It belongs to no reply, and no call has its digest. */
   recordFailure({ step, entry }: CallRecord): Promise<void> {
     const tool = { ...entry.tool!, reply: "#rest" };
-    return this.recordOpen({ step: `${step}-rest`, arguments: digestOf(step), tool });
+    return this.#recordOpen({ step: `${step}-rest`, arguments: digestOf(step), tool });
   }
 
-  /** Returns whether the history has changed. Only the superseded rule can close a conflict too early. */
-  reopenUnread?(ledger: Ledger, conflicts: Conflicts): Promise<boolean>;
-
-  protected async recordOpen(begin: Begin): Promise<void> {
+  async #recordOpen(begin: Begin): Promise<void> {
     try {
       await this.worker.callStep(begin, () => Promise.reject(new NoEffect()), { encode: String });
     } catch (error) {
@@ -274,24 +264,14 @@ export class Steps {
   /** Returns what a hold says about the result of each successful call, by step. */
   async results(writes: CallRecord[]): Promise<Map<string, string>> {
     const results = new Map<string, string>();
-    const lost = new Map<CallRecord, Stored | undefined>();
     for (const write of writes.filter(({ hasSucceeded }) => hasSucceeded)) {
       const stored = write.entry.is_finished ? await this.stored(write) : undefined;
       if (stored && !stored.is_looked_up) results.set(write.step, texts.returned(stored.ringfence_excerpt));
-      else lost.set(write, stored);
-    }
-
-    const responses = await this.responses?.([...lost.keys()].map(({ entry }) => entry));
-    for (const [{ step, entry }, stored] of lost) {
-      const text = await responses?.get(entry.number)?.text();
-      if (text) results.set(step, texts.returned(shorten(text, MAX_EXCERPT_BYTES)));
-      else results.set(step, texts.lost(await this.#resourceOf(entry, stored)));
+      // The service's response has the fields that the tool would remove, so the model does not get it.
+      else results.set(write.step, texts.lost(await this.#resourceOf(write.entry, stored)));
     }
     return results;
   }
-
-  /** A response has the fields that its tool would remove, so only the superseded rule shows it to the model. */
-  protected responses?(entries: HistoryEntry[]): Promise<Map<number, Response | undefined>>;
 
   /** Returns what a call has written. Only the response to a create has the ID that the server chose. */
   async #resourceOf(entry: HistoryEntry, stored?: Stored): Promise<string | undefined> {
@@ -359,11 +339,7 @@ export class Steps {
   }
 
   async #decode(stored: Stored, entry: HistoryEntry): Promise<Result> {
-    if (stored.is_looked_up) {
-      const notice = texts.lookedUp(await this.#resourceOf(entry, stored));
-      const text = await (await this.responses?.([entry]))?.get(entry.number)?.text();
-      return { notice: text ? `${notice} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : notice };
-    }
+    if (stored.is_looked_up) return { notice: texts.lookedUp(await this.#resourceOf(entry, stored)) };
     return "value" in stored
       ? { output: decodeResult(stored.value) }
       : withoutResult(stored.ringfence_excerpt);

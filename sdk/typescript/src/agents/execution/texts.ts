@@ -84,18 +84,17 @@ export function lookedUp(resource?: string): string {
   return `This call${lost(resource)} Do not repeat it.`;
 }
 
-export function stale(resource: string, paths: string[], tools: string[], namesPaths: boolean): string {
+export function stale(resource: string, paths: string[], tools: string[]): string {
   if (paths.length === 0)
     return (
       `Not written (status 428). This conversation has not read ${resource}, and a list does not ` +
       `count. Read ${resource} itself, and then decide again.`
     );
   const names = new Set(paths.map((path) => path.replace(/\?.*/, " (with each earlier query)")));
-  let what = `${[...names].sort().join(" and ")} again`;
-  if (tools.length > 0) {
-    const how = `with ${tools.join(" and ")}${paths.length > 1 ? ", repeating each earlier read" : ""}`;
-    what = namesPaths ? `${what}, ${how}` : `it again ${how}`;
-  }
+  const what =
+    tools.length > 0
+      ? `it again with ${tools.join(" and ")}${paths.length > 1 ? ", repeating each earlier read" : ""}`
+      : `${[...names].sort().join(" and ")} again`;
   return (
     `Not written (status 412). ${resource} has changed since the read on which this call is based. ` +
     `Read ${what}, and then redo your change if it is still needed.`

@@ -91,13 +91,13 @@ function recordOf(job: string, entry: HistoryEntry, parts: HistoryEntry[]): Call
   };
 }
 
-export function failedCallOf(record: CallRecord, state: string, isRefused: boolean): FailedCall {
+export function failedCallOf(record: CallRecord, state: string): FailedCall {
   const approval = state === "pending" || state === "denied" ? state : undefined;
-  return { ...summaryOf(record), status: record.failure.status, approval, isRefused };
+  return { ...summaryOf(record), status: record.failure.status, approval };
 }
 
 /** Returns whether a call is a later success with the same arguments. */
-export function repeats(later: CallRecord, failed: CallRecord): boolean {
+function repeats(later: CallRecord, failed: CallRecord): boolean {
   const isEqual = later.hasSucceeded && later.entry.arguments === failed.entry.arguments;
   // A half-done call is completed only by its own steps.
   const hasStepsLeft = failed.parts.size > 0 && failed.hasWritten && failed.mayContinue;
@@ -144,14 +144,14 @@ export class Ledger {
   openCalls(conversation = ""): CallRecord[] {
     return this.records
       .filter((each) => !each.hasSucceeded && each.conversation.startsWith(conversation))
-      .filter((failed) => !this.records.some((later) => this.ends(later, failed)));
+      .filter((failed) => !this.records.some((later) => this.#ends(later, failed)));
   }
 
   /**
    * Returns whether `later` is a repetition that could not continue the failed call's own step. Otherwise the two are
    * equal calls of one reply, which are separate writes.
    */
-  protected ends(later: CallRecord, failed: CallRecord): boolean {
+  #ends(later: CallRecord, failed: CallRecord): boolean {
     const isOutOfReach = !(failed.mayContinue && failed.conversation.startsWith(later.conversation));
     return repeats(later, failed) && isOutOfReach;
   }
@@ -182,10 +182,6 @@ export class Ledger {
     // The sub-agents of one reply work side by side, and continue after an interrupt.
     if (isDelegation) others = others.filter((each) => !each.reply.startsWith(`${call.reply}/`));
     return latest(others, call.conversation).every((each) => call.receipts.includes(each.receipt));
-  }
-
-  mayWrite(call: Call): boolean {
-    return this.hasSeenWrites(call);
   }
 }
 

@@ -99,7 +99,7 @@ export function rowOf(record: CallRecord, requests: ReadonlyMap<string, Approval
 function stateOf(record: CallRecord, requests: Set<string>): State {
   const { kind } = record.failure;
   if (record.entries.some((each) => each.outcome === "unknown" && !each.resolution)) return "unknown";
-  // A cluster below feature level 14 does not name the operation of a write to a guard.
+  // A stored history can lack the operation of a write to a guard.
   if (requests.has("pending") || (kind === "pending" && requests.size === 0)) return "pending";
   // A record without a reply stands for the rest of a call that has already written.
   if (record.hasWritten || !record.reply) return "half_done";

@@ -79,8 +79,6 @@ const DETAILS: Partial<Record<RejectionCode, string>> = {
   approval_required: "this action requires an approval; send its statement in `Ringfence-Approval`",
   approval_expired: "the approval has expired; request a new approval",
   approval_consumed: "another operation has used this approval; request a new approval",
-  invalid_transition: "nothing to compensate: the step did not change this resource",
-  stale_version: "compensating the step could undo later changes; review them and start a new operation",
 };
 
 /** Throws if a route relies on the database for a check that the database has not made. */

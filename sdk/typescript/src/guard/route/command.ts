@@ -2,7 +2,8 @@
 import { sha256 } from "../../common/hash.js";
 import { header } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
-import { type ShortForm, snapshot } from "../write/attempt.js";
+import type { ShortForm } from "../upgrade/short-form.js";
+import { snapshot } from "../write/attempt.js";
 import { declaresBody, readBody } from "./body.js";
 import { parseFields } from "./form.js";
 import { type Parameter, ParameterCheck, copyMembers } from "./parameters.js";

@@ -1,4 +1,4 @@
-/** Lookups, with which the worker of a strict job learns which of its writes the database has. */
+/** Lookups, with which the worker of a job learns which of its writes the database has. */
 import { randomUUID } from "node:crypto";
 import type { ClientBase, Pool } from "pg";
 import type { Accounts } from "./accounts.js";

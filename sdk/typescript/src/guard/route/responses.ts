@@ -4,6 +4,7 @@ import { Rejection } from "../common/rejection.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
 import { type GuardResponse, encodeRejection } from "../common/response.js";
 import { isAboutPositions } from "../database/verdict.js";
+import { mayDescribeUnnamedRow } from "../upgrade/responses.js";
 import type { Attempt } from "../write/attempt.js";
 import type { PublishedRoute } from "./route.js";
 
@@ -20,10 +21,7 @@ export function namingResource(
     return { ...response, headers: response.headers.filter(([name]) => name !== RESOURCE_HEADER) };
   }
   if (headers.has(RESOURCE_HEADER)) return response;
-
-  // A record of an older guard can have the version of a new row without its name.
-  const mayHaveCreated = attempt.protection && !attempt.versioned && headers.has("ringfence-version");
-  if (route.creates || mayHaveCreated) return response;
+  if (route.creates || mayDescribeUnnamedRow(attempt, headers)) return response;
   return { ...response, headers: [...response.headers, [RESOURCE_HEADER, attempt.resource]] };
 }
 

@@ -14,6 +14,7 @@ import { type Expected, hasPrecondition, MissingVersion, parseExpected } from ".
 import { Rejection } from "../common/rejection.js";
 import type { Further } from "../route/further.js";
 import type { PositionOptions } from "../route/position-options.js";
+import type { ShortForm } from "../upgrade/short-form.js";
 
 const MAX_BUSINESS_KEY_BYTES = 255;
 
@@ -41,13 +42,6 @@ export interface Credentials {
   /** The fingerprint of a command that the caller knows to be denied. */
   denied?: string;
   requestId?: string;
-}
-
-/** A command without the parameters whose values occur in it. See `enterEitherForm`. */
-export interface ShortForm {
-  command: unknown;
-  /** Returns whether an approver of this form has seen the values of those parameters. */
-  isApprovable: () => boolean;
 }
 
 type Form = Pick<Attempt, "command" | "fingerprint">;

@@ -29,11 +29,11 @@ import {
   rejectionFor,
   summaryMembers,
 } from "../database/verdict.js";
+import { enterEitherForm } from "../upgrade/short-form.js";
 import type { Attempt } from "./attempt.js";
 import { type HandlerServices, runHandler } from "./handler.js";
 import type { RecentWrites } from "./recent.js";
 import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
-import { enterEitherForm } from "./short-form.js";
 import { Write } from "./write.js";
 
 export type Handler = (write: Write) => Promise<WriteResult>;

@@ -7,6 +7,7 @@ import { type GuardResponse, withVersion } from "../common/response.js";
 import { Batch, type Step } from "../database/batch.js";
 import { evaluate } from "../database/database.js";
 import type { Permit, Verdict } from "../database/verdict.js";
+import { storedFullForm } from "../upgrade/short-form.js";
 import { foldSpelling } from "./spellings.js";
 
 const ENTER = "SELECT ringfence.enter($1, $2, NULL)::text AS verdict, current_setting('role') AS role";
@@ -173,12 +174,10 @@ export class OperationRecord {
     const stored = response && response.body.length <= this.settings.maxResponseBytes ? response : undefined;
     // A request that reuses a business key gets a copy of the record, and may belong to another route.
     const route = this.attempt.businessKey === undefined ? this.attempt.routeId : undefined;
-    const { hasShortForms, forms, fingerprint } = this.attempt;
-    const command = forms?.full.fingerprint ?? (hasShortForms ? fingerprint : undefined);
     return [
       this.#argument(),
       stored?.status.toString(),
-      JSON.stringify(stored && [...storedHeaders(stored, route, command), ...added]),
+      JSON.stringify(stored && [...storedHeaders(stored, route, storedFullForm(this.attempt)), ...added]),
       stored?.body,
       state,
       new Map(response?.headers).get("ringfence-version"),

@@ -37,8 +37,8 @@ function take(command) {
 
 const COMMANDS = {
   take,
-  assign: ({ job, scope, strict, redo, wait_ms: waitMs, ...rest }) =>
-    clientOf(rest)[strict ? "assignJob" : "assign"](job, scope, { redo, waitMs }),
+  assign: ({ job, scope, redo, wait_ms: waitMs, ...rest }) =>
+    clientOf(rest).assignJob(job, scope, { redo, waitMs }),
   cancel: ({ assignment, only_this_id: onlyThisId, ...rest }) =>
     clientOf(rest).cancelAssignment(assignment, { onlyThisId }),
   step: ({ name, arguments: input, undoes, rerunnable }, { lease }) =>

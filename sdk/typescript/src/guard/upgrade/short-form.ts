@@ -1,10 +1,26 @@
 /**
  * Records and approvals that have the short form of a command. That form omits every parameter whose value occurs
- * in the result of `command`. Older guards stored it, and a caller may compute it to request an approval.
+ * in the result of `command`. Stored records can have it, and a caller may compute it to request an approval.
  */
 import { COMMAND_HEADER } from "../common/replays.js";
 import type { Verdict } from "../database/verdict.js";
-import type { Attempt } from "./attempt.js";
+import type { Attempt } from "../write/attempt.js";
+
+/** A command without the parameters whose values occur in it. */
+export interface ShortForm {
+  command: unknown;
+  /** Returns whether an approver of this form has seen the values of those parameters. */
+  isApprovable: () => boolean;
+}
+
+/** Returns the fingerprint that a stored response must name, if its record could be taken for one of a short form. */
+export function storedFullForm({
+  hasShortForms,
+  forms,
+  fingerprint,
+}: Pick<Attempt, "hasShortForms" | "forms" | "fingerprint">): string | undefined {
+  return forms?.full.fingerprint ?? (hasShortForms ? fingerprint : undefined);
+}
 
 /** Calls `enter` for the full form, and again for the short one if the key's record or the approval has that. */
 export async function enterEitherForm(
