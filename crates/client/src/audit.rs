@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use ringfence_protocol::{
     OperationId, RunId, Scope,
-    body::{AuditHead, AuditReceipt, AuditRecord, Page},
+    api::{AuditHead, AuditReceipt, AuditRecord, Page},
 };
 use std::{fmt::Display, time::Duration};
 use tokio::time::timeout;

@@ -95,7 +95,7 @@ impl Call {
         }
     }
 
-    /// Adds a token to `Prefer`. Unlike a field of the body, a node of an earlier release ignores it.
+    /// Adds a token to `Prefer`.
     #[doc(hidden)]
     #[must_use]
     pub const fn prefer(mut self, preference: &'static str) -> Self {

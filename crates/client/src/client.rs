@@ -175,8 +175,6 @@ impl ClientBuilder {
     }
 
     /// Requests grants that group their scopes by parent, so that a large write set fits an 8 KiB header.
-    ///
-    /// A 0.1.0 guard rejects such a grant.
     pub const fn compact_grants(mut self) -> Self {
         self.compact_grants = true;
         self

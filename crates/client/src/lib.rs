@@ -63,7 +63,6 @@
 //!   request with the same `Idempotency-Key`. A definitive rejection is never retried.
 //!
 //! The client works on a current-thread tokio runtime, provided that other tasks yield.
-pub mod agent;
 mod api;
 mod attempts;
 mod audit;
@@ -71,7 +70,6 @@ mod backoff;
 mod call;
 mod client;
 mod clock;
-mod deprecated;
 mod error;
 mod follow;
 #[cfg(feature = "reqwest")]
@@ -99,14 +97,13 @@ pub use audit::{AuditExport, AuditFilter, BackupStream};
 pub use call::{Call, fresh_key};
 pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};
-pub use deprecated::*;
 pub use error::Error;
 pub use follow::{EventBatch, Follow, FollowState};
 #[cfg(feature = "reqwest")]
 pub use guarded::{Http, resources_to_read};
 pub use hold::{
     Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
-    TakenAssignment, TimingError, WorkOutcome, local_deadline,
+    TakenAssignment, TimingError, local_deadline,
 };
 pub use kind::ErrorKind;
 pub use nodes::{NodeUrl, NodeUrlError};

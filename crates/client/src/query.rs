@@ -1,7 +1,7 @@
 //! List filters and query string encoding.
 use ringfence_protocol::{
     RunId, Scope,
-    body::{LeaseState, RunState},
+    api::{LeaseState, RunState},
 };
 
 /// Pagination parameters. Default: the first page, with the node's default size (100).

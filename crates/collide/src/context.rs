@@ -17,7 +17,7 @@ use http::Request;
 use ringfence_client::Error;
 use ringfence_protocol::{
     Action, ErrorCode, Fence, LeaseId, Mode, REPLAYED_HEADER, ResourceId, RunId,
-    body::{AcquireLease, Actions, Lease, WriteSetEntry},
+    api::{AcquireLease, Actions, Lease, WriteSetEntry},
     claims::GrantClaims,
 };
 use serde_json::Value;
@@ -140,18 +140,11 @@ impl<'a> ScenarioContext<'a> {
         let resource: ResourceId = resource
             .parse()
             .map_err(|error| Abort::Unclear(format!("{resource} is not a valid resource ID: {error}")))?;
-        let request = AcquireLease {
-            run: Some(who.run),
-            write_set: vec![WriteSetEntry { scope: resource.scope(), mode, actions: Actions::ANY }],
-            ttl_ms: Some(TTL_MS),
-            wait_ms: None,
-            max_hold_ms: Some(TTL_MS),
-            stall_ms: Some(TTL_MS),
-            lock_delay_ms: None,
-            purpose: Some(reason()),
-            break_glass: None,
-        };
-        let lease: Lease = self.kit.cluster.acquire(&request, None).await?.body;
+        let mut request =
+            AcquireLease::new(vec![WriteSetEntry { scope: resource.scope(), mode, actions: Actions::ANY }]);
+        (request.run, request.purpose) = (Some(who.run), Some(reason()));
+        (request.ttl_ms, request.max_hold_ms, request.stall_ms) = (Some(TTL_MS), Some(TTL_MS), Some(TTL_MS));
+        let lease: Lease = self.kit.cluster.api().acquire(&request, None).await?.body;
         self.leases.push(lease.id);
         match (lease.grant, lease.fence) {
             (Some(token), Some(fence)) => Ok(Grant { token, fence, elsewhere: None, lease: lease.id }),
@@ -161,14 +154,14 @@ impl<'a> ScenarioContext<'a> {
 
     /// Revokes a lease without its holder's knowledge.
     pub(crate) async fn revoke(&mut self, grant: &Grant) -> Result<(), Abort> {
-        self.kit.cluster.revoke_lease(grant.lease, grant.fence, reason()).await?;
+        self.kit.cluster.api().revoke_lease(grant.lease, grant.fence, reason()).await?;
         Ok(())
     }
 
     /// Releases the scenario's leases. Errors are ignored because the leases expire.
     pub(crate) async fn release_leases(&mut self) {
         for lease in self.leases.drain(..) {
-            self.kit.cluster.release(lease).await.ok();
+            self.kit.cluster.api().release(lease).await.ok();
         }
     }
 

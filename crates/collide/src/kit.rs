@@ -9,7 +9,7 @@ use crate::{
 use ringfence_client::{Client, Error, fresh_key};
 use ringfence_protocol::{
     Reason, RunId,
-    body::{Authority, CreateRun},
+    api::{Authority, CreateRun},
 };
 use std::{
     collections::BTreeMap,
@@ -126,11 +126,11 @@ impl Kit {
             authority: Authority::Write,
             lifetime_ms: Some(LIFETIME_MS),
         };
-        Ok(Actor { name, run: self.cluster.create_run(&create, None).await?.body.id })
+        Ok(Actor { name, run: self.cluster.api().create_run(&create, None).await?.body.id })
     }
 
     pub(crate) async fn end_run(&self, actor: Actor) -> Result<(), Abort> {
-        self.cluster.end_run(actor.run, reason(), None).await?;
+        self.cluster.api().end_run(actor.run, reason(), None).await?;
         Ok(())
     }
 }

@@ -28,7 +28,6 @@
 //! [`Adoption`] reads a service's published metadata to list the writes that are not yet guarded.
 mod adoption;
 mod context;
-mod deprecated;
 mod draft;
 mod findings;
 mod junit;
@@ -41,7 +40,6 @@ mod variation;
 mod wire;
 
 pub use adoption::{Adoption, AdoptionError, CoverageStatus, PublishedWrite};
-pub use deprecated::*;
 pub use kit::Kit;
 pub use report::{Finding, Outcome, Report, Verdict};
 pub use routes::{Expect, Read, Routes, RoutesError, ServerId, VersionAt, Worker, Write};

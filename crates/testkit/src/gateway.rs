@@ -235,7 +235,7 @@ pub fn observe(world: &mut World, run: RunId, resource: &str, state: ObjectState
     call(world, GatewayRequest::Observe(GatewayObservations { run, version, items })).unwrap();
 }
 
-/// Makes a read that reaches its client, as a gateway of 0.1.2 does.
+/// Makes a read that reaches its client, without an observation of the object's state.
 pub fn read(world: &mut World, run: RunId, resource: &str) {
     if let Some(version) = sample(world, run, resource) {
         let delivery = ReadDelivery { run, resource: resource.parse().unwrap(), version, is_partial: false };

@@ -4,7 +4,7 @@ use ringfence_guard::{
     clock::ManualClock,
     protocol::{
         Fence, LeaseId, Mode, RunId,
-        body::{Actions, Authority},
+        api::{Actions, Authority},
         claims::{GRANT_TYPE, GrantClaims, GrantScope},
         id::{ClusterId, Incarnation},
         jws::{Jwks, Signer25519},

@@ -1,6 +1,5 @@
 //! Typed API methods. Each sends one request, with the retry semantics of [`Call`].
 pub(crate) mod operations;
-mod released;
 
 use crate::{
     call::{Call, fresh_key},
@@ -34,7 +33,7 @@ const MAX_BACKUP_BYTES: usize = 16 << 30;
 /// Result of an API call.
 type Result<T> = std::result::Result<ApiResponse<T>, Error>;
 
-/// The requests whose types gain fields in later releases. [`Client::api`] returns it.
+/// The plain requests for runs, leases, operations, tokens and policies. [`Client::api`] returns it.
 ///
 /// These methods return the same errors as [`Client::send`]. If `key` is `None`, a key is generated for the call.
 #[derive(Debug, Clone, Copy)]

@@ -19,7 +19,7 @@ use count::StreamGauge;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
-    body::{FenceEvent, TargetEvent, WatchEvent},
+    api::{FenceEvent, TargetEvent, WatchEvent},
     sse::{EVENT_STREAM, HEARTBEATS_HEADER, LAST_EVENT_ID, Message},
 };
 use serde::de::DeserializeOwned;
@@ -31,7 +31,6 @@ use tokio::{
 
 /// Timeout for opening a stream. A follower that starts at a frozen node must also move on within five seconds.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(4500);
-const TARGET_EVENTS: &str = "/v1/fences?withdrawals=true";
 
 /// A batch of events from one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,8 +72,6 @@ pub struct Follow<T> {
     asked: usize,
     /// Number of consecutive nodes that reported the revision as compacted.
     forgotten_by: usize,
-    /// Whether the node rejected `?withdrawals`, so that this connection omits it.
-    is_legacy_node: bool,
     restarted: bool,
     not_before: Instant,
     /// Deadline of the current connection attempt. Stored so that cancelling and calling again does not reset
@@ -96,11 +93,9 @@ impl Client {
     }
 
     /// Follows fences and withdrawn approvals, as [`Self::fences`] does for fences.
-    ///
-    /// A 0.1.0 node sends only fences. Each reconnect asks for withdrawals again.
     #[must_use]
     pub fn target_events(&self, after: Option<String>) -> Follow<TargetEvent> {
-        Follow::new(self.clone(), TARGET_EVENTS.to_owned(), after, true)
+        Follow::new(self.clone(), "/v1/fences?withdrawals=true".to_owned(), after, true)
     }
 
     /// Streams events that overlap `scope`, after a revision. With `None`, starts with the next event.
@@ -128,7 +123,6 @@ impl<T: DeserializeOwned> Follow<T> {
             connection: None,
             asked: 0,
             forgotten_by: 0,
-            is_legacy_node: false,
             restarted: false,
             not_before: now,
             respond_by: None,
@@ -189,10 +183,7 @@ impl<T: DeserializeOwned> Follow<T> {
     async fn connect(&mut self) -> Result<Result<(), String>, Error> {
         let node = self.client.link.ring.preferred();
         self.asked = node;
-        let mut request = self
-            .client
-            .outgoing(Call::get(if self.is_legacy_node { "/v1/fences" } else { &self.path }))?
-            .at(self.client.link.ring.url(node));
+        let mut request = self.client.outgoing(Call::get(&self.path))?.at(self.client.link.ring.url(node));
         let headers = request.headers_mut();
         headers
             .insert(header::ACCEPT, HeaderValue::from_static("text/event-stream, application/problem+json"));
@@ -246,12 +237,6 @@ impl<T: DeserializeOwned> Follow<T> {
         if problem.error == ErrorCode::RevisionCompacted && self.recover_from_compaction(&problem) {
             return Ok(Ok(()));
         }
-        if self.path == TARGET_EVENTS
-            && problem.status == 400
-            && !std::mem::replace(&mut self.is_legacy_node, true)
-        {
-            return Ok(Ok(()));
-        }
         let is_too_much = matches!(problem.error, ErrorCode::RateLimited | ErrorCode::Overloaded);
         if is_too_much {
             self.not_before = Instant::now() + Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
@@ -268,7 +253,6 @@ impl<T: DeserializeOwned> Follow<T> {
     fn recover_from_compaction(&mut self, compacted: &Problem) -> bool {
         let ring = &self.client.link.ring;
         self.forgotten_by += 1;
-        self.is_legacy_node = false;
         if self.forgotten_by < ring.len() {
             ring.avoid(self.asked);
             return true;
@@ -285,7 +269,6 @@ impl<T: DeserializeOwned> Follow<T> {
 
     fn on_disconnect(&mut self, trouble: &str) {
         self.connection = None;
-        self.is_legacy_node = false;
         self.client.link.ring.avoid(self.asked);
         self.not_before = self.not_before.max(Instant::now() + self.backoff.after_failure(false));
         tracing::debug!(trouble, revision = self.revision, "stream disconnected");

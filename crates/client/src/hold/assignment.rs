@@ -2,28 +2,16 @@
 use super::{HeldLease, KeepAlive, LeaseView, Lost, Renewals, Timing, task};
 use crate::{ApiResponse, Call, Client, Error, response::decode, wait::millis};
 use ringfence_protocol::{
-    ErrorCode, RunId,
+    ErrorCode, Problem, RunId,
     api::{AcquireLease, Assignment, CreateAssignment, Run, TakeAssignment},
-    idempotency::IdempotencyKey,
     name::Reason,
 };
-use std::{fmt, ops::Deref, sync::Once, time::Duration};
+use std::{fmt, ops::Deref, time::Duration};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// The shortest and longest pause before asking again for an assignment that another worker holds.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
-
-fn warn_unless_strict(is_strict: bool) {
-    static WARNING: Once = Once::new();
-    if !is_strict {
-        WARNING.call_once(|| {
-            tracing::warn!(
-                "a retry of a job that is not strict can skip or repeat a write; assign it with `assign_job`"
-            );
-        });
-    }
-}
 
 /// An assignment whose lease this process holds and renews. It [derefs](Deref) to a [`LeaseView`].
 ///
@@ -32,6 +20,7 @@ fn warn_unless_strict(is_strict: bool) {
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct TakenAssignment {
     id: RunId,
+    attempt: u64,
     run: Run,
     client: Client,
     lease: HeldLease,
@@ -50,9 +39,12 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the job leaves the queue within seconds. It can still be reserved in that time.
     pub async fn assign_job(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
-        let mut request = request.clone();
-        request.strict = true;
-        self.assign(&request).await
+        let call = |wait_ms: Option<u64>| {
+            let mut request = request.clone();
+            (request.strict, request.wait_ms) = (true, wait_ms);
+            Call::renewal("/v1/assignments", &request)
+        };
+        self.reserve(request.wait_ms, call).await
     }
 
     /// Continues a job by any of its IDs, with its stored write set and options, waiting up to `wait` for the write set.
@@ -68,21 +60,7 @@ impl Client {
         self.reserve(Some(millis(wait)), call).await
     }
 
-    /// Superseded by [`Client::assign_job`]. Unless `request.strict` is set, a retry can skip or repeat a write.
-    ///
-    /// # Errors
-    /// See [`Client::assign_job`].
-    pub async fn assign(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
-        warn_unless_strict(request.strict);
-        let call = |wait_ms: Option<u64>| {
-            let mut request = request.clone();
-            request.wait_ms = wait_ms;
-            Call::renewal("/v1/assignments", &request)
-        };
-        self.reserve(request.wait_ms, call).await
-    }
-
-    /// Takes an assignment of either kind, for a caller that records the writes of a strict one.
+    /// Takes a job, for a caller that records its writes itself. See [`Client::take_job`] for the errors.
     #[doc(hidden)]
     pub async fn take_when_free(
         &self,
@@ -96,10 +74,6 @@ impl Client {
         loop {
             let result = self.take(id, &terms, keep).await;
             match result.as_ref().err().and_then(Error::code) {
-                // The node is too old to have strict assignments.
-                Some(ErrorCode::UnknownField) if terms.strict => {
-                    (terms.strict, terms.queue_attempt) = (false, None);
-                }
                 Some(ErrorCode::WriteSetConflict) if started.elapsed() < wait => {
                     sleep(pause.min(wait.saturating_sub(started.elapsed()))).await;
                     pause = (pause * 2).min(PAUSES.1);
@@ -109,25 +83,17 @@ impl Client {
         }
     }
 
-    /// Takes over an assignment that is not strict, and fences out any earlier worker. Prefer [`Client::take_job`].
-    ///
-    /// # Errors
-    /// Returns `assignment_finished`, `assignment_expired` or `foreign_assignment` if the job must not run, and
-    /// [`Error::Invalid`] if `keep` does not fit the TTL. See also [`Client::send`].
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the assignment can still be taken again at once.
-    pub async fn take(
+    /// Takes over a job, and fences out any earlier worker. If the future is dropped, the job can be taken again at once.
+    async fn take(
         &self,
         id: RunId,
         terms: &TakeAssignment,
         keep: KeepAlive,
     ) -> Result<TakenAssignment, Error> {
-        warn_unless_strict(terms.strict);
         let mut limits = AcquireLease::new(Vec::new());
         (limits.ttl_ms, limits.max_hold_ms, limits.stall_ms) =
             (terms.ttl_ms, terms.max_hold_ms, terms.stall_ms);
-        let timing = Timing::new(&limits.into(), keep).map_err(|error| Error::Invalid(error.to_string()))?;
+        let timing = Timing::new(&limits, keep).map_err(|error| Error::Invalid(error.to_string()))?;
 
         let take = self.failed_takes.begin(id);
         let reply = match self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await {
@@ -150,15 +116,41 @@ impl Client {
             status: 200,
             detail: "the run has no grant or credential".to_owned(),
         })?;
+        let Some(attempt) = attempt_of(&run) else {
+            end_attempt(&client, run.id).await;
+            return Err(has_no_history(id));
+        };
+
         let owner = CancellationToken::new();
         let task = self.tasks.spawn(keep_run(client.clone(), run.id, view.clone(), timing, owner.clone()));
         let lease = HeldLease::new(view, owner, task);
         lease.check().map_err(|_| Error::TooLate { lease: lease.id() })?;
-        Ok(TakenAssignment { id, run, client, lease })
+        Ok(TakenAssignment { id, attempt, run, client, lease })
     }
 }
 
-/// Renews the lease, and then ends its run. Unlike a release, that tells targets and the next worker that a job stopped midway.
+/// Returns the number of a worker's attempt. A stored assignment without a history has none.
+fn attempt_of(run: &Run) -> Option<u64> {
+    run.labels.iter().find(|(key, _)| key.as_str() == "strict_attempt")?.1.as_str().parse().ok()
+}
+
+fn has_no_history(id: RunId) -> Error {
+    let detail = format!(
+        "{id} is a non-strict assignment, which has no history, so this worker could repeat its writes; let a worker \
+         that has not been upgraded finish it, or cancel it and assign a job under a new name"
+    );
+    let problem = Box::new(Problem::new(ErrorCode::InvalidTransition, detail.as_str()));
+    Error::Refused { problem, unanswered: None }
+}
+
+/// Ends a worker's run. Unlike a release, that tells targets and the next worker that a job stopped midway.
+async fn end_attempt(client: &Client, run: RunId) {
+    if let Err(error) = client.api().end_run(run, Reason::shortened("the worker has stopped"), None).await {
+        tracing::debug!(%run, %error, "failed to end the worker's run");
+    }
+}
+
+/// Renews the lease, and then ends its run.
 async fn keep_run(
     client: Client,
     run: RunId,
@@ -168,9 +160,7 @@ async fn keep_run(
 ) -> Option<Result<super::Ending, Error>> {
     task::renew_until_dropped(&client, &view, timing, &owner, &client.keeper(Renewals::default()).changes())
         .await;
-    if let Err(error) = client.api().end_run(run, Reason::shortened("the worker has stopped"), None).await {
-        tracing::debug!(%run, %error, "failed to end the worker's run");
-    }
+    end_attempt(&client, run).await;
     None
 }
 
@@ -181,22 +171,16 @@ impl TakenAssignment {
         &self.run
     }
 
-    /// Returns the number of this attempt, if the assignment is strict.
+    /// Returns the number of this attempt, counted from 1.
     #[must_use]
-    pub fn strict_attempt(&self) -> Option<u64> {
-        self.run.labels.iter().find(|(key, _)| key.as_str() == "strict_attempt")?.1.as_str().parse().ok()
+    pub const fn attempt(&self) -> u64 {
+        self.attempt
     }
 
     /// Returns a client with the run's credential, for operations and further leases.
     #[must_use]
     pub const fn client(&self) -> &Client {
         &self.client
-    }
-
-    /// Returns the idempotency key for one step of the job, which is the same on every worker.
-    #[must_use]
-    pub fn key(&self, step: &str) -> IdempotencyKey {
-        IdempotencyKey::derived(&["job", self.run.name.as_str(), step])
     }
 
     /// Marks the job as finished, and releases its write set. Stop the work first.

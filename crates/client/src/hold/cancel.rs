@@ -1,6 +1,6 @@
 //! Cancellation of abandoned acquire requests by idempotency key.
 use crate::{call::Call, client::Client, error::Error};
-use ringfence_protocol::{ErrorCode, RunId, body::CancelLease, idempotency::IdempotencyKey};
+use ringfence_protocol::{ErrorCode, RunId, api::CancelLease, idempotency::IdempotencyKey};
 use std::time::Duration;
 use tokio::{
     runtime::Handle,

@@ -76,7 +76,7 @@ impl Client {
     async fn latest_id(&self, id: RunId) -> Result<RunId, Error> {
         match Box::pin(self.job(id)).await {
             Ok(response) => Ok(response.body.continued_by.unwrap_or(response.body.id)),
-            // An old node has no such route, and no pauses.
+            // The ID is not that of a job, or the job has been evicted.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(id),
             Err(error) => Err(error),
         }

@@ -1,7 +1,7 @@
 //! The owning handle of a held lease.
 use super::view::{LeaseView, Lost};
 use crate::{error::Error, response::ApiResponse};
-use ringfence_protocol::body::Lease;
+use ringfence_protocol::api::Lease;
 use std::ops::Deref;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -57,7 +57,7 @@ impl HeldLease {
     /// before the release is sent, so no renewal follows it.
     ///
     /// # Errors
-    /// See [`Client::release`](crate::Client::release). The lease is unusable even after an error.
+    /// See [`Api::release`](crate::Api::release). The lease is unusable even after an error.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release continues in the background.

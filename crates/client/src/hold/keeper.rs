@@ -43,8 +43,8 @@ impl Keeper {
     /// Acquires a lease and renews it with the keeper's other leases until it is dropped or lost.
     ///
     /// # Errors
-    /// See [`Client::acquire`]. Returns [`Error::TooLate`] if the response arrives after the lease's local
-    /// deadline.
+    /// See [`Api::acquire`](crate::Api::acquire). Returns [`Error::TooLate`] if the response arrives after the
+    /// lease's local deadline.
     ///
     /// # Cancel safety
     /// The future can be dropped at any time. The request is cancelled by key in the background, whether it

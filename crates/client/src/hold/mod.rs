@@ -10,7 +10,6 @@ mod renewer;
 mod revocations;
 mod task;
 mod view;
-mod work;
 
 pub use assignment::TakenAssignment;
 pub(crate) use cancel::{CancelOnDrop, retry_rate_limited};
@@ -20,9 +19,8 @@ pub use held::{Ending, HeldLease};
 pub use keeper::{Keeper, Renewals};
 pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
-pub use work::WorkOutcome;
 
-use ringfence_protocol::{api, body::AcquireLease};
+use ringfence_protocol::api::AcquireLease;
 use std::time::Duration;
 
 /// Default TTL of a lease.
@@ -100,9 +98,7 @@ pub enum TimingError {
 /// A lease request with validated keep-alive settings.
 #[derive(Debug, Clone)]
 pub struct Hold {
-    lease: api::AcquireLease,
-    /// The part of `lease` that [`Self::request`] returns.
-    released: AcquireLease,
+    lease: AcquireLease,
     timing: Timing,
 }
 
@@ -121,23 +117,14 @@ impl Hold {
     ///
     /// # Errors
     /// [`TimingError`] with the violated constraint and its values.
-    pub fn of(lease: api::AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
-        let released = lease.clone().into();
-        Ok(Self { timing: Timing::new(&released, keep)?, lease, released })
-    }
-
-    /// [`Self::of`], for the request type of release 0.1.0.
-    ///
-    /// # Errors
-    /// [`TimingError`] with the violated constraint and its values.
-    pub fn new(lease: AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
-        Self::of(lease.into(), keep)
+    pub fn of(lease: AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
+        Ok(Self { timing: Timing::new(&lease, keep)?, lease })
     }
 
     /// Returns the acquire request.
     #[must_use]
     pub const fn request(&self) -> &AcquireLease {
-        &self.released
+        &self.lease
     }
 }
 
@@ -228,7 +215,8 @@ mod tests {
     fn renewal_interval_follows_the_minimum_of_ttl_stall_and_max_hold() {
         let second = Duration::from_secs(1);
         for (stall_ms, max_hold_ms) in [(Some(1000), None), (None, Some(1000)), (Some(5000), Some(1000))] {
-            let request = AcquireLease { stall_ms, max_hold_ms, ..lease_request(60_000) };
+            let mut request = lease_request(60_000);
+            (request.stall_ms, request.max_hold_ms) = (stall_ms, max_hold_ms);
             let timing = Timing::new(&request, KeepAlive::default()).unwrap();
             assert_eq!((timing.ttl, timing.renew_every), (second, second / 3));
             let keep = KeepAlive { margin: Some(second), ..KeepAlive::default() };

@@ -15,7 +15,7 @@ use crate::{
 use bytes::Bytes;
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem, RunId,
-    body::{Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, Renewal, RenewedLeases},
+    api::{Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, Renewal, RenewedLeases},
     problem::{Category, EndReason},
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -95,7 +95,7 @@ impl Batch {
                 Call::renewal(format!("/v1/runs/{run}/heartbeat"), &body)
             }
             (None, [(view, progress)]) => {
-                let body = RenewLease { progress: *progress };
+                let body = RenewLease::new(*progress);
                 Call::renewal(format!("/v1/leases/{}/renew", view.id()), &body)
             }
             (None, members) => {

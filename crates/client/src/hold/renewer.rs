@@ -10,7 +10,7 @@ use super::{
     view::{LeaseView, TICK},
 };
 use crate::{backoff::jittered, client::Client, clock::BootInstant};
-use ringfence_protocol::{LeaseId, RunId, body::MAX_RENEWALS};
+use ringfence_protocol::{LeaseId, RunId, api::MAX_RENEWALS};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},

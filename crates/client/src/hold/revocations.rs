@@ -4,7 +4,7 @@ use super::{
     view::{LeaseView, Lost},
 };
 use crate::{attempts::Link, client::Client, follow::Follow};
-use ringfence_protocol::{ErrorCode, LeaseId, body::Revocation};
+use ringfence_protocol::{ErrorCode, LeaseId, api::Revocation};
 use std::{
     collections::VecDeque,
     convert::Infallible,
@@ -88,7 +88,7 @@ impl Subscription {
                     ended.recent.extend(message.events);
                 }),
                 Err(error) => {
-                    // Other errors, such as the 404 of a 0.1.0 cluster, say nothing about the leases.
+                    // Other errors, such as a proxy's 404, say nothing about the leases.
                     let problem = error
                         .problem()
                         .filter(|problem| problem.status == 401 || problem.error == ErrorCode::RunEnded);

@@ -157,13 +157,14 @@ impl Drop for KeepAliveGuard<'_> {
 }
 
 async fn release_lease(client: &Client, lease: LeaseId) -> Result<Ending, Error> {
-    let response = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await?;
+    let api = client.api();
+    let response = retry_rate_limited(MAX_CANCEL_TIME, || api.release(lease)).await?;
     Ok(Ending::GivenBack(Box::new(response)))
 }
 
 /// Releases a lease and only logs a failure, after which the lease expires.
 async fn release_best_effort(client: &Client, lease: LeaseId) {
-    if let Err(error) = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await {
+    if let Err(error) = release_lease(client, lease).await {
         tracing::warn!(%lease, %error, "failed to release an unused lease; it will expire");
     }
 }

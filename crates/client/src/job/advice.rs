@@ -70,7 +70,7 @@ impl StrictJob {
             let step = entry.name.as_ref().map_or("", Reason::as_str);
             let is_in_effect =
                 entry.outcome == HistoryOutcome::Done && entry.undoes.or(entry.undone_by).is_none();
-            if is_in_effect && entry.called_in != Some(self.attempt) {
+            if is_in_effect && entry.called_in != Some(self.taken.attempt()) {
                 warn!(
                     "the step `{step}`, which this attempt did not call, is still in effect; if it reverses another, run \
                      it with `undo`, and if it is a fallback for another, make both requests in one step"

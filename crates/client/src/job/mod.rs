@@ -1,4 +1,4 @@
-//! The worker of a strict assignment, which neither skips nor repeats a write when its job is retried.
+//! The worker of a job, which neither skips nor repeats a write when the job is retried.
 //!
 //! A job either makes each write in a named [step](StrictJob::step), or [resumes](StrictJob::resume) from its history.
 //!
@@ -138,7 +138,6 @@ fn invalid(error: impl fmt::Display) -> JobError {
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct StrictJob {
     id: RunId,
-    attempt: u64,
     taken: TakenAssignment,
     http: Box<dyn Fn(Request<Bytes>) -> Exchange + Send + Sync>,
     sequence: AtomicU64,
@@ -160,8 +159,12 @@ impl Client {
     /// service's own credentials there, and neither retry nor follow redirects.
     ///
     /// # Errors
-    /// Returns `write_set_conflict` if another worker still holds the job, and [`Error::Invalid`] if the assignment is
-    /// not strict. See also [`Client::take`].
+    /// Returns `write_set_conflict` if another worker still holds the job, and `assignment_finished`,
+    /// `assignment_expired` or `foreign_assignment` if the job must not run. Returns `invalid_transition` for a stored
+    /// assignment that has no history. See also [`Client::send`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job can be taken again at once.
     pub async fn take_job<F>(
         &self,
         id: RunId,
@@ -211,13 +214,9 @@ impl Client {
             invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
         })?;
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
-        let attempt = taken.strict_attempt();
-        let attempt =
-            attempt.ok_or_else(|| invalid(format!("{id} is not strict; assign it with `assign_job`")))?;
 
         let job = StrictJob {
             id,
-            attempt,
             taken,
             http: Box::new(move |request| Box::pin(http(request))),
             sequence: AtomicU64::new(1),
@@ -228,7 +227,7 @@ impl Client {
             called: Mutex::default(),
             reads: step_reads::JobReads::default(),
         };
-        if attempt > 1 {
+        if job.taken.attempt() > 1 {
             // A `begin` clears the mark of a stale step, so it is read here.
             job.settle().await?.history.iter().for_each(|entry| job.reads.note_end(entry));
         }
@@ -306,11 +305,7 @@ impl StrictJob {
         arguments: &impl Serialize,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        self.run_step(self.rerunnable_call(name, arguments)?, None, function).await.and_then(require_entry)
-    }
-
-    fn rerunnable_call(&self, name: &str, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
-        Ok(BeginStep { rerunnable: self.has_level_12(), ..call_of(name, None, arguments)? })
+        self.run_step(rerunnable_call(name, arguments)?, None, function).await.and_then(require_entry)
     }
 
     /// Runs a step that undoes the step `original`, after which both can run again under new keys. Returns `None`
@@ -364,8 +359,7 @@ impl StrictJob {
         };
         let draft = reads.filter(|_| text.as_deref().is_some_and(step_reads::can_be_draft));
         let is_draft = draft.is_some();
-        let positions =
-            draft.filter(|_| self.has_label("step_positions")).and_then(|it| step_reads::stored(&it));
+        let positions = draft.and_then(|it| step_reads::stored(&it));
 
         let ended = self.end_step(step.clone(), write, text, positions.clone()).await;
         if let (Ok(entry), true) = (&ended, is_draft) {
@@ -415,7 +409,7 @@ impl StrictJob {
             self.interrupt(&step).await;
         } else if is_first_call && result.is_err() {
             self.called().remove(&step);
-        } else if is_rejected && self.has_level_12() {
+        } else if is_rejected {
             // A retry from a checkpoint would otherwise take the second use of the name for a replay.
             self.record(HistoryEvent::Repeat(step)).await?;
         }
@@ -441,7 +435,7 @@ impl StrictJob {
             result = result.filter(|_| is_done);
         }
 
-        let stale = write.stale.filter(|_| result.is_none() && self.has_level_12());
+        let stale = write.stale.filter(|_| result.is_none());
         let read_positions = read_positions.filter(|_| result.is_some());
         let end = EndStep { stale, read_positions, ..EndStep::new(step.clone(), result, write.finding) };
         let update = self.record(HistoryEvent::End(end)).await?;
@@ -483,12 +477,6 @@ impl StrictJob {
     /// # Errors
     /// See [`Self::pause`].
     pub async fn pause_for(self, approvals: &[ApprovalId]) -> Result<(), JobError> {
-        if !(approvals.is_empty() || self.has_label("job_readiness")) {
-            return Err(invalid("pausing for approvals needs feature level 14; upgrade the cluster"));
-        }
-        if !self.has_level_12() {
-            return Err(invalid("pausing a job needs feature level 12; upgrade the cluster"));
-        }
         self.settle().await?;
         let mut body = ringfence_protocol::api::PauseAssignment::default();
         body.approvals = approvals.to_vec();
@@ -497,15 +485,6 @@ impl StrictJob {
 
     fn name(&self) -> &str {
         self.taken.run().name.as_str()
-    }
-
-    fn has_level_12(&self) -> bool {
-        self.has_label("history_version")
-    }
-
-    /// Returns whether the run has a label, by which the cluster announces that it accepts the fields of a feature.
-    fn has_label(&self, name: &str) -> bool {
-        self.taken.run().labels.keys().any(|label| label.as_str() == name)
     }
 
     fn called(&self) -> MutexGuard<'_, BTreeSet<Reason>> {
@@ -541,7 +520,7 @@ fn require_entry<T, E: From<JobError>>(result: Option<T>) -> Result<T, E> {
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
@@ -553,11 +532,15 @@ fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Resu
     ))
 }
 
+fn rerunnable_call(name: &str, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
+    Ok(BeginStep { rerunnable: true, ..call_of(name, None, arguments)? })
+}
+
 impl fmt::Debug for StrictJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StrictJob")
             .field("id", &self.id)
-            .field("attempt", &self.attempt)
+            .field("attempt", &self.taken.attempt())
             .finish_non_exhaustive()
     }
 }

@@ -17,7 +17,8 @@ use std::{
 
 /// After this many probes have found nothing at an origin, the IDs in its responses show when to probe again.
 const MAX_IDLE_PROBES: usize = 3;
-/// An older guard has an ID for each replica. In this order, two routes meet even if replicas take turns.
+/// A guard that cannot name its database has an ID for each replica. In this order, two routes meet even if replicas
+/// take turns.
 const TURNS: [usize; 8] = [0, 1, 1, 1, 0, 0, 1, 0];
 
 /// How two routes compare, with the ID that the second has returned.

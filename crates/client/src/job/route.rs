@@ -107,7 +107,7 @@ impl RoutingNames {
         part.name == OVERFLOW || self.0.contains(&label) || is_routing_name(&label)
     }
 
-    /// Returns the digests by which routes are compared. Release 0.1.5 also recorded other parts.
+    /// Returns the digests by which routes are compared. A paused job's route can also have other parts.
     pub(super) fn identity_of(&self, job: &str, route: &WriteRoute) -> BTreeSet<(String, String)> {
         let stored =
             stored_parts(route).into_iter().filter(|part| self.counts(part)).map(|part| part.digested(job));

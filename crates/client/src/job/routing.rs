@@ -71,7 +71,7 @@ impl StrictJob {
         let probed =
             if self.has_probes() { Box::pin(self.probe_before_write(target, parts)).await } else { None };
         let route = probed.unwrap_or_else(|| self.routing.route_of(self.name(), parts));
-        (self.has_level_12() && route != WriteRoute::default()).then(|| Box::new(route))
+        (route != WriteRoute::default()).then(|| Box::new(route))
     }
 
     /// Returns a better route for a write that has been sent. `guard` is from its successful response.
@@ -93,8 +93,8 @@ impl StrictJob {
         route.filter(|it| entry.route.as_deref() != Some(it)).map(Box::new)
     }
 
-    pub(super) fn has_probes(&self) -> bool {
-        self.has_level_12() && !self.is_routing_declared
+    pub(super) const fn has_probes(&self) -> bool {
+        !self.is_routing_declared
     }
 
     /// Returns the digests of a route that has this mark. A worker's declaration overrules any probe.
@@ -129,7 +129,7 @@ impl StrictJob {
     ) -> Result<ResendCheck, JobError> {
         let mut entry = entry.clone();
         let sent = self.sent_parts().get(&entry.key).cloned();
-        let may_differ = sent.map_or_else(|| self.has_level_12(), |sent| sent != parts);
+        let may_differ = sent.is_none_or(|sent| sent != parts);
         if may_differ {
             if let Some(corrected) = self.corrected_route(&entry, None).await {
                 entry.route = Some(corrected);
@@ -159,7 +159,7 @@ impl StrictJob {
             return Ok(true);
         }
 
-        // A guard from before lookups can show nothing, and its service has always been sent such a retry.
+        // A service that answers no lookups can show nothing, so only the key protects the retry.
         let target = entry.target.as_deref().unwrap_or_default();
         let Some(found) = self.send_lookup(target, parts, &[entry], false).await? else { return Ok(true) };
         if found.result.records.contains_key(&entry.key) || self.is_guard_of(entry, &found) {
@@ -177,7 +177,7 @@ impl StrictJob {
             }
         }
 
-        // Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
+        // The history of a paused job can lack a route, even for a service that rejects a request without one.
         Ok(recorded.is_empty() && selectors.is_empty() && self.look_up(&[entry], false).await?.is_none())
     }
 

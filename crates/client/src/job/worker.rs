@@ -1,5 +1,5 @@
 //! A worker whose requests go through reqwest.
-use super::{JobError, JobWrite, StrictJob, call_of, invalid, require_entry};
+use super::{JobError, JobWrite, StrictJob, call_of, invalid, require_entry, rerunnable_call};
 use crate::{Client, Http, TakenAssignment, guarded, reads::RunReads, wait::millis};
 use futures_util::future::BoxFuture;
 use reqwest_middleware::RequestBuilder;
@@ -210,8 +210,7 @@ impl Job {
         arguments: &impl Serialize,
         function: impl AsyncFnOnce(&mut JobWrite<'_>, &mut Http) -> Result<T, E>,
     ) -> Result<T, E> {
-        let begin = self.strict.rerunnable_call(name, arguments)?;
-        self.run_step(begin, function).await.and_then(require_entry)
+        self.run_step(rerunnable_call(name, arguments)?, function).await.and_then(require_entry)
     }
 
     /// Like [`Self::step`], for a step that undoes the step `original`. Returns `None` without running if that has had

@@ -259,7 +259,7 @@ impl<'a> JobWrite<'a> {
         if is_step && self.finding.as_ref().is_some_and(|it| it.kind == FindingKind::Spent) {
             result = self.exchange(request).await;
         }
-        if may_ask && self.job.has_label("guard_approvals") {
+        if may_ask {
             let denied = earlier.filter(|it| it.cancel_reason == Some(CancelReason::ApprovalDenied));
             result = Box::pin(self.resend_with_approval(request, result, denied)).await;
         }
@@ -283,7 +283,7 @@ impl<'a> JobWrite<'a> {
         let is_resend = self.entry.outcome == HistoryOutcome::NotDone
             && self.entry.target == self.announcement.target
             && self.finding.is_none();
-        if !is_resend || !self.job.has_label("summaries") || request.headers().contains_key(APPROVAL_HEADER) {
+        if !is_resend || request.headers().contains_key(APPROVAL_HEADER) {
             return None;
         }
         self.job.summarized_request(&self.entry.key).await
@@ -332,7 +332,6 @@ impl<'a> JobWrite<'a> {
         for _ in 0..MAX_APPROVAL_ROUNDS {
             let Err(JobError::Status(response)) = &result else { break };
             let Some(mut claim) = approval::claim_for(request, response) else { break };
-            claim.summary = claim.summary.filter(|_| self.job.has_label("summaries"));
             // A guard that skips its dry run does not find the actions that depend on the rows.
             if let Some(denied) = denied.take().filter(|_| claim.summary.is_none()) {
                 claim.further_actions = denied.further_actions;

@@ -1,15 +1,12 @@
 //! The reservation of a job's write set, with or without a wait.
-use super::{QUEUED, Submitted, Wait, clamped, explain_missing_pools, millis};
+use super::{QUEUED, Wait, clamped, millis};
 use crate::{
     call::Call,
     client::Client,
     error::Error,
     response::{ApiResponse, decode},
 };
-use ringfence_protocol::{
-    ErrorCode, Problem,
-    api::{Assignment, BATCH_POLL},
-};
+use ringfence_protocol::api::{Assignment, BATCH_POLL};
 use std::time::Duration;
 
 impl Client {
@@ -21,7 +18,7 @@ impl Client {
     ) -> Result<ApiResponse<Assignment>, Error> {
         let limit = clamped(wait_ms);
         let permit = self.blocking_permit(limit);
-        let result = if limit.is_zero() || permit.is_some() {
+        if limit.is_zero() || permit.is_some() {
             self.ask(call(wait_ms).waiting(limit)).await
         } else {
             let wait = Wait::new(self, limit);
@@ -30,8 +27,7 @@ impl Client {
                 result = Box::pin(wait.for_job(limit, &call)) => result,
                 never = Box::pin(wait.report()) => match never {},
             }
-        };
-        result.map_err(explain_missing_pools)
+        }
     }
 }
 
@@ -41,17 +37,9 @@ impl Wait<'_> {
         mut limit: Duration,
         call: &impl Fn(Option<u64>) -> Call,
     ) -> Result<ApiResponse<Assignment>, Error> {
-        // A released node blocks instead of reporting that the request is queued.
-        let has_timed_out = |problem: &Problem| {
-            problem.error == ErrorCode::WriteSetConflict && problem.queue_position.is_some()
-        };
         loop {
             let error = match self.request_reservation(limit, call).await {
-                Err(error)
-                    if self.has_lost_position(&error) || error.problem().is_some_and(has_timed_out) =>
-                {
-                    error
-                }
+                Err(error) if self.has_lost_position(&error) => error,
                 result => return result,
             };
             limit = self.next_limit().await.ok_or(error)?;
@@ -63,8 +51,8 @@ impl Wait<'_> {
         limit: Duration,
         call: &impl Fn(Option<u64>) -> Call,
     ) -> Result<ApiResponse<Assignment>, Error> {
-        let Submitted { reply, blocking } =
-            self.submit(limit, |limit| call(Some(millis(limit))), |call| call.prefer(BATCH_POLL)).await?;
+        let blocking = call(Some(millis(limit))).waiting(limit);
+        let reply = self.submit(blocking.clone().prefer(BATCH_POLL)).await?;
         let mut response = decode::<Assignment>(reply.response)?;
         if response.status != QUEUED {
             return Ok(response);

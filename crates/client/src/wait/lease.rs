@@ -1,5 +1,5 @@
 //! The acquisition of a lease, with or without a wait.
-use super::{QUEUED, Submitted, Wait, clamped, explain_missing_pools, in_doubt, is_transient, millis};
+use super::{QUEUED, Wait, clamped, in_doubt, is_transient, millis};
 use crate::{
     call::{Call, fresh_key},
     client::Client,
@@ -66,11 +66,11 @@ impl Client {
             let wait = Wait::new(self, limit);
             return tokio::select! {
                 biased;
-                acquired = Box::pin(wait.for_lease(request, key, limit)) => acquired.map_err(explain_missing_pools),
+                acquired = Box::pin(wait.for_lease(request, key, limit)) => acquired,
                 never = Box::pin(wait.report()) => match never {},
             };
         };
-        Acquired::read(reply.map_err(explain_missing_pools)?)
+        Acquired::read(reply?)
     }
 }
 
@@ -104,13 +104,10 @@ impl Wait<'_> {
         limit: Duration,
         started: BootInstant,
     ) -> Result<Acquired, Error> {
-        let call = |limit: Duration| {
-            let mut request = request.clone();
-            request.wait_ms = Some(millis(limit));
-            Call::renewal(PATH, &request).key(key.clone())
-        };
-        let Submitted { reply, blocking } =
-            self.submit(limit, call, |call| call.respond_async().prefer(BATCH_POLL)).await?;
+        let mut request = request.clone();
+        request.wait_ms = Some(millis(limit));
+        let blocking = Call::renewal(PATH, &request).key(key.clone()).waiting(limit);
+        let reply = self.submit(blocking.clone().respond_async().prefer(BATCH_POLL)).await?;
         if reply.response.status != QUEUED {
             return Acquired::read(reply);
         }

@@ -2,7 +2,7 @@
 //!
 //! A short wait is one blocking request, which is the fastest way to receive a lease. Any other is queued with an
 //! immediate response, and keeps its position through the [batched polls](poller) of its credential. If the position
-//! is lost anyway, or the cluster limits a wait to five minutes, the client asks again for the time that is left.
+//! is lost anyway, the client asks again for the time that is left.
 mod assignment;
 mod created_runs;
 mod lease;
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 const MAX_WAIT: Duration = Duration::from_millis(api::MAX_WAIT_MS);
-/// The longest wait that every release accepts.
+/// A longer wait is polled, so that it keeps its position if a node hangs or a proxy limits a request.
 const MAX_BLOCKING_WAIT: Duration = Duration::from_secs(300);
 /// Pause before a request joins the queue again.
 const REQUEUE_DELAY: Duration = Duration::from_millis(100);
@@ -77,20 +77,6 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn concerns_field(error: &Error, code: ErrorCode, field: &str) -> bool {
-    error.problem().is_some_and(|problem| problem.error == code && problem.field.as_deref() == Some(field))
-}
-
-/// Replaces a released node's message, which would suggest a misspelled field.
-fn explain_missing_pools(mut error: Error) -> Error {
-    if concerns_field(&error, ErrorCode::UnknownField, "pool")
-        && let Error::Refused { problem, .. } = &mut error
-    {
-        "this node does not support pools; upgrade all nodes of the cluster".clone_into(&mut problem.detail);
-    }
-    error
-}
-
 /// Reports a failure after a request was queued, when its write set may be granted.
 fn in_doubt(key: Option<&IdempotencyKey>, error: &Error) -> Error {
     let (tries, last) = if let Error::Unreachable { tries, last } | Error::Unknown { tries, last, .. } = error
@@ -125,13 +111,6 @@ struct Wait<'a> {
     waiter: watch::Sender<Option<LeaseId>>,
 }
 
-/// The response to a request for a write set.
-struct Submitted {
-    reply: Reply,
-    /// The same request without its preferences. Sending it continues the wait, as a blocking request.
-    blocking: Call,
-}
-
 impl<'a> Wait<'a> {
     fn new(client: &'a Client, limit: Duration) -> Self {
         Self { client, until: Instant::now() + limit, waiter: watch::Sender::new(None) }
@@ -145,32 +124,15 @@ impl<'a> Wait<'a> {
         *self.waiter.borrow()
     }
 
-    /// Sends the request that `call` builds for a wait of `limit`, or for the most that an older cluster accepts.
-    async fn submit(
-        &self,
-        mut limit: Duration,
-        call: impl Fn(Duration) -> Call,
-        prefer: fn(Call) -> Call,
-    ) -> Result<Submitted, Error> {
+    /// Sends a request for the write set, which replaces the waiter of any earlier one.
+    async fn submit(&self, call: Call) -> Result<Reply, Error> {
         self.waiter.send_replace(None);
-        loop {
-            let blocking = call(limit).waiting(limit);
-            match self.client.exchange(prefer(blocking.clone())).await {
-                Err(error)
-                    if limit > MAX_BLOCKING_WAIT
-                        && concerns_field(&error, ErrorCode::InvalidField, "wait_ms") =>
-                {
-                    tracing::debug!(
-                        "the cluster has no long waits; the request will join the queue repeatedly"
-                    );
-                    limit = MAX_BLOCKING_WAIT;
-                }
-                reply => return reply.map(|reply| Submitted { reply, blocking }),
-            }
-        }
+        self.client.exchange(call).await
     }
 
-    /// Waits until a queued request is granted. Returns the response to `blocking`, if that had to replace the polls.
+    /// Waits until a queued request is granted.
+    ///
+    /// `blocking` is that request without its preferences. Returns its response, if it had to replace the polls.
     async fn follow(
         &self,
         lease: LeaseId,

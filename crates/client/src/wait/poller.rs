@@ -33,7 +33,7 @@ const BRIEF_POLL_WAIT: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a poll that has timed out waits for the others.
 const REGROUP_DELAY: Duration = Duration::from_millis(50);
-/// Short enough to try several nodes within the grace period of an older cluster.
+/// Short enough to try several nodes before a waiter loses its position.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The end of a waiter's polls.
@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) enum PollOutcome {
     Held,
     Ended(Box<Problem>),
-    /// The node, a proxy or the credential does not permit the poll. The original request will tell the outcome.
+    /// A proxy or the credential does not permit the poll. The original request will tell the outcome.
     Unsupported,
 }
 

@@ -3,7 +3,7 @@ use crate::support::{Act, What, lease_spec, ms, problem, world};
 use ringfence_client::{Call, Error, LeaseFilter, PageOf, RunFilter, fresh_key};
 use ringfence_protocol::{
     ErrorCode, LeaseId, ResourceId, RunId,
-    body::{LeaseState, RunState},
+    api::{LeaseState, RunState},
 };
 use std::collections::BTreeSet;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 async fn acquire_with_lost_response_is_retried_and_returns_the_same_lease() {
     let world = world();
     world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Respond });
-    let response = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
+    let response = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
     assert!(response.replayed);
     assert_eq!((response.body.fence.unwrap().get(), world.cluster.granted()), (1, 1));
     assert_eq!(response.revision.as_deref(), Some("rev-7"));
@@ -22,17 +22,17 @@ async fn acquire_with_lost_response_is_retried_and_returns_the_same_lease() {
     assert_eq!(acquires[0].key, acquires[1].key);
     assert_ne!(acquires[0].node, acquires[1].node);
 
-    let other = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
+    let other = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
     assert_eq!(other.code(), Some(ErrorCode::WriteSetConflict), "another intent is another key");
 }
 
 #[tokio::test(start_paused = true)]
 async fn retried_release_does_not_affect_the_next_holder() {
     let world = world();
-    let first = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap().body;
-    world.client.release(first.id).await.unwrap();
-    let second = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap().body;
-    let again = world.client.release(first.id).await.unwrap().body;
+    let first = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap().body;
+    world.client.api().release(first.id).await.unwrap();
+    let second = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap().body;
+    let again = world.client.api().release(first.id).await.unwrap().body;
     assert_eq!(again.state, LeaseState::Ended);
     assert!(world.cluster.is_held(second.id));
 }
@@ -48,7 +48,7 @@ async fn each_create_call_uses_one_unique_key_for_all_attempts() {
     });
     for call in 0..100 {
         let begun = world.cluster.seen(What::Acquire).len();
-        drop(world.client.acquire(&lease_spec(&format!("svc/{call}"), 5000), None).await);
+        drop(world.client.api().acquire(&lease_spec(&format!("svc/{call}"), 5000), None).await);
         let sent = world.cluster.seen(What::Acquire);
         let keys: BTreeSet<_> = sent[begun..].iter().map(|seen| seen.key.clone().unwrap()).collect();
         assert_eq!(keys.len(), 1);
@@ -61,8 +61,9 @@ async fn each_create_call_uses_one_unique_key_for_all_attempts() {
 async fn caller_supplied_key_is_sent_unchanged() {
     let world = world();
     let key = fresh_key();
-    let first = world.client.acquire(&lease_spec("svc/orders", 5000), Some(key.clone())).await.unwrap();
-    let second = world.client.acquire(&lease_spec("svc/orders", 5000), Some(key.clone())).await.unwrap();
+    let first = world.client.api().acquire(&lease_spec("svc/orders", 5000), Some(key.clone())).await.unwrap();
+    let second =
+        world.client.api().acquire(&lease_spec("svc/orders", 5000), Some(key.clone())).await.unwrap();
     assert_eq!(first.body.id, second.body.id);
     assert!(second.replayed && !first.replayed);
     assert!(world.cluster.log().iter().all(|seen| seen.key.as_deref() == Some(key.as_str())));
@@ -74,7 +75,7 @@ async fn definitive_errors_are_not_retried() {
     for code in ErrorCode::ALL.iter().copied().filter(|code| code.status() != 503) {
         let world = world();
         world.cluster.script(move |_| problem(code));
-        let error = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
+        let error = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
         assert_eq!(error.code(), Some(code));
         assert!(!error.may_have_happened());
         assert_eq!(world.cluster.log().len(), 1, "{code} was sent again");
@@ -88,10 +89,10 @@ async fn call_fails_over_from_an_unavailable_node_within_the_deadline() {
     {
         let world = world();
         world.cluster.script(move |seen| if seen.node == 0 { problem(code) } else { Act::Respond });
-        world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
+        world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
         world.cluster.script(move |_| problem(code));
         let started = Instant::now();
-        let error = world.client.acquire(&lease_spec("svc/bills", 5000), None).await.unwrap_err();
+        let error = world.client.api().acquire(&lease_spec("svc/bills", 5000), None).await.unwrap_err();
         assert!(started.elapsed() <= ms(10_001));
         let uncertain = code == ErrorCode::OutcomeUncertain;
         assert_eq!(error.may_have_happened(), uncertain, "{error:?}");
@@ -104,16 +105,16 @@ async fn call_fails_over_from_an_unavailable_node_within_the_deadline() {
 async fn unsent_request_is_unreachable_and_missing_response_is_unknown() {
     let world = world();
     world.cluster.script(|_| Act::Closed);
-    let error = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
+    let error = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { tries, .. } if tries > 3), "{error:?}");
     assert!(!error.may_have_happened());
     for act in [Act::Hang, Act::Drop, Act::Foreign(502)] {
         world.cluster.script(move |_| act.clone());
         let started = Instant::now();
-        let error = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
+        let error = world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap_err();
         assert!(started.elapsed() <= ms(10_001));
         assert!(matches!(&error, Error::Unknown { key: Some(_), .. }), "{error:?}");
-        let read = world.client.lease(LeaseId::from_bits(1)).await.unwrap_err();
+        let read = world.client.api().lease(LeaseId::from_bits(1)).await.unwrap_err();
         assert!(matches!(read, Error::Unreachable { .. }), "a read changes nothing: {read:?}");
     }
 }
@@ -123,7 +124,7 @@ async fn attempt_takes_at_most_a_quarter_of_the_remaining_time() {
     let world = world();
     world.cluster.script(|_| Act::Hang);
     let (started, deadline) = (Instant::now(), ms(10_000));
-    drop(world.client.acquire(&lease_spec("svc/orders", 5000), None).await);
+    drop(world.client.api().acquire(&lease_spec("svc/orders", 5000), None).await);
     let tries = world.cluster.seen(What::Acquire);
     assert!(tries.len() >= 6);
     for pair in tries.windows(2) {
@@ -138,10 +139,10 @@ async fn attempt_takes_at_most_a_quarter_of_the_remaining_time() {
 async fn non_ringfence_response_is_unreadable_and_its_node_is_avoided() {
     let world = world();
     world.cluster.script(|_| Act::Foreign(404));
-    let error = world.client.lease(LeaseId::from_bits(1)).await.unwrap_err();
+    let error = world.client.api().lease(LeaseId::from_bits(1)).await.unwrap_err();
     assert!(matches!(error, Error::Unreadable { status: 404, .. }), "{error:?}");
     world.cluster.behave();
-    let error = world.client.lease(LeaseId::from_bits(1)).await.unwrap_err();
+    let error = world.client.api().lease(LeaseId::from_bits(1)).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::NotFound));
     assert_eq!(world.cluster.log().iter().map(|seen| seen.node).collect::<Vec<_>>(), [0, 1]);
 }
@@ -161,9 +162,9 @@ async fn paths_and_queries_are_encoded_correctly() {
         state: Some(LeaseState::Held),
         page,
     };
-    drop(client.leases(&filter).await);
+    drop(client.api().leases(&filter).await);
     let filter = RunFilter { state: Some(RunState::Active), page: PageOf::default() };
-    drop(world.client.runs(&filter).await);
+    drop(world.client.api().runs(&filter).await);
     drop(client.cluster().await);
     drop(world.client.send(Call::get("/v1/anything?x=1")).await);
     let targets: Vec<_> = world.cluster.log().into_iter().map(|seen| seen.target).collect();
@@ -184,6 +185,6 @@ async fn paths_and_queries_are_encoded_correctly() {
 async fn derived_client_sends_its_own_credential() {
     let world = world();
     let run = world.client.with_token("run-token").unwrap();
-    run.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
+    run.api().acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
     assert_eq!(world.cluster.log()[0].authorization.as_deref(), Some("Bearer run-token"));
 }

@@ -7,7 +7,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use ringfence_client::{Chunks, Client, Error, Exchange, Follow, SendError, StreamExchange, Transport};
 use ringfence_protocol::{
     ErrorCode, Problem,
-    body::{FenceEvent, WatchEvent},
+    api::{FenceEvent, WatchEvent},
     sse,
 };
 use std::{

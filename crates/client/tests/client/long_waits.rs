@@ -1,4 +1,4 @@
-//! Waits of hours: batched polls, fallbacks for older clusters, pools and the extension of runs.
+//! Waits of hours: batched polls, pools and the extension of runs.
 use crate::support::{
     ms,
     polled::{POLL, PolledCluster, RUN, lease_id},
@@ -171,23 +171,23 @@ async fn a_wait_ends_with_its_time_or_with_a_rejection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_released_cluster_is_asked_again_every_five_minutes() {
+async fn a_wait_whose_polls_are_rejected_continues_as_a_blocking_request() {
     let (cluster, client) = PolledCluster::start();
-    cluster.state().is_released = true;
+    cluster.state().has_filter = true;
     let waiter = hold(&create_run(&client, None).await, request(DAY_MS));
-    sleep(MINUTE * 12).await;
-    assert_eq!(cluster.arrivals(), 3);
-    cluster.settle(2, Ok(()));
-    assert_eq!(waiter.await.unwrap().unwrap().id(), lease_id(2));
+    sleep(MINUTE * 45).await;
+    assert_eq!(cluster.arrivals(), 1);
+    cluster.settle(0, Ok(()));
+    assert_eq!(waiter.await.unwrap().unwrap().id(), lease_id(0));
     assert_eq!(cluster.received("/extend").len(), 1, "a refused extension is not repeated");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_waits_on_a_current_and_on_a_released_cluster() {
-    for (is_released, arrivals) in [(false, 1), (true, 3)] {
+async fn a_job_waits_with_and_without_polls() {
+    for has_filter in [false, true] {
         for continues in [false, true] {
             let (cluster, client) = PolledCluster::start();
-            cluster.state().is_released = is_released;
+            cluster.state().has_filter = has_filter;
             let reserve = async {
                 if continues {
                     client.continue_job(RUN, Duration::MAX).await
@@ -197,8 +197,8 @@ async fn a_job_waits_on_a_current_and_on_a_released_cluster() {
             };
             let grant = async {
                 sleep(MINUTE * 12).await;
-                assert_eq!(cluster.arrivals(), arrivals);
-                cluster.settle(arrivals - 1, Ok(()));
+                assert_eq!(cluster.arrivals(), 1);
+                cluster.settle(0, Ok(()));
             };
             let reserved = tokio::join!(reserve, grant).0.unwrap();
             assert_eq!((reserved.status, reserved.body.id, reserved.body.reservation), (200, RUN, None));
@@ -207,19 +207,15 @@ async fn a_job_waits_on_a_current_and_on_a_released_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_yields_its_member_or_a_clear_error() {
+async fn a_pool_yields_its_member() {
     let (cluster, client) = PolledCluster::start();
     let mut pooled = request(DAY_MS);
     let member = |scope: &str| json!({"scope": scope, "mode": "exclusive"});
     pooled.pool = from_value(json!([member("staging/a"), member("staging/b")])).unwrap();
-    let waiter = hold(&client, pooled.clone());
+    let waiter = hold(&client, pooled);
     sleep(MINUTE).await;
     cluster.settle(0, Ok(()));
     assert_eq!(waiter.await.unwrap().unwrap().chosen().unwrap().as_str(), "staging/b");
-
-    cluster.state().is_released = true;
-    let error = hold(&client, pooled).await.unwrap().unwrap_err();
-    assert!(error.to_string().contains("does not support pools"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

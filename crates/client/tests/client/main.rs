@@ -6,8 +6,6 @@
     reason = "a script names what it breaks; all other requests are answered"
 )]
 #[cfg(test)]
-mod agents;
-#[cfg(test)]
 mod calls;
 #[cfg(test)]
 mod following;
@@ -29,10 +27,8 @@ mod progress;
 #[cfg(test)]
 mod sockets;
 #[cfg(test)]
-mod steps;
-#[cfg(test)]
 mod support;
 #[cfg(test)]
-mod waiting;
+mod takes;
 #[cfg(test)]
-mod work;
+mod waiting;

@@ -209,7 +209,7 @@ async fn grants_are_fetched_only_for_leases_that_request_them() {
     let world = world();
     let keeper = world.client.keeper(Renewals::Leases);
     let silent = |scope: &str| {
-        Hold::new(lease_spec(scope, 3000), KeepAlive { grants: false, ..KeepAlive::default() }).unwrap()
+        Hold::of(lease_spec(scope, 3000), KeepAlive { grants: false, ..KeepAlive::default() }).unwrap()
     };
     let silent = [keeper.hold(silent("svc/0")).await.unwrap(), keeper.hold(silent("svc/1")).await.unwrap()];
     let shown = [

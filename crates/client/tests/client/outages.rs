@@ -86,6 +86,6 @@ async fn hung_node_fails_only_one_call_even_with_a_short_deadline() {
     world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Respond });
     let hasty = world.client_with(ms(2000));
     let request = patient("svc/orders", 5000, 1000);
-    assert!(hasty.acquire(&request, None).await.is_err());
-    hasty.acquire(&request, None).await.unwrap();
+    assert!(hasty.api().acquire(&request, None).await.is_err());
+    hasty.api().acquire(&request, None).await.unwrap();
 }

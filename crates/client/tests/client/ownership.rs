@@ -1,7 +1,7 @@
 //! Cancel safety: no lease is leaked, and no renewal follows a release.
 use crate::support::{Act, What, World, hold, ms, problem, world};
 use ringfence_client::{Ending, Error, Lost};
-use ringfence_protocol::{ErrorCode, body::LeaseState, problem::EndReason};
+use ringfence_protocol::{ErrorCode, api::LeaseState, problem::EndReason};
 use std::time::Duration;
 use tokio::{
     runtime::Handle,

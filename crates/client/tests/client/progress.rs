@@ -1,11 +1,13 @@
 //! Leases with a progress requirement or a maximum hold time.
 use crate::support::{Act, What, hold_of, lease_spec, ms, world};
 use ringfence_client::{Lost, Renewals, Status};
-use ringfence_protocol::{body::AcquireLease, problem::EndReason};
+use ringfence_protocol::{api::AcquireLease, problem::EndReason};
 use tokio::time::{Instant, sleep, timeout};
 
 fn needing_progress(scope: &str, ttl_ms: u64, stall_ms: u64) -> AcquireLease {
-    AcquireLease { stall_ms: Some(stall_ms), ..lease_spec(scope, ttl_ms) }
+    let mut request = lease_spec(scope, ttl_ms);
+    request.stall_ms = Some(stall_ms);
+    request
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,7 +81,8 @@ async fn progress_has_no_effect_without_a_stall_timeout() {
 async fn renewals_do_not_extend_a_lease_beyond_max_hold() {
     for max_hold_ms in [1500, 10_000] {
         let world = world();
-        let request = AcquireLease { max_hold_ms: Some(max_hold_ms), ..lease_spec("svc/orders", 3000) };
+        let mut request = lease_spec("svc/orders", 3000);
+        request.max_hold_ms = Some(max_hold_ms);
         let lease = world.client.hold(hold_of(request)).await.unwrap();
         let granted = Instant::now();
         lease.cancelled().await;
@@ -105,8 +108,8 @@ async fn outage_is_not_reported_as_a_stall() {
 #[tokio::test(start_paused = true)]
 async fn limit_long_before_the_stall_timeout_is_not_reported_as_a_stall() {
     for (max_hold_ms, expected) in [(20_000, Lost::LimitReached), (90_000, Lost::NoProgress)] {
-        let request =
-            AcquireLease { max_hold_ms: Some(max_hold_ms), ..needing_progress("svc/orders", 3000, 60_000) };
+        let mut request = needing_progress("svc/orders", 3000, 60_000);
+        request.max_hold_ms = Some(max_hold_ms);
         let lease = world().client.hold(hold_of(request)).await.unwrap();
         lease.cancelled().await;
         assert_eq!(lease.lost(), Some(expected));

@@ -78,7 +78,7 @@ async fn disconnect_after_apply_is_retried_on_another_node_with_the_same_key() {
     let (cluster, _sockets, client) = three().await;
     cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Respond });
     let response =
-        timeout(GENEROUS, client.acquire(&lease_spec("a/b", 60_000), None)).await.unwrap().unwrap();
+        timeout(GENEROUS, client.api().acquire(&lease_spec("a/b", 60_000), None)).await.unwrap().unwrap();
     assert!(response.replayed);
     assert_eq!((response.body.fence.unwrap().get(), cluster.granted()), (1, 1));
     let sent = cluster.seen(What::Acquire);
@@ -112,12 +112,14 @@ async fn leases_survive_one_black_holed_node_of_three() {
 async fn closed_port_is_unreachable_and_black_hole_is_unknown() {
     let closed = Sockets::new().closed().closed();
     let client = Client::builder().nodes(closed.urls.clone()).deadline(ms(300)).build().unwrap();
-    let error = timeout(GENEROUS, client.acquire(&lease_spec("a/b", 1000), None)).await.unwrap().unwrap_err();
+    let error =
+        timeout(GENEROUS, client.api().acquire(&lease_spec("a/b", 1000), None)).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
 
     let holes = Sockets::new().black_hole().await.black_hole().await;
     let client = Client::builder().nodes(holes.urls.clone()).deadline(ms(300)).build().unwrap();
-    let error = timeout(GENEROUS, client.acquire(&lease_spec("a/b", 1000), None)).await.unwrap().unwrap_err();
+    let error =
+        timeout(GENEROUS, client.api().acquire(&lease_spec("a/b", 1000), None)).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Unknown { key: Some(_), .. }), "{error:?}");
 }
 

@@ -4,7 +4,7 @@ use crate::support::{
     Act, What, World, assert_honest, hold, hold_of, lease_spec, ms, patient, problem, world,
 };
 use ringfence_client::{Error, HeldLease, Status};
-use ringfence_protocol::{ErrorCode, Problem, body::LeaseState};
+use ringfence_protocol::{ErrorCode, Problem, api::LeaseState};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -200,16 +200,16 @@ async fn dropped_acquire_leaves_the_queue_unless_the_caller_supplied_the_key() {
     let world = world();
     let _holder = held(&world).await;
     let body = patient(SCOPE, 2000, 60_000);
-    assert!(timeout(ms(2000), world.client.acquire(&body, None)).await.is_err());
+    assert!(timeout(ms(2000), world.client.api().acquire(&body, None)).await.is_err());
     sleep(ms(50)).await;
     assert_eq!((world.cluster.waiting(), world.cluster.seen(What::Cancel).len()), (0, 1));
 
     let key = ringfence_client::fresh_key();
-    assert!(timeout(ms(2000), world.client.acquire(&body, Some(key.clone()))).await.is_err());
+    assert!(timeout(ms(2000), world.client.api().acquire(&body, Some(key.clone()))).await.is_err());
     assert_eq!((world.cluster.waiting(), world.cluster.seen(What::Cancel).len()), (1, 1));
     world.client.cancel(&key, None).await.unwrap();
     assert_eq!(world.cluster.waiting(), 0);
-    let refused = world.client.acquire(&lease_spec(SCOPE, 2000), Some(key)).await.unwrap_err();
+    let refused = world.client.api().acquire(&lease_spec(SCOPE, 2000), Some(key)).await.unwrap_err();
     assert_eq!(refused.code(), Some(ErrorCode::Canceled));
 }
 
@@ -259,12 +259,12 @@ async fn usable_queued_lease_is_always_held_on_the_cluster_under_faults() {
 async fn lease_can_be_requested_asynchronously_and_polled() {
     let world = world();
     let holder = held(&world).await;
-    let asked = world.client.request_lease(&patient(SCOPE, 2000, 60_000), None).await.unwrap();
+    let asked = world.client.api().request_lease(&patient(SCOPE, 2000, 60_000), None).await.unwrap();
     assert_eq!((asked.status, asked.body.state, asked.body.fence), (202, LeaseState::Waiting, None));
-    let still = world.client.lease_wait(asked.body.id, ms(1000)).await.unwrap();
+    let still = world.client.api().lease_wait(asked.body.id, ms(1000)).await.unwrap();
     assert_eq!(still.body.state, LeaseState::Waiting);
     let (client, id) = (world.client.clone(), asked.body.id);
-    let follows = in_background(async move { client.lease_wait(id, Duration::from_secs(30)).await });
+    let follows = in_background(async move { client.api().lease_wait(id, Duration::from_secs(30)).await });
     sleep(ms(10_000)).await;
     holder.release().await.unwrap();
     let granted = follows.await.unwrap().unwrap().body;

@@ -1,6 +1,5 @@
 //! A fake cluster that records requests, routes them to its lease table and injects scripted faults.
 use super::{
-    operations::Operations,
     serving::{refusal, response},
     table::Table,
 };
@@ -8,7 +7,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response};
 use ringfence_protocol::{
     LeaseId, Problem,
-    body::Lease,
+    api::Lease,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
     problem::EndReason,
 };
@@ -32,13 +31,6 @@ pub(crate) enum What {
     Cancel,
     Follow,
     Health,
-    /// Creation of an operation.
-    Claim,
-    /// Lookup of a claim's outcome.
-    FindClaim,
-    /// Start of a claimed operation.
-    Begin,
-    End,
     Other,
 }
 
@@ -92,7 +84,6 @@ pub(crate) struct Cluster {
 
 struct Inner {
     table: Table,
-    operations: Operations,
     log: Vec<Seen>,
     counts: BTreeMap<What, usize>,
     script: Script,
@@ -109,7 +100,6 @@ impl Cluster {
         Arc::new(Self {
             inner: Mutex::new(Inner {
                 table: Table::default(),
-                operations: Operations::default(),
                 log: Vec::new(),
                 counts: BTreeMap::new(),
                 script: Box::new(|_| Act::Respond),
@@ -226,11 +216,6 @@ impl Cluster {
         response
     }
 
-    /// Gives mutable access to the operations.
-    pub(crate) fn operations<T>(&self, work: impl FnOnce(&mut Operations) -> T) -> T {
-        work(&mut self.inner.lock().unwrap().operations)
-    }
-
     pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = Table> + '_ {
         MappedTable(self.inner.lock().unwrap())
     }
@@ -268,10 +253,6 @@ impl Inner {
             What::Cancel
         } else if path == "/healthz" {
             What::Health
-        } else if path == "/v1/operations" {
-            if *request.method() == Method::POST { What::Claim } else { What::FindClaim }
-        } else if path.starts_with("/v1/operations/") {
-            if path.ends_with("/start") { What::Begin } else { What::End }
         } else if path.ends_with("/heartbeat") {
             What::Heartbeat
         } else if path.ends_with("/renew") {

@@ -2,7 +2,6 @@
 mod clock;
 mod cluster;
 mod memory;
-mod operations;
 pub(crate) mod polled;
 mod queue;
 mod serving;
@@ -16,7 +15,7 @@ pub(crate) use memory::Memory;
 use ringfence_client::{Client, ClientBuilder, Hold, KeepAlive, LeaseView};
 use ringfence_protocol::{
     ErrorCode, Problem,
-    body::{AcquireLease, WriteSetEntry},
+    api::{AcquireLease, WriteSetEntry},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -54,35 +53,29 @@ impl World {
 pub(crate) fn lease_spec(scope: &str, ttl_ms: u64) -> AcquireLease {
     let entry = serde_json::json!({"scope": scope, "mode": "exclusive"});
     let entry: WriteSetEntry = serde_json::from_value(entry).unwrap();
-    AcquireLease {
-        run: None,
-        write_set: vec![entry],
-        ttl_ms: Some(ttl_ms),
-        wait_ms: None,
-        max_hold_ms: None,
-        stall_ms: None,
-        lock_delay_ms: None,
-        break_glass: None,
-        purpose: None,
-    }
+    let mut request = AcquireLease::new(vec![entry]);
+    request.ttl_ms = Some(ttl_ms);
+    request
 }
 
 /// Builds an acquire request that waits in the queue.
 pub(crate) fn patient(scope: &str, ttl_ms: u64, wait_ms: u64) -> AcquireLease {
-    AcquireLease { wait_ms: Some(wait_ms), ..lease_spec(scope, ttl_ms) }
+    let mut request = lease_spec(scope, ttl_ms);
+    request.wait_ms = Some(wait_ms);
+    request
 }
 
 pub(crate) fn hold_of(spec: AcquireLease) -> Hold {
-    Hold::new(spec, KeepAlive::default()).unwrap()
+    Hold::of(spec, KeepAlive::default()).unwrap()
 }
 
 pub(crate) fn hold(scope: &str, ttl_ms: u64) -> Hold {
-    Hold::new(lease_spec(scope, ttl_ms), KeepAlive::default()).unwrap()
+    Hold::of(lease_spec(scope, ttl_ms), KeepAlive::default()).unwrap()
 }
 
 pub(crate) fn hold_renewing(scope: &str, ttl_ms: u64, renew_ms: u64) -> Hold {
     let renew_every = Some(Duration::from_millis(renew_ms));
-    Hold::new(lease_spec(scope, ttl_ms), KeepAlive { renew_every, ..KeepAlive::default() }).unwrap()
+    Hold::of(lease_spec(scope, ttl_ms), KeepAlive { renew_every, ..KeepAlive::default() }).unwrap()
 }
 
 pub(crate) fn problem(code: ErrorCode) -> Act {

@@ -10,7 +10,7 @@ use http::{Request, Response};
 use ringfence_client::{Client, Exchange, SendError, Transport};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, Problem, Reason, RunId, Timestamp,
-    api::{Assignment, Lease, LeaseState, PolledLease, PolledLeases, Run},
+    api::{Assignment, Lease, LeaseState, MAX_WAIT_MS, PolledLease, PolledLeases, Run},
 };
 use serde_json::Value;
 use std::{
@@ -25,6 +25,7 @@ use tokio::{
 
 pub(crate) const POLL: &str = "/v1/leases/poll";
 pub(crate) const RUN: RunId = RunId::from_bits(1);
+pub(crate) const WORKER_RUN: RunId = RunId::from_bits(2);
 const HOUR_MS: u64 = 3_600_000;
 
 #[derive(Debug, Clone)]
@@ -47,8 +48,10 @@ struct Waiter {
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// Behave as release 0.1.8 does.
-    pub(crate) is_released: bool,
+    /// Whether a proxy rejects the polls and the extension of runs.
+    pub(crate) has_filter: bool,
+    /// Whether an assignment is a stored one without a history.
+    pub(crate) lacks_history: bool,
     pub(crate) hung_node: Option<&'static str>,
     pub(crate) is_down: bool,
     /// The time after which a proxy cuts a request.
@@ -148,14 +151,8 @@ impl PolledCluster {
     }
 
     async fn queue(&self, received: &Received, prefers: &[String]) -> Result<(u16, Vec<u8>), Problem> {
-        let (is_released, is_lease) = (self.state().is_released, received.path == "/v1/leases");
-        if is_released && received.body.get("pool").is_some() {
-            let mut unknown = problem(ErrorCode::UnknownField);
-            unknown.field = Some("pool".to_owned());
-            return Err(unknown);
-        }
-        let max_wait_ms: u64 = if is_released { 300_000 } else { 720 * HOUR_MS };
-        if received.body["wait_ms"].as_u64().unwrap() > max_wait_ms {
+        let is_lease = received.path == "/v1/leases";
+        if received.body["wait_ms"].as_u64().unwrap() > MAX_WAIT_MS {
             return Err(Problem::invalid_field("wait_ms", "too long"));
         }
 
@@ -164,12 +161,12 @@ impl PolledCluster {
         if is_lease && prefers.iter().any(|it| it == "respond-async") {
             return Ok((202, json(&self.lease(number, LeaseState::Waiting))));
         }
-        if !is_released && prefers.iter().any(|it| it == "batch-poll") {
+        if prefers.iter().any(|it| it == "batch-poll") {
             assignment.reservation = Some(lease_id(number));
             return Ok((202, json(&assignment)));
         }
         let arrived = Instant::now();
-        self.wait_for_any(&[number], arrived + Duration::from_millis(max_wait_ms)).await;
+        self.wait_for_any(&[number], arrived + Duration::from_millis(MAX_WAIT_MS)).await;
         self.outcome(number).unwrap().map_err(problem)?;
         Ok(if is_lease {
             let mut lease = self.lease(number, LeaseState::Held);
@@ -197,19 +194,34 @@ impl PolledCluster {
         json(&polled)
     }
 
+    fn worker_run(&self) -> Run {
+        let mut lease = Lease::new(lease_id(0), WORKER_RUN, LeaseState::Held, Timestamp::default());
+        (lease.fence, lease.grant) = (Fence::new(7), Some("grant".to_owned()));
+        (lease.ttl_ms, lease.expires_in_ms) = (10_000, 10_000);
+
+        let mut run = run();
+        (run.id, run.leases) = (WORKER_RUN, Some(vec![lease]));
+        if !self.state().lacks_history {
+            run.labels.insert("strict_attempt".parse().unwrap(), Reason::shortened("1"));
+        }
+        run
+    }
+
     async fn serve(&self, received: &Received, prefers: &[String]) -> Result<(u16, Vec<u8>), Problem> {
-        let is_released = self.state().is_released;
+        let has_filter = self.state().has_filter;
         let segments: Vec<&str> = received.path.split('/').skip(1).collect();
         match segments[..] {
             ["v1", "leases" | "assignments"] | ["v1", "assignments", _, "continue"] => {
                 self.queue(received, prefers).await
             }
-            ["v1", "leases", "poll"] if !is_released => Ok((200, self.poll(&received.body).await)),
+            ["v1", "leases", "poll"] if !has_filter => Ok((200, self.poll(&received.body).await)),
             ["v1", "leases", lease, "renew"] => {
                 Ok((200, json(&self.lease(number_of(lease.parse().unwrap()), LeaseState::Held))))
             }
+            ["v1", "assignments", _, "take"] => Ok((200, json(&self.worker_run()))),
+            ["v1", "runs", _, "end"] => Ok((200, json(&run()))),
             ["v1", "runs"] => Ok((201, json(&run()))),
-            ["v1", "runs", _, "extend"] if !is_released => Ok((200, json(&run()))),
+            ["v1", "runs", _, "extend"] if !has_filter => Ok((200, json(&run()))),
             _ => Err(Problem::new(ErrorCode::NotFound, "nothing here")),
         }
     }

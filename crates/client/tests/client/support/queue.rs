@@ -1,7 +1,7 @@
 //! Wait queue of the fake cluster. A waiter is retained while connected and for a grace period afterwards.
 use ringfence_protocol::{
     LeaseId,
-    body::{AcquireLease, WriteSetEntry},
+    api::{AcquireLease, WriteSetEntry},
 };
 use std::time::Duration;
 use tokio::time::Instant;

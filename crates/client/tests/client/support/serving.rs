@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem, REPLAYED_HEADER, REVISION_HEADER,
-    body::{
+    api::{
         AcquireLease, CancelLease, EndedLease, Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases,
         RenewalResult, RenewedLease, RenewedLeases,
     },
@@ -61,10 +61,6 @@ impl Cluster {
                 response(200, json(&self.table().cancel(&cancel.key)), false)
             }
             (What::Health, _) => response(200, b"{}".to_vec(), false),
-            (What::Claim | What::FindClaim | What::Begin | What::End, _) => {
-                let body = self.operations(|operations| operations.serve(seen, body))?;
-                response(200, body, false)
-            }
             (What::Renew | What::Follow | What::Release | What::Other, _) => {
                 return Err(Problem::new(ErrorCode::NotFound, "nothing here"));
             }

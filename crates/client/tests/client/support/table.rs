@@ -3,7 +3,7 @@
 use super::queue::{Queue, Waiter};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, Problem, RunId, Timestamp,
-    body::{AcquireLease, Cancellation, CancelledLease, Lease, LeaseState, WriteSetEntry},
+    api::{AcquireLease, Cancellation, CancelledLease, Lease, LeaseState, WriteSetEntry},
     problem::EndReason,
 };
 use std::{
@@ -166,8 +166,9 @@ impl Table {
     /// Returns the API representation of a waiting lease.
     pub(crate) fn waiting(&self, which: impl Fn(&Waiter) -> bool) -> Option<Lease> {
         let waiter = self.queue.in_order().into_iter().find(which)?;
-        let shown = granted(waiter.id, 1, &waiter.spec);
-        Some(Lease { state: LeaseState::Waiting, fence: None, granted_at: None, grant: None, ..shown })
+        let mut shown = granted(waiter.id, 1, &waiter.spec);
+        (shown.state, shown.fence, shown.granted_at, shown.grant) = (LeaseState::Waiting, None, None, None);
+        Some(shown)
     }
 
     pub(crate) fn granted(&self) -> usize {
@@ -265,8 +266,9 @@ impl Entry {
     /// Returns the lease as of the current time.
     fn now(&self) -> Lease {
         let left = self.ends.saturating_duration_since(Instant::now());
-        let expires_in_ms = u64::try_from(left.as_millis()).unwrap();
-        Lease { expires_in_ms, ..self.lease.clone() }
+        let mut lease = self.lease.clone();
+        lease.expires_in_ms = u64::try_from(left.as_millis()).unwrap();
+        lease
     }
 }
 
@@ -285,22 +287,9 @@ fn over(lease: &Lease) -> Option<Problem> {
 }
 
 fn granted(id: LeaseId, fence: u64, request: &AcquireLease) -> Lease {
-    Lease {
-        id,
-        run: RunId::from_bits(1),
-        state: LeaseState::Held,
-        reason: None,
-        fence: Fence::new(fence),
-        end_fence: None,
-        write_set: request.write_set.clone(),
-        ttl_ms: request.ttl_ms.unwrap(),
-        waited_ms: 0,
-        expires_in_ms: 0,
-        expires_at: Timestamp::default(),
-        granted_at: Some(Timestamp::default()),
-        queue_position: None,
-        purpose: None,
-        grant: Some(format!("grant-{id}-0")),
-        previous: Vec::new(),
-    }
+    let mut lease = Lease::new(id, RunId::from_bits(1), LeaseState::Held, Timestamp::default());
+    (lease.write_set, lease.ttl_ms) = (request.write_set.clone(), request.ttl_ms.unwrap());
+    (lease.fence, lease.grant) = (Fence::new(fence), Some(format!("grant-{id}-0")));
+    lease.granted_at = Some(Timestamp::default());
+    lease
 }

@@ -195,7 +195,7 @@ impl Driver {
         }
 
         let job = taken?;
-        let attempt = json!(job.lease().strict_attempt());
+        let attempt = json!(job.lease().attempt());
         self.workers.borrow_mut().insert(command["worker"].to_string(), Rc::new((id, job)));
         Ok(attempt)
     }
