@@ -9,9 +9,7 @@ pub mod shared;
 mod start;
 
 use access::{approval, audit, policy, tenant, token};
-#[cfg(feature = "mcp")]
-use agents::mcp;
-use agents::{exec, lease, op, plan, resource, run, watch};
+use agents::{exec, lease, mcp, op, plan, resource, run, watch};
 use clap::Subcommand;
 use services::{adoption, collide, gateway};
 use shared::{
@@ -55,7 +53,6 @@ pub enum Command {
     Policy(policy::PolicyCommand),
     Collide(collide::CollideArgs),
     Adoption(adoption::AdoptionArgs),
-    #[cfg(feature = "mcp")]
     Mcp(mcp::McpArgs),
     #[command(subcommand)]
     Resource(resource::ResourceCommand),
@@ -102,7 +99,6 @@ impl Command {
             Self::Policy(command) => block_on(policy::run(command, target, output)),
             Self::Collide(args) => block_on(collide::run(args, target, output)),
             Self::Adoption(args) => adoption::run(&args, output),
-            #[cfg(feature = "mcp")]
             Self::Mcp(args) => {
                 let runtime = runtime()?;
                 let code = runtime.block_on(mcp::run(args, target));

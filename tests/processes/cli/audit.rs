@@ -75,7 +75,7 @@ fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
 fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
     let (listener, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let unfinished = directory.path().join("journal.tmp");
+    let watched = directory.path().to_owned();
     let node = thread::spawn(move || {
         let response = |framing: &str, body: &str| {
             let (mut stream, _) = listener.accept().unwrap();
@@ -88,7 +88,11 @@ fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
             "root": "", "generation": 1, "at": "2026-01-01T00:00:00.000Z", "signed": ""});
         response("content-type: application/json", &head.to_string());
         let _open = response("transfer-encoding: chunked", "5\r\nfirst\r\n");
-        wait_for("the first piece is written", || fs::read(&unfinished).is_ok_and(|bytes| bytes == b"first"));
+        wait_for("the first piece is written", || {
+            fs::read_dir(&watched)
+                .unwrap()
+                .any(|file| fs::read(file.unwrap().path()).is_ok_and(|bytes| bytes == b"first"))
+        });
     });
     let mut export = crate::harness::ringfence();
     export

@@ -22,7 +22,7 @@ impl<'a> Deployer<'a> {
         let run = local.json(&["run", "create", key]);
         let run = run["id"].as_str().unwrap();
         let scope = "release/prod-eu:optimistic";
-        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl-ms", "600000"]);
+        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl", "10m"]);
         let body = artifact(digit).to_string();
         Self { local, service, lease, key, body }
     }
@@ -86,50 +86,6 @@ fn artifact(digit: &str) -> Value {
     json!({"artifact": format!("sha256:{}", digit.repeat(64))})
 }
 
-/// Resources that a move changes, in order.
-const PLACES: [&str; 2] = ["a", "b"];
-
-/// A two-step operation with compensations, and a grant for both steps.
-struct Move<'a> {
-    service: &'a Service,
-    grant: String,
-    operation: Value,
-}
-
-impl<'a> Move<'a> {
-    fn claim(local: &Local, service: &'a Service) -> Self {
-        let run = local.json(&["run", "create", "move"]);
-        let run = run["id"].as_str().unwrap();
-        let scopes = ["--scope", "release/a:optimistic", "--scope", "release/b:optimistic"];
-        let acquire = ["lease", "acquire", "--run", run, "--ttl-ms", "600000"];
-        let lease = local.json(&[&acquire[..], &scopes].concat());
-        let step = |place: &str| {
-            json!({"resource": format!("release/{place}"), "action": "deploy", "command": artifact("1"),
-                "compensation": {"action": "deploy", "command": artifact("0")}})
-        };
-        let request = json!({"resource": "release/all", "action": "move", "lease": lease["id"],
-            "steps": PLACES.map(step)});
-        let file = local.dir().join("move.json");
-        fs::write(&file, request.to_string()).unwrap();
-        let operation = local.json(&["op", "create", "--key", "move-7", "--file", file.to_str().unwrap()]);
-        Self { service, grant: lease["grant"].as_str().unwrap().to_owned(), operation }
-    }
-
-    fn id(&self) -> &str {
-        self.operation["id"].as_str().unwrap()
-    }
-
-    fn key(&self, step: usize, which: &str) -> &str {
-        self.operation["step_keys"][step][which].as_str().unwrap()
-    }
-
-    fn put(&self, place: &str, key: &str, more: &[(&str, &str)], digit: &str) -> Response {
-        let headers = [("ringfence-grant", &*self.grant), ("idempotency-key", key)];
-        let body = artifact(digit).to_string();
-        self.service.ask("PUT", &format!("/v1/releases/{place}"), &[&headers, more].concat(), &body)
-    }
-}
-
 /// Returns the exit code and output of `audit reconcile`.
 fn reconciled(local: &Local, within: &str) -> (Option<i32>, String) {
     let output = local.command(&["audit", "reconcile", "--resource", within]).output().unwrap();
@@ -186,85 +142,23 @@ async fn newer_commit_is_rejected_until_the_previous_outcome_is_known() {
 }
 
 #[tokio::test]
-async fn each_approved_step_has_its_own_statement_and_receipt() {
+async fn an_unused_statement_is_withdrawn_when_its_operation_ends() {
     let local = Local::start();
     let service = releases(&local).await;
     ask_of_deployments(&local, "approval: per_operation");
-    let moving = Move::claim(&local, &service);
-    let (id, approval) = (moving.id(), moving.operation["approval"].as_str().unwrap());
-    let seen = moving.operation["fingerprint"].as_str().unwrap();
+    let deployer = Deployer::new(&local, &service, "dep-1", "1");
+    let operation: Value = serde_json::from_slice(&deployer.claim().stdout).unwrap();
+    let [id, approval, seen] =
+        ["id", "approval", "fingerprint"].map(|name| operation[name].as_str().unwrap());
     let approved = local.json(&["approval", "approve", approval, "--fingerprint", seen]);
     local.json(&["op", "start", id]);
+    local.json(&["op", "complete", id, "failed"]);
 
-    let deploy = |step: usize, statement: usize| {
-        let statement = approved["step_statements"][statement]["statement"].as_str().unwrap();
-        let more = [("if-none-match", "*"), ("ringfence-approval", statement)];
-        moving.put(PLACES[step], moving.key(step, "key"), &more, "1")
-    };
-    // Statements come in pairs: one for the step and one for its compensation.
-    assert_eq!(deploy(0, 2).said(), "409 approval_mismatch");
-    assert_eq!(deploy(0, 0).said(), "200");
-    local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
-    let reports = |what: &str| reconciled(&local, "release/**").1.contains(what);
-    wait_for("the step that nobody did is named", || reports("no target has sent a receipt for step 2"));
     // A stale version keeps the write from passing before the withdrawal has arrived.
-    let late = [
-        ("if-match", "\"9\""),
-        ("ringfence-approval", approved["step_statements"][2]["statement"].as_str().unwrap()),
-    ];
+    let statement = approved["statement"].as_str().unwrap();
     wait_for("the unused statement is withdrawn", || {
-        moving.put(PLACES[1], moving.key(1, "key"), &late, "1").said() == "409 approval_expired"
+        deployer.deploy_with(("if-match", "\"9\""), statement).said() == "409 approval_expired"
     });
-    assert_eq!(deploy(0, 0).said(), "200", "a retry still replays");
-}
-
-#[tokio::test]
-async fn explain_finds_receipts_that_match_only_a_step() {
-    let local = Local::start();
-    let service = releases(&local).await;
-    // The service receives the step with an unrelated key and no operation ID.
-    let deployer = Deployer::new(&local, &service, "by-hand", "1");
-    let command: Value = serde_json::from_str(&deployer.body).unwrap();
-    let step = json!({"resource": "release/prod-eu", "action": "deploy", "command": command,
-        "compensation": {"action": "deploy", "command": 0}});
-    let request = json!({"resource": "config/prod-eu", "action": "move", "steps": [step]});
-    let file = local.dir().join("move.json");
-    fs::write(&file, request.to_string()).unwrap();
-    let create = ["op", "create", "--key", "move-8", "--file", file.to_str().unwrap()];
-    let operation = local.json(&create);
-    assert_eq!(deployer.deploy(("if-none-match", "*")).said(), "200");
-    wait_for("the receipt of the step is found", || {
-        let explained = local.json(&["audit", "explain", operation["id"].as_str().unwrap()]);
-        explained["receipts"][0]["resource"] == "release/prod-eu"
-    });
-}
-
-#[tokio::test]
-async fn compensation_preserves_later_writes_by_others() {
-    let local = Local::start();
-    let service = releases(&local).await;
-    let moving = Move::claim(&local, &service);
-    let id = moving.id();
-    let shown = stdout(&local.command(&["op", "show", id]).output().unwrap());
-    assert!(shown.contains(&format!("(key {id}.2)")) && shown.contains("undone by: deploy"), "{shown}");
-    local.json(&["op", "start", id]);
-    for (step, place) in PLACES.into_iter().enumerate() {
-        let done = moving.put(place, moving.key(step, "key"), &[("if-none-match", "*")], "1");
-        assert_eq!(done.header("etag"), "\"1\"");
-    }
-    // Another deployment writes on top of the first step.
-    let from_the_first = [("if-match", "\"1\"")];
-    assert_eq!(moving.put("a", "another-deployment", &from_the_first, "7").header("etag"), "\"2\"");
-
-    // Compensate in reverse order, expecting the version that each step produced.
-    let back =
-        |step: usize| moving.put(PLACES[step], moving.key(step, "compensation_key"), &from_the_first, "0");
-    assert_eq!(back(1).said(), "200");
-    let late = back(0);
-    assert_eq!((&*late.said(), &late.body["current_etag"]), ("412 stale_version", &json!("\"2\"")));
-    let there = |place: &str| service.ask("GET", &format!("/v1/releases/{place}"), &[], "").body;
-    assert_eq!(PLACES.map(there), [artifact("7"), artifact("0")]);
-    local.json(&["op", "complete", id, "failed", "--body", r#"{"undone": ["release/b"]}"#]);
 }
 
 #[tokio::test]

@@ -50,19 +50,19 @@ fn is_stopped_in_time(options: &[&str], expected: &str) {
 
 #[test]
 fn max_hold_stops_the_process_tree_before_the_lease_ends() {
-    is_stopped_in_time(&["--ttl-ms", "60000", "--max-hold-ms", "8000"], "max_hold_ms");
+    is_stopped_in_time(&["--ttl", "1m", "--max-hold", "8s"], "max_hold_ms");
 }
 
 #[test]
 fn stall_stops_the_process_tree_before_the_lease_ends() {
-    is_stopped_in_time(&["--ttl-ms", "60000", "--stall-ms", "8000"], "no progress");
+    is_stopped_in_time(&["--ttl", "1m", "--stall", "8s"], "no progress");
 }
 
 #[test]
 fn a_command_that_reports_progress_keeps_its_lease_beyond_the_stall_time() {
     let local = Local::start();
     let script = r#"for i in $(seq 24); do echo $i > "$RINGFENCE_PROGRESS_FILE"; sleep 0.25; done"#;
-    let done = exec(&local, &["--ttl-ms", "60000", "--stall-ms", "4000"], script).output().unwrap();
+    let done = exec(&local, &["--ttl", "1m", "--stall", "4s"], script).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{}", stderr(&done));
     let plain = exec(&local, &[], r#"test -z "$RINGFENCE_PROGRESS_FILE""#).output().unwrap();
     assert_eq!(plain.status.code(), Some(0), "only where it is needed");
@@ -72,7 +72,7 @@ fn a_command_that_reports_progress_keeps_its_lease_beyond_the_stall_time() {
 fn revoke_stops_the_command_only_with_the_matching_fence() {
     let local = Local::start();
     let script = "echo $RINGFENCE_LEASE $RINGFENCE_FENCE > lease; while :; do sleep 0.1; done";
-    let child = exec(&local, &["--ttl-ms", "2000"], script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "2s"], script).spawn().unwrap();
     let mut words = Vec::new();
     wait_for("the command runs", || {
         let text = fs::read_to_string(local.dir().join("lease")).unwrap_or_default();
@@ -99,9 +99,9 @@ fn revoke_stops_the_command_only_with_the_matching_fence() {
 fn heartbeat_renews_all_leases_and_lists_stalling_ones() {
     let local = Local::start();
     let run = run(&local, "holder");
-    let stalling = acquire(&local, &run, &["--stall-ms", "600000", "--ttl-ms", "600000"]);
+    let stalling = acquire(&local, &run, &["--stall", "10m", "--ttl", "10m"]);
     let (stalling, plain) = (stalling["id"].as_str().unwrap(), {
-        let options = ["lease", "acquire", "--run", &run, "--scope", "svc/other", "--ttl-ms", "600000"];
+        let options = ["lease", "acquire", "--run", &run, "--scope", "svc/other", "--ttl", "10m"];
         local.json(&options)["id"].as_str().unwrap().to_owned()
     });
     let beats = local.json(&["run", "heartbeat", &run]);
@@ -127,7 +127,7 @@ fn heartbeat_renews_all_leases_and_lists_stalling_ones() {
 fn break_glass_requires_an_admin() {
     let local = Local::start();
     let run = run(&local, "holder");
-    let held = acquire(&local, &run, &["--ttl-ms", "600000"]);
+    let held = acquire(&local, &run, &["--ttl", "10m"]);
     let request = ["lease", "acquire", "--scope", SCOPE, "--break-glass", "roll back, the holder is gone"];
     let refused = local.command(&request).args(["--role", "orchestrator"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", stderr(&refused));
@@ -141,7 +141,7 @@ fn break_glass_requires_an_admin() {
 fn lock_delay_is_distinguished_from_a_holder() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
-    let held = acquire(&local, &holder, &["--lock-delay-ms", "60000", "--ttl-ms", "600000"]);
+    let held = acquire(&local, &holder, &["--lock-delay", "1m", "--ttl", "10m"]);
     let (lease, fence) = (held["id"].as_str().unwrap(), held["fence"].to_string());
     local.json(&["lease", "revoke", lease, "--fence", &fence, "--reason", "stop"]);
     let request = ["lease", "acquire", "--run", &other, "--scope", SCOPE];

@@ -22,7 +22,7 @@ impl<'a> Agent<'a> {
         let run = local.json(&["run", "create", name]);
         let scope = format!("{scope}:optimistic");
         let run = run["id"].as_str().unwrap();
-        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", &scope, "--ttl-ms", "600000"]);
+        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", &scope, "--ttl", "10m"]);
         Self { service, grant: lease["grant"].as_str().unwrap().to_owned(), name }
     }
 

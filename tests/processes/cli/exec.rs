@@ -144,7 +144,7 @@ fn each_renewal_updates_the_grant_file() {
     let local = Local::start();
     let script = r#"while test "$(cat "$RINGFENCE_GRANT_FILE")" = "$RINGFENCE_GRANT"; do sleep 0.05; done"#;
     let started = Instant::now();
-    let done = exec(&local, &["--ttl-ms", "1000"], script).output().unwrap();
+    let done = exec(&local, &["--ttl", "1s"], script).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{}", stderr(&done));
     assert!(started.elapsed() < Duration::from_secs(30));
 }
@@ -153,7 +153,7 @@ fn each_renewal_updates_the_grant_file() {
 fn a_revoked_run_stops_the_command_and_all_its_children() {
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} trap '' TERM; while :; do sleep 0.1; done");
-    let child = exec(&local, &["--ttl-ms", "2000"], &script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "2s"], &script).spawn().unwrap();
     let family = pids(&local.dir().join("pids"), 2);
     let held = leases(&local, "held");
     local.json(&["run", "revoke", held[0]["run"].as_str().unwrap(), "--reason", "stop it"]);
@@ -168,7 +168,7 @@ fn outage_stops_the_command_before_the_lease_can_be_reassigned() {
     const TTL: Duration = Duration::from_secs(5);
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} trap '' TERM; while :; do sleep 0.1; done");
-    let child = exec(&local, &["--ttl-ms", "5000"], &script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "5s"], &script).spawn().unwrap();
     let family = pids(&local.dir().join("pids"), 2);
     for node in local.node_pids() {
         kill_process(node, Signal::STOP).unwrap();
@@ -200,7 +200,7 @@ fn stopped_command_receives_signals() {
 fn background_children_do_not_outlive_the_lease() {
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} until test $(wc -l < pids) = 2; do sleep 0.05; done; exit 5");
-    let child = exec(&local, &["--ttl-ms", "2000"], &script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "2s"], &script).spawn().unwrap();
     let family = pids(&local.dir().join("pids"), 2);
     let (code, said) = finish(child);
     assert_eq!(code, Some(5), "{said}");
@@ -215,7 +215,7 @@ fn the_lease_is_kept_while_a_child_cannot_be_stopped_as_root() {
     // Until it executes `sleep`, the child may still run as root and can be signalled.
     let script = "setpriv --reuid 65534 --regid 65534 --clear-groups sleep 60 >/dev/null 2>&1 & echo $!
         while grep -qvx sleep /proc/$!/comm; do sleep 0.01; done";
-    let exec = exec(&local, &["--ttl-ms", "60000"], script);
+    let exec = exec(&local, &["--ttl", "1m"], script);
     let mut powerless = Command::new("setpriv");
     powerless.args(["--bounding-set", "-kill"]).arg(exec.get_program()).args(exec.get_args());
     powerless.envs(exec.get_envs().filter_map(|(name, value)| Some((name, value?))));

@@ -9,7 +9,6 @@ mod ends;
 mod examples;
 mod exec;
 mod long_waits;
-#[cfg(feature = "mcp")]
 mod mcp;
 mod operations;
 mod plan;

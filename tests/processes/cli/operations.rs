@@ -1,6 +1,6 @@
 //! `ringfence op`, `approval` and `policy`: from a policy file to an approved operation.
 use crate::harness::{local::Local, ringfence, service::Service, stderr, stdout};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{fs, path::PathBuf, process::Output};
 
 const DIGEST: &str = "sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
@@ -77,7 +77,7 @@ fn example_policies_enforce_their_requirements() {
         (vec!["--lease", "tenant/acme/billing"], "policy allows"),
         (vec!["--lease", "tenant/acme/**"], "scope_too_broad"),
         (vec!["--lease", "pull/orders/main"], "add --stall"),
-        (vec!["--lease", "pull/orders/main", "--stall-ms", "60000"], "policy allows"),
+        (vec!["--lease", "pull/orders/main", "--stall", "1m"], "policy allows"),
         (vec!["--lease", "incident/7c91/rollback"], "policy allows"),
         (vec!["--lease", "incident/7c91"], "scope_too_broad"),
     ] {
@@ -88,10 +88,7 @@ fn example_policies_enforce_their_requirements() {
 }
 
 #[test]
-fn policy_check_covers_steps_and_rollbacks() {
-    let step = r#"{"resource": "release/a", "action": "deploy", "command": {"artifact": "main"},
-        "compensation": {"action": "deploy", "command": {}}}"#;
-    let spec = |step: &str| format!(r#"{{"resource": "release/all", "action": "move", "steps": [{step}]}}"#);
+fn policy_check_covers_files_and_rollbacks() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("move.json");
     let check = |more: &[&str]| {
@@ -100,9 +97,17 @@ fn policy_check_covers_steps_and_rollbacks() {
             command.args(["policy", "check", &policies(), "--output", "json"]).args(more).output().unwrap();
         (serde_json::from_slice::<Value>(&done.stdout).unwrap_or_default(), stderr(&done))
     };
-    fs::write(&file, spec(step)).unwrap();
-    let (_, refused) = check(&["--file", file.to_str().unwrap()]);
-    assert!(refused.contains("steps[0].command.artifact"), "{refused}");
+    let check_file = |operation: Value| {
+        fs::write(&file, operation.to_string()).unwrap();
+        check(&["--file", file.to_str().unwrap()]).1
+    };
+    let mut step = json!({"resource": "release/a", "action": "deploy", "command": {"artifact": "main"}});
+    let refused = check_file(step.clone());
+    assert!(refused.contains("command.artifact"), "{refused}");
+
+    step["compensation"] = json!({"action": "deploy", "command": {}});
+    let refused = check_file(json!({"resource": "release/all", "action": "move", "steps": [step]}));
+    assert!(refused.contains("use a job whose steps undo others"), "{refused}");
 
     let rollback = ["--operation", "tenant/acme/plan", "set", "--command", "{}"];
     assert_eq!(check(&rollback).0["approval"], "none");
@@ -117,16 +122,8 @@ fn operation_is_claimed_approved_and_completed() {
     local.json(&["policy", "put", &policies(), "--if-match", "0"]);
     let run = local.json(&["run", "create", "roll out"]);
     let run = run["id"].as_str().unwrap();
-    let lease = local.json(&[
-        "lease",
-        "acquire",
-        "--run",
-        run,
-        "--scope",
-        "release/prod-eu",
-        "--max-hold-ms",
-        "60000",
-    ]);
+    let lease =
+        local.json(&["lease", "acquire", "--run", run, "--scope", "release/prod-eu", "--max-hold", "1m"]);
     let lease = lease["id"].as_str().unwrap();
     let command = command(DIGEST);
     let create = [
@@ -281,7 +278,7 @@ fn approval_covers_the_normalized_command_returned_by_preview() {
     local.json(&["policy", "put", file.to_str().unwrap(), "--if-match", "0"]);
     let run = local.json(&["run", "create", "on-call"]);
     let scopes = ["--scope", "group/nights:optimistic", "--scope", "group/days:optimistic"];
-    let acquire = ["lease", "acquire", "--run", run["id"].as_str().unwrap(), "--ttl-ms", "600000"];
+    let acquire = ["lease", "acquire", "--run", run["id"].as_str().unwrap(), "--ttl", "10m"];
     let lease = local.json(&[&acquire[..], &scopes].concat());
     let (id, grant) = (lease["id"].as_str().unwrap(), ("ringfence-grant", lease["grant"].as_str().unwrap()));
     // The service treats the members as a set, so their order is not part of the command.

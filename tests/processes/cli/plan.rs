@@ -69,8 +69,7 @@ fn plan_exits_0_if_unblocked_and_3_if_a_lease_blocks_it() {
 
     let run = local.json(&["run", "create", "holder"]);
     let run = run["id"].as_str().unwrap();
-    let acquire =
-        ["lease", "acquire", "--run", run, "--scope", "release/prod-eu:shared", "--ttl-ms", "600000"];
+    let acquire = ["lease", "acquire", "--run", run, "--scope", "release/prod-eu:shared", "--ttl", "10m"];
     let lease = local.json(&acquire);
     let blocked = plan(&local, &[file]);
     assert_eq!(blocked.status.code(), Some(3), "{}", stderr(&blocked));

@@ -9,7 +9,7 @@ use std::{
 
 const SCOPE: &str = "release/prod-eu";
 /// Longer than any test.
-const WAIT: [&str; 2] = ["--wait-ms", "120000"];
+const WAIT: [&str; 2] = ["--wait", "2m"];
 
 fn quiet(mut command: Command) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
@@ -27,7 +27,7 @@ fn run(local: &Local, name: &str) -> String {
 }
 
 fn acquire(local: &Local, run: &str, scope: &str) -> Value {
-    local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl-ms", "600000"])
+    local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl", "10m"])
 }
 
 fn acquire_waiting(local: &Local, run: &str, scope: &str) -> Child {
@@ -112,7 +112,7 @@ fn wait_timeout_exits_3_and_reports_position_and_blockers() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
     let held = acquire(&local, &holder, SCOPE);
-    let request = ["lease", "acquire", "--run", &other, "--scope", SCOPE, "--wait-ms", "300"];
+    let request = ["lease", "acquire", "--run", &other, "--scope", SCOPE, "--wait", "300ms"];
     let refused = local.command(&request).output().unwrap();
     assert_eq!(refused.status.code(), Some(3));
     let said = stderr(&refused);
@@ -129,7 +129,7 @@ fn deadlock_exits_3_and_shows_the_cycle() {
     acquire(&local, &b, "svc/y");
     let waiter = acquire_waiting(&local, &b, "svc/x");
     waiting(&local, 1);
-    let request = ["lease", "acquire", "--run", &a, "--scope", "svc/y", "--wait-ms", "60000"];
+    let request = ["lease", "acquire", "--run", &a, "--scope", "svc/y", "--wait", "1m"];
     let refused = local.command(&request).output().unwrap();
     assert_eq!(refused.status.code(), Some(3));
     let said = stderr(&refused);
@@ -185,8 +185,7 @@ fn key_can_be_cancelled_before_or_after_its_acquire() {
 fn waiter_is_granted_and_notified_when_a_killed_holders_lease_expires() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
-    let mut command =
-        local.command(&["lease", "exec", "--scope", SCOPE, "--ttl-ms", "3000", "--run", &holder]);
+    let mut command = local.command(&["lease", "exec", "--scope", SCOPE, "--ttl", "3s", "--run", &holder]);
     command.args(["--", "sh", "-c", "echo $$ > pid; exec sleep 600"]).current_dir(local.dir());
     let mut killed = quiet(command);
     let mut left = None;

@@ -14,7 +14,7 @@ fn ok(local: &Local, arguments: &[&str]) {
 fn acquire(local: &Local, scope: &str) -> Value {
     let run = local.json(&["run", "create", "long"]);
     let run = run["id"].as_str().unwrap();
-    local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl-ms", "600000"])
+    local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl", "10m"])
 }
 
 fn names(directory: &Path) -> Vec<String> {

@@ -62,8 +62,7 @@ fn cluster_resumes_from_its_directory_after_all_processes_are_killed() {
     let mut local = Local::start_three();
     let run = local.json(&["run", "create", "long"]);
     let run = run["id"].as_str().unwrap();
-    let lease =
-        local.json(&["lease", "acquire", "--run", run, "--scope", "release/prod-eu", "--ttl-ms", "600000"]);
+    let lease = local.json(&["lease", "acquire", "--run", run, "--scope", "release/prod-eu", "--ttl", "10m"]);
     let before = local.cluster_json();
     local.kill_all();
     local.start_again();

@@ -1,6 +1,7 @@
 //! `ringfence approval allow`: approves several writes of a run with one decision.
 use crate::shared::{
     failure::Failure,
+    input::flags::duration_ms,
     options::Key,
     output,
     show::{Output, show},
@@ -30,8 +31,8 @@ pub(crate) struct AllowArgs {
     /// Number of operations to allow. A gateway write counts once for each of its objects.
     #[arg(long)]
     count: u32,
-    /// Lifetime of the allowance, in milliseconds. Default: 10 min.
-    #[arg(long)]
+    /// Lifetime of the allowance. Default: 10 min.
+    #[arg(long = "valid-for", value_name = "DURATION", value_parser = duration_ms)]
     valid_for_ms: Option<u64>,
     #[command(flatten)]
     key: Key,

@@ -2,6 +2,7 @@
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    input::flags::duration_ms,
     listing::Listing,
     options::Paging,
     output::{self, escape},
@@ -42,8 +43,8 @@ pub(crate) enum ApprovalCommand {
         /// Fingerprint of the reviewed command, as printed by `approval show`.
         #[arg(long)]
         fingerprint: Fingerprint,
-        /// Time within which the operation must start, in milliseconds. Default: 10 min.
-        #[arg(long)]
+        /// Time within which the operation must start. Default: 10 min.
+        #[arg(long = "valid-for", value_name = "DURATION", value_parser = duration_ms)]
         valid_for_ms: Option<u64>,
     },
     /// Deny an operation.

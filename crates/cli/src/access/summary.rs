@@ -23,7 +23,7 @@ pub(super) fn describe(summary: &SummaryContent) -> String {
 
     if summary.binds_only_counts() {
         sections.push(
-            "warning: all rows and values can still differ, because this service's guard is older than 0.1.9"
+            "warning: all rows and values can still differ, because this summary binds only the numbers of rows"
                 .to_owned(),
         );
     }

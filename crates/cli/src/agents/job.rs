@@ -3,7 +3,10 @@ use super::wait_notice;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    input::{flags::explained, scope},
+    input::{
+        flags::{duration_ms, explained},
+        scope,
+    },
     listing::{Listed, Listing},
     options::Paging,
     output,
@@ -43,14 +46,14 @@ pub(crate) enum JobCommand {
         /// Scope that a worker may use, which must include the write set; may be repeated. Default: it may read any.
         #[arg(long, value_name = "SCOPE", value_parser = explained::<Scope>)]
         allow: Vec<Scope>,
-        /// Time to wait for the write set, in milliseconds, up to 30 days. Default: 0 (do not wait).
-        #[arg(long)]
+        /// Time to wait for the write set, up to 30 days. Default: 0 (do not wait).
+        #[arg(long = "wait", value_name = "DURATION", value_parser = duration_ms)]
         wait_ms: Option<u64>,
-        /// Time without a worker after which the job expires, in milliseconds. Default: 10 min.
-        #[arg(long)]
+        /// Time without a worker after which the job expires. Default: 10 min.
+        #[arg(long = "expires-in", value_name = "DURATION", value_parser = duration_ms)]
         expires_in_ms: Option<u64>,
-        /// Time for the job with all its attempts, from the reservation of its write set, in milliseconds. Default: 1 day.
-        #[arg(long)]
+        /// Time for the job with all its attempts, from the reservation of its write set. Default: 1 day.
+        #[arg(long = "lifetime", value_name = "DURATION", value_parser = duration_ms)]
         lifetime_ms: Option<u64>,
         /// Reopen a job that has finished or was canceled, and let it repeat the writes that a database restore has lost.
         #[arg(long)]
@@ -62,8 +65,8 @@ pub(crate) enum JobCommand {
     Continue {
         /// Name or ID of the job.
         job: Reason,
-        /// Time to wait for the write set, in milliseconds, up to 30 days. Default: 0 (do not wait).
-        #[arg(long)]
+        /// Time to wait for the write set, up to 30 days. Default: 0 (do not wait).
+        #[arg(long = "wait", value_name = "DURATION", value_parser = duration_ms)]
         wait_ms: Option<u64>,
     },
     /// List jobs. A table has the open ones first, and then the newest.

@@ -30,9 +30,9 @@ const BREAK_GLASS_TTL_MS: u64 = 600_000;
 pub(crate) enum LeaseCommand {
     /// Acquire a lease on all the given scopes atomically.
     #[command(after_help = "Examples:
-  ringfence lease acquire --run run_… --scope release/prod-eu=deploy --scope config/eu/**:shared --ttl-ms 30000
+  ringfence lease acquire --run run_… --scope release/prod-eu=deploy --scope config/eu/**:shared --ttl 30s
   RINGFENCE_TOKEN=<run credential> ringfence lease acquire --scope notification-policy/prod-alerts:optimistic
-  ringfence lease acquire --run run_… --scope release/prod-eu --wait-ms 60000
+  ringfence lease acquire --run run_… --scope release/prod-eu --wait 1m
   ringfence lease acquire --role admin --scope release/prod-eu --break-glass 'roll back, the holder is gone'")]
     Acquire {
         /// Scope to lease; may be repeated. MODE is `exclusive` (default), `shared` or `optimistic`. ACTIONS
@@ -77,7 +77,7 @@ pub(crate) enum LeaseCommand {
     Renew {
         /// ID of the lease to renew.
         lease: LeaseId,
-        /// Increasing progress counter. Required for a lease acquired with --stall-ms.
+        /// Increasing progress counter. Required for a lease acquired with --stall.
         #[arg(long)]
         progress: Option<u64>,
     },

@@ -2,7 +2,6 @@
 pub(crate) mod exec;
 pub(crate) mod job;
 pub(crate) mod lease;
-#[cfg(feature = "mcp")]
 pub(crate) mod mcp;
 pub(crate) mod op;
 mod own_run;
@@ -10,7 +9,6 @@ pub(crate) mod plan;
 pub(crate) mod resource;
 pub(crate) mod run;
 mod run_changes;
-#[cfg(feature = "mcp")]
 mod run_file;
 mod run_undo;
 pub(crate) mod terms;

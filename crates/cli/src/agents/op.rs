@@ -26,7 +26,7 @@ pub(crate) enum OpCommand {
     /// Create an operation before executing it. A retry with the same key returns its current state.
     #[command(after_help = "Examples:
   ringfence op create release/prod-eu deploy --key dep-a1b2c3 --command '{\"artifact\": \"sha256:…\"}' --lease lse_…
-  ringfence op create --key move-7 --file move.yaml            # with steps: the body of POST /v1/operations
+  ringfence op create --key dep-d4e5f6 --file deploy.yaml      # the body of POST /v1/operations
 
 Generate and save the key before the first attempt. A retry with a different key creates a second operation.")]
     Create(CreateArgs),
@@ -336,5 +336,25 @@ impl Rows for Operation {
         );
         line("detail", self.detail.as_ref().map(ToString::to_string));
         Some(lines.join("\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_steps_of_a_stored_operation_are_shown() {
+        let step = json!({"resource": "release/a", "action": "deploy", "command": 1,
+            "compensation": {"action": "revert", "command": 0}});
+        let stored = json!({"id": OperationId::from_bits(1), "state": "queued", "key": "move-7", "tenant": "default",
+            "fingerprint": format!("sha256:{}", "0".repeat(64)), "resource": "release/all", "action": "move",
+            "steps": [step], "step_keys": [{"key": "first", "compensation_key": "first.undo"}],
+            "created_by": "orchestrator:planner", "created_at": "2026-01-01T00:00:00Z"});
+        let shown = serde_json::from_value::<Operation>(stored).unwrap().footer().unwrap();
+
+        assert!(shown.contains("release/a") && shown.contains("(key first)"), "{shown}");
+        assert!(shown.contains("undone by: revert 0 (key first.undo)"), "{shown}");
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn agent(is_named: bool) -> Option<Reason> {
     let directory = std::env::current_dir().ok()?;
     let tree = git::tree_identity(git::working_tree(&directory)?);
     let digest = Sha256::digest([rustix::system::uname().nodename().to_bytes_with_nul(), &tree].concat());
-    Some(Reason::shortened(&format!("tree:{}", ringfence_audit::hex(&digest[..8]))))
+    Some(Reason::shortened(&format!("tree:{}", hex::encode(&digest[..8]))))
 }
 
 /// An empty `allow` list allows everything.

@@ -2,6 +2,7 @@
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    input::flags::duration_ms,
     listing::Listing,
     options::{Key, Paging},
     show::{Output, show},
@@ -32,8 +33,8 @@ pub(crate) enum RunCommand {
         /// A label, `key=value`; may be repeated.
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
         labels: Vec<(LabelKey, Reason)>,
-        /// Lifetime of the run, in milliseconds. Default: 1 h.
-        #[arg(long)]
+        /// Lifetime of the run. Default: 1 h.
+        #[arg(long = "lifetime", value_name = "DURATION", value_parser = duration_ms)]
         lifetime_ms: Option<u64>,
         /// Create a propose-only run, whose grants do not authorize writes.
         #[arg(long)]
@@ -64,7 +65,7 @@ pub(crate) enum RunCommand {
         /// ID of the run whose leases to renew.
         run: RunId,
         /// Increasing progress counter for a lease; may be repeated. Required for leases acquired with
-        /// --stall-ms.
+        /// --stall.
         #[arg(long, value_name = "LEASE=NUMBER", value_parser = progress)]
         progress: Vec<(LeaseId, u64)>,
     },
@@ -89,8 +90,8 @@ pub(crate) enum RunCommand {
     Extend {
         /// ID of the run or the job to extend.
         run: RunId,
-        /// Time to add to the lifetime, in milliseconds.
-        #[arg(long)]
+        /// Time to add to the lifetime.
+        #[arg(long = "by", value_name = "DURATION", value_parser = duration_ms)]
         by_ms: u64,
         #[command(flatten)]
         key: Key,

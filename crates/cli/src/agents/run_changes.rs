@@ -244,7 +244,7 @@ async fn objects(client: &Client, run: RunId) -> Result<BTreeMap<Scope, UndoItem
     let (mut all, mut query) = (BTreeMap::new(), String::new());
     loop {
         let page: Page<UndoItem> = match client.ask(Call::get(format!("/v1/runs/{run}/undo{query}"))).await {
-            // An older node lacks the route, and only the journal may still have the run.
+            // The cluster has evicted the run, and only the journal may still have it.
             Err(error) if error.code() == Some(ErrorCode::NotFound) => return Ok(all),
             result => result?.body,
         };

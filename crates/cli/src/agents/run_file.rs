@@ -1,8 +1,9 @@
 //! The file in which `ringfence mcp --run-file` keeps the credential of a run that outlasts the process.
 use super::own_run;
 use crate::shared::failure::Failure;
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ringfence_client::Client;
-use ringfence_protocol::{ErrorCode, Reason, Scope, api::RunState};
+use ringfence_protocol::{ErrorCode, Reason, RunId, Scope, api::RunState, claims::RunClaims};
 use std::{
     collections::BTreeSet,
     fs::OpenOptions,
@@ -14,11 +15,16 @@ use std::{
 /// More than the credential of a run with the longest `allow` list.
 const MAX_BYTES: u64 = 1 << 20;
 
+/// Returns the run that a credential names. The cluster verifies the signature on every call.
+fn run_of(credential: &str) -> Option<RunId> {
+    let payload = BASE64_URL_SAFE_NO_PAD.decode(credential.split('.').nth(1)?).ok()?;
+    serde_json::from_slice::<RunClaims>(&payload).ok().map(|claims| claims.sub)
+}
+
 /// Returns whether the stored run is active. A revoked one is not replaced, because an operator meant to stop the agent.
 async fn can_join(client: &Client, path: &Path, credential: &str, allow: &[Scope]) -> Result<bool, Failure> {
     let unusable = |why: &str| Failure::Usage(format!("--run-file: {} {why}", path.display()));
-    let id = ringfence_mcp::run_of(credential)
-        .ok_or_else(|| unusable("is not a run credential; choose a new file"))?;
+    let id = run_of(credential).ok_or_else(|| unusable("is not a run credential; choose a new file"))?;
     let run = match client.api().run(id).await {
         Err(error) if error.code() == Some(ErrorCode::NotFound) => return Ok(false),
         found => found?.body,

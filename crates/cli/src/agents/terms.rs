@@ -1,4 +1,5 @@
 //! Lease options shared by `lease acquire`, `lease exec` and `exec`.
+use crate::shared::input::flags::duration_ms;
 use clap::Args;
 use ringfence_protocol::{
     Reason, RunId,
@@ -9,21 +10,21 @@ use std::time::Duration;
 /// Time limits and purpose of a lease request.
 #[derive(Debug, Args)]
 pub(crate) struct Terms {
-    /// Time until the lease expires unless renewed, in milliseconds. Default: 10 s.
-    #[arg(long)]
+    /// Time until the lease expires unless renewed. Default: 10 s.
+    #[arg(long = "ttl", value_name = "DURATION", value_parser = duration_ms)]
     ttl_ms: Option<u64>,
-    /// Time to wait in the queue on a conflict, in milliseconds, up to 30 days. Default: 0 (do not wait).
-    #[arg(long)]
+    /// Time to wait in the queue on a conflict, up to 30 days. Default: 0 (do not wait).
+    #[arg(long = "wait", value_name = "DURATION", value_parser = duration_ms)]
     wait_ms: Option<u64>,
-    /// Maximum time the lease can be held, including renewals, in milliseconds. Default: unlimited.
-    #[arg(long)]
+    /// Maximum time the lease can be held, including renewals. Default: unlimited.
+    #[arg(long = "max-hold", value_name = "DURATION", value_parser = duration_ms)]
     max_hold_ms: Option<u64>,
-    /// Maximum time without a renewal that reports progress, in milliseconds. Default: unlimited.
-    #[arg(long)]
+    /// Maximum time without a renewal that reports progress. Default: unlimited.
+    #[arg(long = "stall", value_name = "DURATION", value_parser = duration_ms)]
     stall_ms: Option<u64>,
-    /// Time for which other runs stay blocked if the lease ends without a release, in milliseconds. Use it
+    /// Time for which other runs stay blocked if the lease ends without a release. Use it
     /// for targets that cannot check fencing tokens. Default: 0.
-    #[arg(long)]
+    #[arg(long = "lock-delay", value_name = "DURATION", value_parser = duration_ms)]
     lock_delay_ms: Option<u64>,
     /// Purpose of the lease, visible to other runs.
     #[arg(long)]

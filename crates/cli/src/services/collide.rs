@@ -30,7 +30,7 @@ pub(crate) struct CollideArgs {
     #[arg(long, conflicts_with = "scenario")]
     gate: bool,
     /// Scenario to run; may be repeated. Default: all scenarios.
-    #[arg(long, visible_alias = "scene", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     scenario: Vec<Scenario>,
     /// Write a JUnit XML report to this file.
     #[arg(long, value_name = "FILE")]

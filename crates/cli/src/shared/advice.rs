@@ -97,15 +97,13 @@ impl Options {
     /// Returns the option that sets a field, and whether it was given.
     fn option(&self, field: &str) -> Option<(String, bool)> {
         let name = field.split(['.', '[']).next()?.to_ascii_lowercase().replace('_', "-");
-        let names = match name.as_str() {
+        let names = match name.trim_end_matches("-ms") {
             "write-set" => ["scope", "lease"],
             "pool" => ["one-of"; 2],
             "last-event-id" => ["after"; 2],
             name => [name, name.trim_end_matches('s')],
         };
-        names
-            .into_iter()
-            .find_map(|name| Some((format!("--{}", name.trim_end_matches("-ms")), *self.0.get(name)?)))
+        names.into_iter().find_map(|name| Some((format!("--{name}"), *self.0.get(name)?)))
     }
 
     /// Returns the option whose value was rejected. Without one, the field may be that of a file.
@@ -138,17 +136,17 @@ impl Options {
         let is_missing = self.option(field).is_some_and(|(_, is_given)| !is_given);
         let scope = problem.resource.as_deref().unwrap_or_default();
         // Only a lease has a mode, and the commands that take one can wait for it.
-        let is_leased = is_given("scope") == Some(true) && is_given("wait-ms").is_some();
+        let is_leased = is_given("scope") == Some(true) && is_given("wait").is_some();
         match (problem.error, self.at_fault(problem)) {
             (ErrorCode::InvalidField, Some(option)) if is_missing => format!("add {option}"),
             (ErrorCode::InvalidField, Some(option)) if field.ends_with("_ms") => {
                 format!("correct {option}; the figures above are milliseconds")
             }
             (ErrorCode::InvalidField, Some(option)) => format!("correct {option}"),
-            (ErrorCode::WriteSetConflict, _) if is_given("wait-ms") == Some(true) => {
+            (ErrorCode::WriteSetConflict, _) if is_given("wait") == Some(true) => {
                 "retry later, or with a longer --wait".to_owned()
             }
-            (ErrorCode::WriteSetConflict, _) if is_given("wait-ms").is_some() => {
+            (ErrorCode::WriteSetConflict, _) if is_given("wait").is_some() => {
                 "retry later, or add --wait 30s to join the queue".to_owned()
             }
             (ErrorCode::StaleVersion, _) if is_given("if-match").is_some() => REVIEW_POLICY.to_owned(),
@@ -205,7 +203,7 @@ mod tests {
     fn only_a_whole_collection_gets_the_advice_of_optimistic_mode() {
         let next = |scope: &str| {
             let problem = Problem::new(ErrorCode::ScopeTooBroad, "x").with_resource(scope);
-            options(&[("scope", true), ("wait-ms", false)]).next_step(&problem)
+            options(&[("scope", true), ("wait", false)]).next_step(&problem)
         };
         assert!(next("shop/**").contains("--scope 'shop/**:optimistic'"));
         assert!(!next("shop").contains("optimistic"));
@@ -214,11 +212,11 @@ mod tests {
     #[test]
     fn advice_names_an_option_only_if_the_command_has_it() {
         let conflict = Problem::new(ErrorCode::WriteSetConflict, "x");
-        assert!(options(&[("wait-ms", false)]).next_step(&conflict).contains("add --wait"));
+        assert!(options(&[("wait", false)]).next_step(&conflict).contains("add --wait"));
         assert!(!options(&[]).next_step(&conflict).contains("--wait"));
         let invalid = Problem::invalid_field("wait_ms", "omit `wait_ms`");
-        assert_eq!(options(&[("wait-ms", true)]).reword(&invalid), "invalid_field: omit --wait");
-        let from_file = options(&[("wait-ms", false), ("file", true)]);
+        assert_eq!(options(&[("wait", true)]).reword(&invalid), "invalid_field: omit --wait");
+        let from_file = options(&[("wait", false), ("file", true)]);
         assert_eq!((from_file.at_fault(&invalid), from_file.reword(&invalid)), (None, invalid.to_string()));
     }
 }

@@ -180,7 +180,7 @@ impl Failure {
     fn next(&self, repeat: RetryMode) -> Option<String> {
         match self {
             Self::Call(error) => next_step(error, repeat),
-            Self::Lost { lost: Lost::LimitReached, .. } if !Options::current().is_given("max-hold-ms") => Some(
+            Self::Lost { lost: Lost::LimitReached, .. } if !Options::current().is_given("max-hold") => Some(
                 "the run or job has reached the end of its lifetime; check what was written, and retry with a \
                  longer --lifetime, or use `ringfence run extend` in time"
                     .to_owned(),

@@ -101,15 +101,11 @@ impl<'a> Listing<'a> {
         let start = cursor.as_deref().unwrap_or("0.").split_once('.');
         let start = start.and_then(|(group, position)| Some((group.parse().ok()?, position)));
         if let Some(start) = start.filter(|_| how == Output::Table && (1..=MAX_PAGE).contains(&limit)) {
-            let page = if T::HAS_ORDER {
+            return if T::HAS_ORDER {
                 self.by_group::<T>(start, limit).await
             } else {
                 self.sorted(start, limit).await
             };
-            // A node of an earlier release does not know that parameter.
-            if page.as_ref().err().and_then(|error| error.problem()?.field.as_deref()) != Some("order") {
-                return page;
-            }
         }
         self.fetch::<T>(limit, cursor).await
     }

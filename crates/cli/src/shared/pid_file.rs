@@ -9,7 +9,7 @@ use std::{
 };
 
 const NAME: &str = "up.pid";
-/// The file that repeats the ID, with the place in which it is valid. Earlier releases do not write it.
+/// The file that repeats the ID, with the place in which it is valid.
 const PLACE_NAME: &str = "up.place";
 
 /// Identifies the kernel and the PID namespace of this process. It is empty on systems other than Linux.

@@ -12,11 +12,9 @@ use ringfence_protocol::{
     Role,
     api::{CreateSession, Session},
 };
-use std::{process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
 const PEOPLE: [Role; 3] = [Role::Approver, Role::Auditor, Role::Admin];
-/// Time for which a node may wait for the feature level before it responds.
-const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// Print a one-time link that signs in to the web console.
 ///
@@ -60,7 +58,7 @@ pub(crate) async fn create_code(client: &Client, further: Vec<String>) -> Result
     request.link = true;
     request.tokens = further;
     // A retry only creates a further code.
-    Ok(client.ask(Call::renewal("/v1/sessions", &request).waiting(LEVEL_WAIT)).await?.body)
+    Ok(client.ask(Call::renewal("/v1/sessions", &request)).await?.body)
 }
 
 /// Returns the sign-in link. The code is in the fragment, which reaches no log and no link preview.

@@ -6,7 +6,7 @@ pub(crate) mod records;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    local::{AtomicFile, expect_file, write_private},
+    local::{expect_file, temporary_file, write_private},
     options::Paging,
     output,
     show::{Output, Rows, optional, print_result, show, wire_name},
@@ -173,13 +173,14 @@ pub(crate) async fn run(
 
 async fn save(mut export: AuditExport, file: &Path) -> Result<(), Failure> {
     let failed = |error| unusable(file, error);
-    let mut new = AtomicFile::begin(file).map_err(failed)?;
+    let mut new = temporary_file(file).map_err(failed)?;
     let bar = crate::shared::progress::bytes("exporting the journal", None);
     while let Some(piece) = export.next_chunk().await? {
-        new.file.write_all(&piece).map_err(failed)?;
+        new.write_all(&piece).map_err(failed)?;
         bar.inc(piece.len() as u64);
     }
-    ringfence_platform::sync_all(&new.file).and_then(|()| new.commit()).map_err(failed)
+    ringfence_platform::sync_all(new.as_file()).map_err(failed)?;
+    new.persist(file).map(drop).map_err(|error| failed(error.error))
 }
 
 /// Generates an audit key in the key file format.

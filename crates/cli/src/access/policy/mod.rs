@@ -8,7 +8,7 @@ use crate::{
         failure::Failure,
         input::{
             document::read_operation,
-            flags::explained,
+            flags::{duration_ms, explained},
             scope::{entry, note_parents},
         },
         output,
@@ -50,9 +50,9 @@ pub(crate) enum PolicyCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence policy check policies.yaml
-  ringfence policy check policies.yaml --lease release/prod-eu=deploy --ttl-ms 60000
+  ringfence policy check policies.yaml --lease release/prod-eu=deploy --ttl 1m
   ringfence policy check policies.yaml --operation release/prod-eu deploy --command '{\"artifact\": \"main\"}'
-  ringfence policy check policies.yaml --file move.yaml      # with steps: the body of POST /v1/operations
+  ringfence policy check policies.yaml --file deploy.yaml    # the body of POST /v1/operations
 
 Exit codes: 0 allowed; 1, 3 or 4 rejected, as the real request would be.")]
 pub(crate) struct CheckArgs {
@@ -61,14 +61,14 @@ pub(crate) struct CheckArgs {
     /// Write set entry of the lease request to evaluate; may be repeated.
     #[arg(long = "lease", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry)]
     entries: Vec<WriteSetEntry>,
-    /// TTL of the lease, in milliseconds.
-    #[arg(long, default_value_t = 10_000)]
+    /// TTL of the lease.
+    #[arg(long = "ttl", value_name = "DURATION", value_parser = duration_ms, default_value = "10s")]
     ttl_ms: u64,
-    /// Maximum time the lease can be held without progress, in milliseconds. Default: unlimited.
-    #[arg(long)]
+    /// Maximum time the lease can be held without progress. Default: unlimited.
+    #[arg(long = "stall", value_name = "DURATION", value_parser = duration_ms)]
     stall_ms: Option<u64>,
-    /// Maximum time the lease can be held, including renewals, in milliseconds. Default: unlimited.
-    #[arg(long)]
+    /// Maximum time the lease can be held, including renewals. Default: unlimited.
+    #[arg(long = "max-hold", value_name = "DURATION", value_parser = duration_ms)]
     max_hold_ms: Option<u64>,
     /// Resource and action of the operation to evaluate.
     #[arg(long, num_args = 2, value_names = ["RESOURCE", "ACTION"], conflicts_with = "entries")]

@@ -127,7 +127,7 @@ pub(crate) struct ExecArgs {
 /// Hold a lease while a command runs.
 ///
 /// The command's environment has RINGFENCE_FENCE, RINGFENCE_LEASE, RINGFENCE_GRANT and RINGFENCE_GRANT_FILE;
-/// the file contains the latest grant. With --stall-ms, the command must write an increasing number to
+/// the file contains the latest grant. With --stall, the command must write an increasing number to
 /// RINGFENCE_PROGRESS_FILE. With --one-of, RINGFENCE_CHOSEN has the member that was leased.
 ///
 /// This takes a lease, and does not ask for approval. If policy requires approval for a leased action, a
@@ -147,7 +147,7 @@ pub(crate) struct ExecArgs {
 #[command(after_help = "Examples:
   ringfence lease exec --scope release/prod-eu=deploy -- ./deploy.sh
   ringfence lease exec --scope config/eu/**:shared --scope release/prod-eu --purpose 'roll out a1b2c3' -- make release
-  ringfence lease exec --scope release/prod-eu --wait-ms 60000 --max-hold-ms 600000 -- ./deploy.sh
+  ringfence lease exec --scope release/prod-eu --wait 1m --max-hold 10m -- ./deploy.sh
 
 With an orchestrator token and no --run, a run limited to these scopes is created and ends with the command.
 The command receives that run's credential in RINGFENCE_TOKEN instead of the orchestrator token.")]

@@ -9,7 +9,7 @@ use ringfence_protocol::{
 };
 use std::{collections::BTreeMap, mem, path::PathBuf, process::ExitCode, time::Duration};
 
-/// Default time to wait while another worker holds a strict assignment.
+/// Default time to wait while another worker holds the job.
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 
 /// Finishes the assignment if the command succeeds. Otherwise its write set is reserved for the next worker.
@@ -35,9 +35,9 @@ pub(super) async fn run(
         taken => taken?,
     };
     let (run, holder) = (taken.run(), taken.client());
-    let history = match read_history(id, job, &taken).await {
-        Ok(Some(history)) if has_started(&history) && !job.retry.resume => Err(Ok(decline(&history))),
-        result => result.map_err(Err),
+    let history = match holder.job_after_reports(id).await {
+        Ok(history) if has_started(&history) && !job.retry.resume => Err(Ok(decline(&history))),
+        result => result.map_err(|error| Err(error.into())),
     };
     let history = match history {
         Ok(history) => history,
@@ -48,9 +48,6 @@ pub(super) async fn run(
         }
     };
 
-    if history.is_none() && run.leases.iter().flatten().any(|lease| !lease.previous.is_empty()) {
-        output::note("note: an earlier holder stopped midway, so part of this job may already be done");
-    }
     let session = Session {
         job,
         target,
@@ -59,15 +56,13 @@ pub(super) async fn run(
         credential: run.token.as_deref(),
         own_run: Some(run.id),
         assignment: Some(&taken),
-        history: history.as_ref(),
+        history: Some(&history),
     };
     let code = Box::pin(session.run(signals)).await;
     if is_still_running(&code) {
         mem::forget(taken);
     } else if matches!(code, Ok(code) if code == ExitCode::SUCCESS) {
-        if history.is_some()
-            && let Ok(job) = holder.job(id).await
-        {
+        if let Ok(job) = holder.job(id).await {
             warn_of_missing_writes(&job.body);
         }
         match taken.finish().await {
@@ -97,22 +92,6 @@ async fn take(id: RunId, job: &Job, caller: &Client) -> Result<TakenAssignment, 
         }
         result => result,
     }
-}
-
-/// Returns the job with its history, if it is strict.
-async fn read_history(id: RunId, job: &Job, taken: &TakenAssignment) -> Result<Option<AssignedJob>, Failure> {
-    if taken.strict_attempt().is_some() {
-        return Ok(Some(taken.client().job_after_reports(id).await?));
-    }
-    if job.retry.resume {
-        return Err(Failure::Usage(format!(
-            "{id} is not strict, so it has no history for --resume; assign the job with `ringfence job assign`"
-        )));
-    }
-    output::note(
-        "warning: a retry of this job can skip or repeat a write; assign it with `ringfence job assign`",
-    );
-    Ok(None)
 }
 
 /// A script that reads 10 and writes 9 would write 8 the second time, and only its author knows whether that is meant.
@@ -153,7 +132,7 @@ pub(super) fn write_history(job: &AssignedJob, workspace: &Workspace) -> Result<
 }
 
 impl Session<'_> {
-    /// Records that the command of a strict job is about to start, or has failed to.
+    /// Records that the command of a job is about to start, or has failed to.
     pub(super) async fn record_command(&self, starts: bool) -> Result<(), Error> {
         let Some(job) = self.history else { return Ok(()) };
         self.holder

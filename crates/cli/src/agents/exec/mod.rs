@@ -52,7 +52,7 @@ struct Session<'a> {
     /// Set if the run ends with the command.
     own_run: Option<RunId>,
     assignment: Option<&'a TakenAssignment>,
-    /// Set if the assignment is strict.
+    /// The assigned job, with the history of its earlier attempts.
     history: Option<&'a AssignedJob>,
 }
 
@@ -379,15 +379,15 @@ mod tests {
 
     #[test]
     fn every_valid_ttl_leaves_time_to_stop_the_command() {
-        for option in ["--ttl-ms", "--stall-ms", "--max-hold-ms"] {
-            for shortest in ["1000", "1500", "10000"] {
-                let args = parse(&["--scope", "a/b", option, shortest, "--", "true"]);
-                let lifetime = Duration::from_millis(shortest.parse().unwrap());
+        for option in ["--ttl", "--stall", "--max-hold"] {
+            for shortest in [1000, 1500, 10_000] {
+                let args = parse(&["--scope", "a/b", option, &format!("{shortest}ms"), "--", "true"]);
+                let lifetime = Duration::from_millis(shortest);
                 assert_eq!(args.terms.min_lifetime(), lifetime);
                 assert!(margin(lifetime) >= Duration::from_millis(200), "{lifetime:?}");
                 assert!(hold(&args).is_ok(), "{option} {shortest}");
             }
         }
-        assert!(hold(&parse(&["--scope", "a/b", "--ttl-ms", "3600000", "--", "true"])).is_ok());
+        assert!(hold(&parse(&["--scope", "a/b", "--ttl", "1h", "--", "true"])).is_ok());
     }
 }

@@ -12,7 +12,6 @@ use serde_json::{Map, json};
 use sha2::{Digest, Sha256};
 use std::{
     ffi::{OsStr, OsString},
-    fmt::Write,
     fs::File,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -45,10 +44,7 @@ fn digest(file: &Path) -> io::Result<String> {
     while let length @ 1.. = file.read(&mut buffer)? {
         hash.update(&buffer[..length]);
     }
-    Ok(hash.finalize().iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").ok();
-        text
-    }))
+    Ok(hex::encode(hash.finalize()))
 }
 
 /// Prints the outcome of an operation that cannot start, and returns the exit code. Returns `None` if it can.

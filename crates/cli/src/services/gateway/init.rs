@@ -1,6 +1,10 @@
 //! `ringfence gateway init`
 use super::{discovery, tools::until_signal};
-use crate::shared::{failure::Failure, input::document::read_openapi, output};
+use crate::shared::{
+    failure::Failure,
+    input::{document::read_openapi, flags::duration_ms},
+    output,
+};
 use clap::Args;
 use ringfence_gateway::{DraftOptions, McpDraftOptions, Preset, draft_mcp};
 use ringfence_protocol::Name;
@@ -53,8 +57,8 @@ pub(super) struct InitArgs {
     /// File that contains the bearer token for the MCP server or the guarded service at --upstream-url.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["preset", "openapi", "command"])]
     token_file: Option<String>,
-    /// Time in which the MCP server must start and list its tools, in milliseconds. Default: 30000.
-    #[arg(long, value_name = "MS", conflicts_with_all = ["preset", "openapi"])]
+    /// Time in which the MCP server must start and list its tools. Default: 30 s.
+    #[arg(long = "start-timeout", value_name = "DURATION", value_parser = duration_ms, conflicts_with_all = ["preset", "openapi"])]
     start_timeout_ms: Option<u64>,
     /// The MCP server's command and its arguments, after `--`.
     #[arg(last = true, conflicts_with_all = ["preset", "openapi"])]

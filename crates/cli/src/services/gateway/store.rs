@@ -77,7 +77,7 @@ impl Store {
         let state = state.ok_or_else(|| {
             io::Error::other("there is no directory for its secrets; set HOME or XDG_STATE_HOME")
         })?;
-        let digest = ringfence_audit::hex(&Sha256::digest(config.as_os_str().as_encoded_bytes())[..8]);
+        let digest = hex::encode(&Sha256::digest(config.as_os_str().as_encoded_bytes())[..8]);
         Ok(Self { config, directory: state.join(STORES).join(digest) })
     }
 

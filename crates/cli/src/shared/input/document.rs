@@ -1,5 +1,5 @@
 //! YAML and JSON documents, parsed as strictly as a request body.
-use super::flags::{keyword, milliseconds};
+use super::flags::{duration_ms, keyword};
 use crate::shared::failure::Failure;
 use ringfence_input::{
     file::{self, MAX_DOCUMENT_BYTES, MAX_OPENAPI_BYTES},
@@ -17,7 +17,14 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
 
 /// Reads the body of `POST /v1/operations`.
 pub(crate) fn read_operation(path: &Path) -> Result<CreateOperation, Failure> {
-    parse(path, CreateOperation::from_json)
+    let operation = parse(path, CreateOperation::from_json)?;
+    if !operation.steps.is_empty() {
+        return Err(failed(
+            path,
+            "an operation can no longer have `steps`; use a job whose steps undo others",
+        ));
+    }
+    Ok(operation)
 }
 
 /// Reads another service's OpenAPI or discovery document.
@@ -110,7 +117,8 @@ fn normalize(field: &str, value: &mut Value) -> Result<(), String> {
             *value = number.to_string().into();
         }
         (_, Value::String(text)) if field.ends_with("_ms") => {
-            *value = milliseconds(text).map_err(|error| format!("{field}: {error}"))?.into();
+            let milliseconds = text.trim().parse().or_else(|_| duration_ms(text));
+            *value = milliseconds.map_err(|error| format!("{field}: {error}"))?.into();
         }
         (_, Value::String(text)) if yaml::BOOLEAN_FIELDS.contains(&field) => match keyword(text).as_str() {
             "true" | "yes" | "y" | "on" => *value = true.into(),

@@ -3,7 +3,6 @@ use crate::shared::{advice::Options, output};
 use clap::{
     Arg, Command, FromArgMatches,
     builder::{PathBufValueParser, TypedValueParser},
-    error::ErrorKind,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, ResourceId, Role, RunId, Scope, TokenId,
@@ -12,9 +11,7 @@ use ringfence_protocol::{
 };
 use std::{
     any::TypeId,
-    collections::BTreeSet,
     env,
-    ffi::OsString,
     path::{Path, PathBuf},
     process::ExitCode,
     str::FromStr,
@@ -24,13 +21,10 @@ pub use ringfence_client::settings::bare_token as token;
 
 /// Parses the command line. On an error or `--help`, prints the message and returns the exit code.
 pub fn parse<T: FromArgMatches>(definition: Command) -> Result<T, ExitCode> {
-    let arguments: Vec<OsString> = env::args_os().collect();
-    let mut durations = BTreeSet::new();
-    let mut command = adapt_command(definition, &mut durations);
-    let matches = command.try_get_matches_from_mut(&arguments);
+    let mut command = command(definition);
+    let matches = command.try_get_matches_from_mut(env::args_os());
     matches
         .and_then(|matches| {
-            require_units(&arguments, &durations)?;
             Options::record(&command, &matches);
             T::from_arg_matches(&matches)
         })
@@ -47,22 +41,13 @@ pub fn parse<T: FromArgMatches>(definition: Command) -> Result<T, ExitCode> {
 
 /// Returns the command-line definition with these rules applied.
 pub fn command(definition: Command) -> Command {
-    adapt_command(definition, &mut BTreeSet::new())
+    definition.mut_args(adapt).mut_subcommands(command)
 }
 
-fn adapt_command(command: Command, durations: &mut BTreeSet<&'static str>) -> Command {
-    command.mut_args(|arg| adapt(arg, durations)).mut_subcommands(|command| adapt_command(command, durations))
-}
-
-fn adapt(mut arg: Arg, durations: &mut BTreeSet<&'static str>) -> Arg {
+fn adapt(mut arg: Arg) -> Arg {
     // Templates render an unset value as an empty variable.
     if arg.get_env().is_some_and(|name| env::var(name).is_ok_and(|value| value.trim().is_empty())) {
         arg = arg.env(None);
-    }
-    if let Some(name) = arg.get_long().and_then(|long| long.strip_suffix("-ms")) {
-        let name: &'static str = name.to_owned().leak();
-        durations.insert(name);
-        return arg.visible_alias(name).value_parser(milliseconds);
     }
     let kind = arg.get_value_parser().type_id();
     let parsers: [(TypeId, clap::builder::ValueParser); _] = [
@@ -123,32 +108,27 @@ pub(crate) fn any_case<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, 
     serde_json::from_value(keyword(text).into())
 }
 
-pub(super) fn milliseconds(text: &str) -> Result<u64, &'static str> {
+/// Parses a duration with its unit, such as `30s`, into milliseconds.
+pub(crate) fn duration_ms(text: &str) -> Result<u64, &'static str> {
     // humantime reads `5M` as five months.
-    let duration = humantime::parse_duration(text)
+    humantime::parse_duration(text.trim())
         .ok()
-        .filter(|duration| !text.contains('M') && duration.subsec_nanos().is_multiple_of(1_000_000));
-    text.trim()
-        .parse()
-        .ok()
-        .or_else(|| duration?.as_millis().try_into().ok())
-        .ok_or("expected a duration such as 500ms, 30s, 5m or 1h")
+        .filter(|duration| !text.contains('M') && duration.subsec_nanos().is_multiple_of(1_000_000))
+        .and_then(|duration| duration.as_millis().try_into().ok())
+        .ok_or("expected a duration with its unit, such as 500ms, 30s, 5m or 1h")
 }
 
-/// Rejects `--ttl 30`. clap does not report which alias of a flag was used.
-fn require_units(arguments: &[OsString], durations: &BTreeSet<&str>) -> Result<(), clap::Error> {
-    let words: Vec<_> =
-        arguments.iter().map(|word| word.to_string_lossy()).take_while(|word| word != "--").collect();
-    for (index, word) in words.iter().enumerate() {
-        let Some(flag) = word.strip_prefix("--") else { continue };
-        let (name, value) =
-            flag.split_once('=').unwrap_or((flag, words.get(index + 1).map_or("", |next| next)));
-        if durations.contains(name) && matches!(value.trim().parse::<u64>(), Ok(1..)) {
-            return Err(clap::Error::raw(
-                ErrorKind::ValueValidation,
-                format!("--{name} {value} has no unit; write {value}s or {value}ms"),
-            ));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_needs_its_unit() {
+        for (text, expected_ms) in [("0", 0), ("500ms", 500), ("30s", 30_000), ("1h 5m", 3_900_000)] {
+            assert_eq!(duration_ms(text), Ok(expected_ms), "{text}");
+        }
+        for text in ["30", "", "soon", "-5s", "5M", "1500us"] {
+            assert!(duration_ms(text).is_err(), "{text}");
         }
     }
-    Ok(())
 }

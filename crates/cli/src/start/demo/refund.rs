@@ -79,7 +79,7 @@ async fn approve(context: &DemoContext, file: &ClusterFile, operation: &str) -> 
 
 /// Starts an API that makes a refund for every request with its token, even for a retry. Returns its URL.
 async fn start_api(dir: &Path, refunds: Arc<AtomicU64>, servers: &mut JoinSet<()>) -> io::Result<String> {
-    let secret = ringfence_audit::hex(&rand::random::<[u8; 32]>());
+    let secret = hex::encode(rand::random::<[u8; 32]>());
     write_private(&dir.join(SECRET_FILE), secret.as_bytes())?;
     let refund = move |headers: HeaderMap| async move {
         if headers.get("authorization").is_none_or(|value| *value != format!("Bearer {secret}")) {
