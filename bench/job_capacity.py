@@ -1,4 +1,4 @@
-"""Run many strict jobs through one node, and measure its rate, its memory and its lists after a restart."""
+"""Run many jobs through one node, and measure its rate, its memory and its lists after a restart."""
 
 import argparse
 import asyncio

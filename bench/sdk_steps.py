@@ -30,19 +30,20 @@ class Workloads:
             with self.run.lease(SCOPE) as lease:
                 lease.headers()
 
-    def plain_job(self) -> None:
-        with self.client.take(self.client.assign(uuid.uuid4().hex, SCOPE)) as lease:
+    def plain_writes(self) -> None:
+        with self.run.lease(SCOPE) as lease:
+            source = uuid.uuid4().hex
             for number in range(self.count):
-                self._write(lease, number)
+                self._write(lease, source, number)
 
-    def strict_job(self) -> None:
+    def job(self) -> None:
         """The end of the block looks up every write, so each step bears its share of that."""
-        with self.client.take(self.client.assign(uuid.uuid4().hex, SCOPE, strict=True)) as lease:
+        with self.client.take(self.client.assign_job(uuid.uuid4().hex, SCOPE)) as lease:
             for number in range(self.count):
-                lease.step(f"ticket-{number}", self._write, lease, number)
+                lease.step(f"ticket-{number}", self._write, lease, lease.job, number)
 
-    def _write(self, lease: ringfence.TakenLease, number: int) -> int:
-        ticket = {"source": lease.job, "source_event_id": str(number), "title": "The disk is full"}
+    def _write(self, lease: ringfence.Lease, source: str, number: int) -> int:
+        ticket = {"source": source, "source_event_id": str(number), "title": "The disk is full"}
         response = self.http.post("/v1/queues/bench/tickets", json=ticket, auth=ringfence.GuardAuth(lease))
         if "Ringfence-Guard" not in response.raise_for_status().headers:
             raise SystemExit("benchmark failed: the service does not answer lookups")
@@ -51,7 +52,7 @@ class Workloads:
 
 def measure_round(workloads: Workloads, number: int) -> list[float]:
     """Return the milliseconds per cycle, write and step. The order rotates, so that all see the same load."""
-    parts, times_ms = [workloads.lease_cycles, workloads.plain_job, workloads.strict_job], {}
+    parts, times_ms = [workloads.lease_cycles, workloads.plain_writes, workloads.job], {}
     first = number % len(parts)
     for part in parts[first:] + parts[:first]:
         started = time.perf_counter()

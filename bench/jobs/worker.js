@@ -31,7 +31,7 @@ function ringfence({ sdk, urls, token }) {
   const client = new Client({ url: urls, token });
 
   return async (job) => {
-    const assignment = await client.assign(job, `order/${job}`, { strict: true });
+    const assignment = await client.assignJob(job, `order/${job}`);
     await client.take(assignment, async (lease) => {
       const send = guardFetch(lease);
       for (const step of STEPS) await lease.step(step, job, () => write(send, job, step));

@@ -23,9 +23,6 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10_000), help="default: random")
     parser.add_argument("--directory", type=Path, help="new directory for the logs. Default: in target/chaos")
     parser.add_argument(
-        "--dismiss", action="store_true", help="finish with `dismiss=is_refusal`, which earlier SDKs have too"
-    )
-    parser.add_argument(
         "--nodes", type=int, choices=(1, 3), default=3, help="a sole node has no faults. Default: 3"
     )
     parser.add_argument(
@@ -43,7 +40,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
 
     nodes = 0 if options.unguarded else options.nodes
-    history = run(directory, binaries, options.seed, options.seconds, options.dismiss, nodes)
+    history = run(directory, binaries, options.seed, options.seconds, nodes)
     (directory / "history.json").write_text(json.dumps(asdict(history)))
     for counts in (activity(history), damage(history)):
         print(", ".join(f"{name}: {count}" for name, count in counts.items()))

@@ -1,14 +1,11 @@
 """Submits the jobs, and continues those that do not wait in the queue. Its only memory is the journal."""
 
-import os
 import time
 from collections import defaultdict
 from contextlib import suppress
 
 import ringfence
 from redis import Redis
-
-from harness import Api
 
 from . import messages
 from .journal import Journal
@@ -109,28 +106,14 @@ class GuardedOrchestrator(Orchestrator):
             self._send(self._client.assign_job(self._plans[number].job, WRITE_SET), number)
 
     def _task_name(self, number: int) -> str:
-        return "waiting" if self._plans[number].waits_in_queue and not self._settings.dismisses else "pausing"
+        return "waiting" if self._plans[number].waits_in_queue else "pausing"
 
     def _continue_jobs(self) -> None:
-        if self._settings.dismisses:
-            self._assign_decided_jobs()
-        else:
-            self._continue_ready_jobs()
-
-    def _continue_ready_jobs(self) -> None:
         for job in list(self._client.jobs(state="ready")):
             number = self._numbers[job["job"]]
             has_message = self._unhandled[number] and time.time() < self._active_at[number] + REMINDER_S
             if not (has_message or self._plans[number].waits_in_queue):
                 self._send(self._client.continue_job(job["id"]), number)
-
-    def _assign_decided_jobs(self) -> None:
-        """Without ready jobs, assign each paused job again that has no pending request."""
-        api = Api(os.environ["RINGFENCE_URL"].split(","), os.environ["RINGFENCE_TOKEN"])
-        paused = [job["job"] for job in api.items("/v1/assignments") if job.get("is_paused")]
-        pending = [each["command"]["reference"] for each in api.items("/v1/approvals", state="pending")]
-        for job in set(paused) - {reference.partition("/")[0] for reference in pending}:
-            self._assign(self._numbers[job])
 
 
 def serve(settings: Settings) -> None:

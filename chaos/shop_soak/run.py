@@ -57,7 +57,7 @@ class Ringfence:
         HTTP.put(f"{cluster.urls[0]}/v1/policies", headers=headers, json={"rules": RULES}).raise_for_status()
 
 
-def run(directory: Path, binaries: Binaries, seed: int, seconds: int, dismisses: bool, nodes: int) -> History:
+def run(directory: Path, binaries: Binaries, seed: int, seconds: int, nodes: int) -> History:
     """With 0 nodes, run without ringfence."""
     journal, calm, ended = Journal(directory), threading.Event(), threading.Event()
 
@@ -76,7 +76,7 @@ def run(directory: Path, binaries: Binaries, seed: int, seconds: int, dismisses:
         dsn = stack.enter_context(closing(Postgres())).create_database()
         redis = stack.enter_context(redis_server(directory))
         jobs = max(seconds // JOB_INTERVAL_S, 1)
-        settings = Settings(directory, seed, jobs, dsn, redis, port, lossy_shop, dismisses, nodes)
+        settings = Settings(directory, seed, jobs, dsn, redis, port, lossy_shop, nodes)
         programs = _start_programs(settings, ringfence, stack)
 
         threads = stack.enter_context(ThreadPoolExecutor())

@@ -17,8 +17,6 @@ class Settings:
     redis: str
     shop_port: int
     lossy_shop_url: str
-    dismisses: bool
-    """The workers run the program that needs neither `allow_unapplied` nor ready jobs."""
     nodes: int
     """The size of the cluster, which is 0 in a run without ringfence."""
 

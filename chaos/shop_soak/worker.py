@@ -13,7 +13,7 @@ from celery import Celery, signals
 from pydantic_ai import Agent
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart, ToolCallPart, ToolReturnPart
 from pydantic_ai.models.function import FunctionModel
-from ringfence.agents import Unfinished, is_refusal
+from ringfence.agents import Unfinished
 from ringfence.agents.pydantic_ai import AgentJob
 from ringfence.celery import assigned_task
 
@@ -50,7 +50,7 @@ def make_agent(plan: Plan, tools: Tools, journal: Journal, random: Random) -> Ag
 
 
 def run_program(lease: ringfence.TakenLease, agent: Agent[None, str], plan: Plan, journal: Journal) -> None:
-    job = AgentJob(lease, reads=READS, guarded=True, allow_unapplied=True)
+    job = AgentJob(lease, reads=READS, guarded=True)
     result = agent.run_sync("Do the tasks.", capabilities=[job.capability])
     try:
         calls: list[Any] = list(job.finish(result))
@@ -63,17 +63,6 @@ def run_program(lease: ringfence.TakenLease, agent: Agent[None, str], plan: Plan
     else:
         unapplied = [{"state": call.state, **json.loads(call.arguments)} for call in calls]
         journal.add("report", job=plan.job, unapplied=unapplied)
-
-
-def run_dismissing_program(lease: ringfence.TakenLease, agent: Agent[None, str], *_: object) -> None:
-    job = AgentJob(lease, reads=READS, guarded=True)
-    result = agent.run_sync("Do the tasks.", capabilities=[job.capability])
-    try:
-        job.finish(result, dismiss=is_refusal)
-    except Unfinished as error:
-        if not any(call.approval == "pending" for call in error.calls):
-            raise
-        lease.pause()
 
 
 @contextmanager
@@ -97,16 +86,14 @@ def connect_to_shop(settings: Settings, auth: httpx.Auth | None) -> httpx.Client
 
 def add_guarded_tasks(app: Celery, settings: Settings, journal: Journal) -> None:
     client, shop = ringfence.Client(), connect_to_shop(settings, ringfence.GuardAuth())
-    program = run_dismissing_program if settings.dismisses else run_program
 
     def attempt(lease: ringfence.TakenLease, number: int) -> None:
         plan = plan_of(settings.seed, number)
         with begin_attempt(settings, shop, plan, lease.attempt) as agent:
-            program(lease, agent, plan, journal)
+            run_program(lease, agent, plan, journal)
 
     assigned_task(app, client, name="pausing", ttl=TTL_S, **RETRIES)(attempt)
-    if not settings.dismisses:
-        assigned_task(app, client, name="waiting", ttl=TTL_S, wait_for_approval=True, **RETRIES)(attempt)
+    assigned_task(app, client, name="waiting", ttl=TTL_S, wait_for_approval=True, **RETRIES)(attempt)
 
 
 def add_unguarded_task(app: Celery, settings: Settings, journal: Journal) -> None:

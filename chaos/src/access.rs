@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ringfence_client::{Client, Error, SendError, Transport};
 use ringfence_protocol::{
     RunId,
-    body::{ClusterStatus, CreateRun, CreateToken},
+    api::{ClusterStatus, CreateRun, CreateToken},
 };
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -110,6 +110,7 @@ impl Access {
             serde_json::from_value(serde_json::json!({"name": name, "role": "target", "tenant": "default"}))?;
         let token = self
             .operator()?
+            .api()
             .create_token(&body, None)
             .await?
             .body
@@ -134,7 +135,7 @@ impl Access {
         let body: CreateToken = serde_json::from_value(body)?;
         let started = Instant::now();
         let made = loop {
-            match operator.create_token(&body, None).await {
+            match operator.api().create_token(&body, None).await {
                 Ok(made) => break made,
                 Err(error) if started.elapsed() > READY_TIMEOUT => {
                     return Err(error).context("timed out waiting for the cluster to start");
@@ -154,7 +155,7 @@ impl Access {
         let invalid = |error: anyhow::Error| Error::Invalid(error.to_string());
         let body: CreateRun = serde_json::from_value(serde_json::json!({"name": "chaos"}))
             .map_err(|error| invalid(error.into()))?;
-        let run = self.orchestrator().map_err(invalid)?.create_run(&body, None).await?.body;
+        let run = self.orchestrator().map_err(invalid)?.api().create_run(&body, None).await?.body;
         Ok((run.id, run.token.unwrap_or_default()))
     }
 

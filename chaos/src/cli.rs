@@ -42,7 +42,6 @@ enum Command {
         seed: u64,
     },
     /// Verify that each injected bug is detected by the expected checker.
-    #[command(alias = "planted")]
     InjectedBugs {
         /// Names of the bugs to inject. Default: all.
         bugs: Vec<String>,
@@ -54,7 +53,6 @@ enum Command {
         minutes: u64,
     },
     /// Inject selected faults in random order.
-    #[command(alias = "play")]
     Run {
         /// Faults to inject. Default: all.
         #[arg(value_enum)]
@@ -72,9 +70,9 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         dying: u32,
     },
-    /// Upgrade a cluster node by node under load, then inject faults.
+    /// Upgrade a cluster node by node under load, raise its feature level, and then inject faults.
     Upgrade {
-        /// The `ringfence` binary of the older release.
+        /// The `ringfence` binary of the previous release.
         #[arg(long)]
         from: PathBuf,
         /// Random seed.

@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn parses_digest_lines_and_ignores_others() {
-        let line = "2026-01-01T00:00:00Z DEBUG ringfence::raft::survey::digest: the state's digest index=712 digest=9f3a";
+        let line = "2026-01-01T00:00:00Z DEBUG ringfence::raft::peer_status::digest: the state's digest index=712 digest=9f3a";
         assert_eq!(parse(line), Some((712, "9f3a".to_owned())));
         assert_eq!(parse("2026-01-01T00:00:00Z  INFO ringfence: leading index=712"), None);
     }

@@ -6,7 +6,7 @@ use crate::{
     verdict::{self, RunResult},
 };
 use anyhow::{Context, Result, bail, ensure};
-use ringfence_protocol::planted::{Bug, JOB_BUG, POOL_BUG, VARIABLE};
+use ringfence_protocol::planted::{Bug, VARIABLE};
 use std::{fs, time::Instant};
 
 /// The message logged by a node that has an injected bug.
@@ -46,8 +46,8 @@ const BUG_CASES: [BugCase; 12] = [
     bug_case(Bug::FenceFromRows.name(), &[Fault::LostResponses], 8, "fences-grow"),
     bug_case(Bug::UnconfirmedReads.name(), &[Fault::CutLeader], 12, "fresh-reads"),
     bug_case(Bug::MarksOutsideTransaction.name(), &[Fault::LostResponses], 12, "target-order"),
-    bug_case(POOL_BUG, &[Fault::LostResponses], 8, "no-overlap"),
-    bug_case(JOB_BUG, &[Fault::LostResponses], 12, "whole-jobs"),
+    bug_case(Bug::PoolMemberTwice.name(), &[Fault::LostResponses], 8, "no-overlap"),
+    bug_case(Bug::TakeoverForgetsHistory.name(), &[Fault::LostResponses], 12, "whole-jobs"),
     bug_case(Bug::SecondExecutor.name(), &[Fault::LostResponses], 15, "one-execution"),
     bug_case(Bug::GuardChecksWrittenScopeOnly.name(), &[Fault::LostResponses], 20, "target-order"),
     bug_case(Bug::ForgottenRequestRecords.name(), &[Fault::HandOver], 15, "one-effect"),
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn every_bug_has_exactly_one_test_case() {
-        for name in ringfence_protocol::planted::names() {
+        for name in Bug::ALL.map(Bug::name) {
             assert_eq!(BUG_CASES.iter().filter(|hunt| hunt.bug == name).count(), 1, "{name}");
         }
     }

@@ -1,4 +1,4 @@
-//! The guarded service of the strict jobs, which runs in this process and appends a row for each write.
+//! The guarded service of the jobs, which runs in this process and appends a row for each write.
 use crate::history::{Event, Recorder};
 use anyhow::Result;
 use axum::{

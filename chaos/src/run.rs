@@ -12,7 +12,7 @@ use crate::{
     watch::{self, WatchProgress},
     workload::{self, Agent, RunContext},
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rand::{RngExt, seq::SliceRandom};
 use std::{
     fs,
@@ -37,6 +37,8 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum wait for the watch stream to catch up. If no lease changes, the stream reports progress only every
 /// 15 s.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
+/// The feature level of the previous release.
+const PREVIOUS_LEVEL: u64 = 16;
 
 /// Configuration of a test run.
 #[derive(Debug, Clone)]
@@ -50,7 +52,7 @@ pub(crate) struct RunConfig {
     /// Holders that crash instead of releasing, per 1,000 leases, in addition to the workloads' own crash
     /// rate.
     pub(crate) dying: u32,
-    /// An older binary that the cluster starts on. Each node is upgraded when it next restarts.
+    /// The previous release's binary, which the cluster starts on. Each node is upgraded when it next restarts.
     pub(crate) upgrade_from: Option<PathBuf>,
 }
 
@@ -154,8 +156,13 @@ async fn perform(
     for node in testbed.ids() {
         onlookers.spawn(watch::poll_leader(Arc::clone(&stage), node, Arc::clone(&latest)));
     }
-    let agents = workload::spawn_agents(&stage, &testbed.ids());
+    let ids = testbed.ids();
     let mut scenario = Scenario::new(testbed, Arc::clone(&stage), members);
+    if config.upgrade_from.is_some() {
+        // The previous release serves requests while its level still rises, but the client assumes its features.
+        wait_for_level(&scenario, PREVIOUS_LEVEL).await?;
+    }
+    let agents = workload::spawn_agents(&stage, &ids);
     let played = match config.upgrade_from {
         Some(_) => upgrade(config, &mut scenario).await,
         None => faults(config, &mut scenario).await,
@@ -169,17 +176,43 @@ async fn perform(
     Ok(())
 }
 
-/// Upgrades the nodes one by one, runs the faults, and checks that the feature level did not fall.
+/// Follows the upgrade guide: replaces the nodes while the level is held, and restarts them without the hold. Then runs
+/// the faults, and checks that the level did not fall.
 async fn upgrade(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
-    /// Long enough for the old release to write snapshots and reach its own feature level.
+    /// Long enough for the previous release to write snapshots.
     const WARM_UP: Duration = Duration::from_secs(8);
     tokio::time::sleep(WARM_UP).await;
-    let before = scenario.feature_level().await;
-    anyhow::ensure!(scenario.run_fault(Fault::RollingRestart).await?, "the rolling upgrade did not complete");
+
+    scenario.testbed.hold_level(Some(PREVIOUS_LEVEL));
+    ensure!(scenario.run_fault(Fault::RollingRestart).await?, "the rolling upgrade did not complete");
+    let held = wait_for_level(scenario, PREVIOUS_LEVEL).await?;
+    ensure!(held == PREVIOUS_LEVEL, "the feature level rose to {held} while it was held at {PREVIOUS_LEVEL}");
+
+    scenario.testbed.hold_level(None);
+    ensure!(
+        scenario.run_fault(Fault::RollingRestart).await?,
+        "the restart without the hold did not complete"
+    );
+    let raised = wait_for_level(scenario, PREVIOUS_LEVEL + 1).await?;
+
     faults(config, scenario).await?;
-    let after = scenario.feature_level().await;
-    anyhow::ensure!(before > 0 && after >= before, "the feature level went from {before} to {after}");
-    Ok(())
+    wait_for_level(scenario, raised).await.map(drop)
+}
+
+/// Waits until every member reports at least this feature level, and returns the lowest.
+async fn wait_for_level(scenario: &Scenario, level: u64) -> Result<u64> {
+    let started = Instant::now();
+    loop {
+        let lowest = scenario.feature_level().await;
+        if lowest >= level {
+            return Ok(lowest);
+        }
+        ensure!(
+            started.elapsed() < RECOVERY_TIMEOUT,
+            "a member is at feature level {lowest} instead of {level} after {RECOVERY_TIMEOUT:?}"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Injects faults one at a time until the time limit, an unexpected node exit or a failed recovery.

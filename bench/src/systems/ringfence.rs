@@ -14,8 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use ringfence_client::{Call, Client as Api, fresh_key};
 use ringfence_protocol::{
     LeaseId, ResourceId,
-    api::RenewLease,
-    body::{AcquireLease, CompleteOperation, CreateOperation, RenewLeases, Renewal, Verify},
+    api::{AcquireLease, CompleteOperation, CreateOperation, RenewLease, RenewLeases, Renewal, Verify},
 };
 use serde_json::{from_value, json};
 use std::{
@@ -112,7 +111,8 @@ impl Ringfence {
 
     /// Creates a run and returns a client with its credential.
     async fn agent(&self, node: usize) -> Result<Api> {
-        let run = self.orchestrator.create_run(&from_value(json!({"name": "bench"}))?, None).await?.body;
+        let run =
+            self.orchestrator.api().create_run(&from_value(json!({"name": "bench"}))?, None).await?.body;
         self.api(&run.token.context("the run creation response has no credential")?, node)
     }
 
@@ -123,7 +123,7 @@ impl Ringfence {
             Workload::Write => Job::Write(lease_request(&resources[0], TTL, None)?, None),
             Workload::HandOff => Job::Cycle(lease_request(&resources[0], TTL, Some(WAIT))?),
             Workload::Owner => {
-                api.acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?;
+                api.api().acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?;
                 Job::Owner(resources[0].parse()?)
             }
             Workload::Renew { .. } | Workload::RenewUnsigned { .. } => {
@@ -133,7 +133,7 @@ impl Ringfence {
             }
             Workload::Verify => {
                 let grant =
-                    api.acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?.body.grant;
+                    api.api().acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?.body.grant;
                 api = self.api(&self.target, node)?;
                 Job::Verify(from_value(json!({"grant": grant, "resource": resources[0], "action": "write"}))?)
             }
@@ -160,6 +160,7 @@ impl Ringfence {
 async fn create_token(operator: &Api, role: &str) -> Result<String> {
     let token = from_value(json!({"name": "bench", "role": role, "tenant": "default"}))?;
     operator
+        .api()
         .create_token(&token, None)
         .await?
         .body
@@ -193,7 +194,7 @@ async fn leader(urls: &[String]) -> Result<usize> {
 async fn acquire_all(api: &Api, resources: &[String]) -> Result<Vec<LeaseId>> {
     let mut leases = Vec::new();
     for resource in resources {
-        leases.push(api.acquire(&lease_request(resource, LONG_TTL, None)?, None).await?.body.id);
+        leases.push(api.api().acquire(&lease_request(resource, LONG_TTL, None)?, None).await?.body.id);
     }
     Ok(leases)
 }
@@ -332,7 +333,7 @@ impl MassExpiryClient for Holder {
     fn acquire_next(&mut self, ttl: Duration) -> Pending<'_, ()> {
         Box::pin(async move {
             let resource = self.resources.pop().context("no unused resource remains")?;
-            self.api.acquire(&lease_request(&resource, ttl, None)?, None).await?;
+            self.api.api().acquire(&lease_request(&resource, ttl, None)?, None).await?;
             Ok(())
         })
     }
@@ -369,12 +370,12 @@ impl Agent {
     async fn work(&mut self) -> Result<u32> {
         match &mut self.job {
             Job::Cycle(spec) => {
-                let lease = self.api.acquire(spec, None).await?.body;
-                self.api.release(lease.id).await?;
+                let lease = self.api.api().acquire(spec, None).await?.body;
+                self.api.api().release(lease.id).await?;
             }
             Job::Write(spec, held) => match held.take() {
-                Some(lease) => drop(self.api.release(lease).await?),
-                None => *held = Some(self.api.acquire(spec, None).await?.body.id),
+                Some(lease) => drop(self.api.api().release(lease).await?),
+                None => *held = Some(self.api.api().acquire(spec, None).await?.body.id),
             },
             Job::Owner(resource) => {
                 let found = self.api.resource(resource).await?.body;
@@ -384,11 +385,11 @@ impl Agent {
                 self.api.api().renew(leases[*next], body).await?;
                 *next = (*next + 1) % leases.len();
             }
-            Job::Verify(request) => drop(self.api.verify(request).await?),
+            Job::Verify(request) => drop(self.api.api().verify(request).await?),
             Job::Operation { lease, claim, result } => {
-                let operation = self.api.create_operation(claim, fresh_key()).await?.body.id;
-                self.api.start_operation(operation, Some(*lease), None).await?;
-                self.api.complete_operation(operation, result).await?;
+                let operation = self.api.api().create_operation(claim, fresh_key()).await?.body.id;
+                self.api.api().start_operation(operation, Some(*lease), None).await?;
+                self.api.api().complete_operation(operation, result).await?;
             }
             Job::RenewTogether(leases) => {
                 let results = self.api.renew_many(leases).await?.body.results;

@@ -3,7 +3,7 @@ use super::{Findings, HistoryIndex, facts::Operation};
 use crate::history::{Invocation, LeaseRequest, Outcome};
 use ringfence_protocol::{
     ErrorCode, LeaseId,
-    body::{Happening, WriteSetEntry},
+    api::{Happening, WriteSetEntry},
 };
 use std::collections::{BTreeMap, BTreeSet};
 

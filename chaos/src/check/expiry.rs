@@ -1,7 +1,7 @@
 //! Checker for early lease expiry.
 use super::{Findings, HistoryIndex, log::is_expiry};
 use crate::history::Outcome;
-use ringfence_protocol::{LeaseId, body::Happening};
+use ringfence_protocol::{LeaseId, api::Happening};
 use std::collections::BTreeMap;
 
 /// Assumed maximum drift between monotonic clocks, in parts per million.

@@ -4,7 +4,7 @@ use crate::history::{
 };
 use ringfence_protocol::{
     Fence, LeaseId, OperationId, RunId,
-    body::{Happening, WriteSetEntry},
+    api::{Happening, WriteSetEntry},
 };
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ pub struct HistoryIndex<'a> {
     pub kept: BTreeMap<OperationId, &'a Intent>,
     /// Acknowledged data found missing during the run.
     pub lost: Vec<(u64, &'a str)>,
-    /// The time, agent, job and action of each row in the target of the strict jobs.
+    /// The time, agent, job and action of each row in the target of the jobs.
     pub job_rows: Vec<(u64, u32, (u32, &'a str))>,
     /// Gaps in the watch stream.
     pub gaps: Vec<(u64, &'a str)>,

@@ -6,7 +6,7 @@ use crate::history::{
 };
 use ringfence_protocol::{
     Fence, LeaseId, OperationId, OperationState, RunId,
-    body::{WatchEvent, WriteSetEntry},
+    api::{WatchEvent, WriteSetEntry},
     problem::EndReason,
 };
 use serde_json::json;

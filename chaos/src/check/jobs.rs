@@ -1,4 +1,4 @@
-//! Checks strict jobs by the rows of their target alone.
+//! Checks jobs by the rows of their target alone.
 use super::{Findings, HistoryIndex};
 use std::collections::BTreeMap;
 

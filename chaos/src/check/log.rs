@@ -2,7 +2,7 @@
 use super::{Findings, HistoryIndex, scopes::find_conflict};
 use ringfence_protocol::{
     Fence, LeaseId,
-    body::{Happening, WriteSetEntry},
+    api::{Happening, WriteSetEntry},
     problem::EndReason,
 };
 

@@ -119,7 +119,7 @@ const CHECKERS: &[(&str, &str, Check)] = &[
         "every accepted write replaces the version that its writer read",
         target::no_lost_update,
     ),
-    ("whole-jobs", "a strict job neither skips nor repeats a write", jobs::whole),
+    ("whole-jobs", "a job neither skips nor repeats a write", jobs::whole),
     ("linear-register", "reads and writes at the target are linearizable", linear::register),
     ("linear-owner", "grants, lease ends and reads of an exclusive resource are linearizable", linear::owner),
     ("fresh-reads", "a read reflects everything acknowledged before it started", reads::fresh),

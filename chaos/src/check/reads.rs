@@ -9,7 +9,7 @@ use super::{
 use crate::history::{Invocation, Outcome};
 use ringfence_protocol::{
     LeaseId, ResourceId,
-    body::{Happening, WriteSetEntry},
+    api::{Happening, WriteSetEntry},
 };
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Scope overlap and mode compatibility, implemented independently of the server.
-use ringfence_protocol::{Mode, body::WriteSetEntry};
+use ringfence_protocol::{Mode, api::WriteSetEntry};
 
 /// Returns whether two scopes have a resource in common.
 pub(super) fn overlaps(one: &str, other: &str) -> bool {

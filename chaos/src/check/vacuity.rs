@@ -1,7 +1,7 @@
 //! Checks that a run had enough activity for the other verdicts to be meaningful.
 use super::{Findings, HistoryIndex};
 use crate::history::{FaultPhase, Outcome};
-use ringfence_protocol::body::Happening;
+use ringfence_protocol::api::Happening;
 
 /// Event counts of a test run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use crate::testbed::OPERATOR;
 use anyhow::{Context, Result, ensure};
 use ringfence_client::{Call, Client, fresh_key};
 use ringfence_protocol::{
-    body::{CreateOperation, Operation},
+    api::{CreateOperation, Operation},
     idempotency::IdempotencyKey,
 };
 use serde_json::json;
@@ -78,7 +78,8 @@ impl Scenario {
             let request: CreateOperation = serde_json::from_value(
                 json!({"resource": bill, "action": "pay", "command": {"bill": bill}, "business_key": bill}),
             )?;
-            let retried = run.create_operation(&request, IdempotencyKey::from_text(&old.key)?).await?.body;
+            let retried =
+                run.api().create_operation(&request, IdempotencyKey::from_text(&old.key)?).await?.body;
             ensure!(retried.id == old.id, "the key of {} created {}", old.id, retried.id);
         }
         Ok(())

@@ -33,7 +33,7 @@ impl Probe {
         let resource = format!("progress/{run}/revoked");
         let request =
             from_value(json!({"write_set": [{"scope": resource, "mode": "exclusive"}], "ttl_ms": 120_000}))?;
-        let lease = access.agent(&token)?.acquire(&request, None).await?.body;
+        let lease = access.agent(&token)?.api().acquire(&request, None).await?.body;
         let grant = guard.authenticate_cached(&lease.grant.context("the lease has no grant")?)?;
 
         let probe = Self { guard, database, resource, lease: lease.id, grant };

@@ -2,7 +2,7 @@
 use super::{FaultError, FaultResult, Scenario};
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
-use ringfence_protocol::body::AddMember;
+use ringfence_protocol::api::AddMember;
 use std::{
     fs,
     time::{Duration, Instant},

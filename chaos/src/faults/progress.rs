@@ -4,7 +4,7 @@ use crate::testbed::{LinkQuality, NetworkConditions};
 use anyhow::{Context, Result, anyhow};
 use rand::{RngExt, rngs::SmallRng, seq::SliceRandom};
 use ringfence_client::{Client, HeldLease, Hold, KeepAlive};
-use ringfence_protocol::body::RenewLease;
+use ringfence_protocol::api::RenewLease;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -36,7 +36,7 @@ impl Probe {
         let hold = async |name: &str| {
             let entry = serde_json::json!({"scope": format!("progress/{run}/{name}"), "mode": "exclusive"});
             let request = serde_json::from_value(serde_json::json!({"write_set": [entry]}))?;
-            anyhow::Ok(client.hold(Hold::new(request, KeepAlive::default())?).await?)
+            anyhow::Ok(client.hold(Hold::of(request, KeepAlive::default())?).await?)
         };
         let (probed, kept) = (hold("probed").await?, hold("kept").await?);
         scenario.stage.is_suspended.send_replace(scenario.number.is_multiple_of(2));
@@ -46,11 +46,12 @@ impl Probe {
 
     /// Fails if the cluster does not serve. The fault must begin with this call and outlast it.
     async fn check(&self) -> Result<()> {
-        let (lease, renewal) = (self.probed.view().id(), RenewLease::default());
+        let (lease, renewal) = (self.probed.view().id(), RenewLease::new(None));
+        let api = self.client.api();
         sleep(RECOVERY).await;
         for _ in 0..PROBES {
-            let write = timeout(DEADLINE, self.client.renew(lease, &renewal));
-            let (written, read) = tokio::join!(write, timeout(DEADLINE, self.client.lease(lease)));
+            let write = timeout(DEADLINE, api.renew(lease, &renewal));
+            let (written, read) = tokio::join!(write, timeout(DEADLINE, api.lease(lease)));
             written.context("a write timed out")?.context("a write failed")?;
             read.context("a read timed out")?.context("a read failed")?;
             sleep(Duration::from_secs(1)).await;

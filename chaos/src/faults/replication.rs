@@ -2,7 +2,7 @@
 use super::{FaultError, FaultResult, Scenario, members};
 use crate::testbed::{LinkQuality, NetworkConditions};
 use anyhow::Context;
-use ringfence_protocol::body::CreateOperation;
+use ringfence_protocol::api::CreateOperation;
 use std::{
     fs,
     time::{Duration, Instant},
@@ -47,7 +47,7 @@ pub(super) async fn large_entries(scenario: &mut Scenario) -> FaultResult {
     let client = scenario.stage.access.orchestrator()?;
     let mut replicated = 0;
     for _ in 0..LARGE_ENTRIES {
-        let response = client.create_operation(&request, ringfence_client::fresh_key()).await;
+        let response = client.api().create_operation(&request, ringfence_client::fresh_key()).await;
         replicated += usize::from(
             response.err().and_then(|error| error.code()) == Some(ringfence_protocol::ErrorCode::NotFound),
         );

@@ -2,7 +2,7 @@
 use super::{Intent, IntentRequest};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, OperationId, OperationState, ResourceId, RunId,
-    body::{WatchEvent, WriteSetEntry},
+    api::{WatchEvent, WriteSetEntry},
     problem::EndReason,
 };
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,7 @@ pub enum Event {
     },
     /// A ringfence operation in the final state.
     Kept(Intent),
-    /// A row in the target of the strict jobs, recorded in the order of insertion.
+    /// A row in the target of the jobs, recorded in the order of insertion.
     JobRow {
         /// The agent that assigned the job.
         agent: u32,

@@ -1,6 +1,6 @@
 //! History records for ringfence operations. The harness calls them *intents*, because in a history
 //! "operation" means any client call.
-use ringfence_protocol::{LeaseId, OperationId, OperationState, RunId, body};
+use ringfence_protocol::{LeaseId, OperationId, OperationState, RunId, api};
 use serde::{Deserialize, Serialize};
 
 /// Parameters of a request to create a ringfence operation.
@@ -31,8 +31,8 @@ pub struct Intent {
     pub reference: Option<String>,
 }
 
-impl From<body::Operation> for Intent {
-    fn from(operation: body::Operation) -> Self {
+impl From<api::Operation> for Intent {
+    fn from(operation: api::Operation) -> Self {
         let reference = operation.result.and_then(|result| result.reference);
         Self {
             id: operation.id,

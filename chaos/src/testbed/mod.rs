@@ -74,6 +74,8 @@ pub(crate) struct Testbed {
     nodes: BTreeMap<u64, Node>,
     net: Net,
     program: PathBuf,
+    /// The feature level above which the nodes that start from now on do not let the cluster rise.
+    held_level: Option<u64>,
     directory: PathBuf,
     recorder: Arc<Recorder>,
     pids: Pids,
@@ -93,6 +95,7 @@ impl Testbed {
             nodes: BTreeMap::new(),
             net,
             program: program.to_owned(),
+            held_level: None,
             directory: directory.to_owned(),
             recorder,
             pids: Pids::default(),
@@ -152,6 +155,7 @@ impl Testbed {
     fn spawn(&mut self, id: u64, bootstrap: bool) -> Result<()> {
         let mut command = self.net.enter(id, &self.program);
         command.arg("serve");
+        command.envs(self.held_level.map(|level| ("RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", level.to_string())));
         if bootstrap {
             command.arg("--bootstrap");
         }
@@ -164,6 +168,11 @@ impl Testbed {
     /// Selects the binary for the nodes that start from now on.
     pub(crate) fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.program);
+    }
+
+    /// Sets or removes `cluster.max_feature_level` for the nodes that start from now on.
+    pub(crate) const fn hold_level(&mut self, level: Option<u64>) {
+        self.held_level = level;
     }
 
     /// Starts a stopped node.

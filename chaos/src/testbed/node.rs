@@ -19,7 +19,7 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 /// Common node settings. State comparisons and snapshots are frequent, so that short runs exercise both.
 const SETTINGS: &str = "insecure_plaintext = true\nraft.compare_every_ms = 1000\nraft.snapshot_every = 400\n";
 /// Log filter. Enables the state digest messages, which are copied into the history.
-const LOG: &str = "info,openraft=warn,ringfence_client=warn,ringfence::raft::survey=debug,ringfence::raft::peer_status=debug";
+const LOG: &str = "info,openraft=warn,ringfence_client=warn,ringfence::raft::peer_status=debug";
 
 /// Returns whether libfaketime is installed.
 pub(crate) fn can_fake_time() -> bool {

@@ -8,8 +8,7 @@ use rand::{RngExt, rngs::SmallRng};
 use ringfence_client::{ApiResponse, Client, Error, fresh_key};
 use ringfence_protocol::{
     ErrorCode, Fence, Mode, ResourceId, RunId, Scope,
-    api::AcquireLease,
-    body::{Actions, Lease, LeaseState, RenewLease, WriteSetEntry},
+    api::{AcquireLease, Actions, Lease, LeaseState, RenewLease, WriteSetEntry},
     idempotency::IdempotencyKey,
     problem::Applied,
 };
@@ -131,7 +130,7 @@ impl Agent {
         body.ttl_ms = Some(spec.ttl_ms);
         body.wait_ms = (spec.wait_ms > 0).then_some(spec.wait_ms);
         let key = IdempotencyKey::from_text(&spec.key).ok();
-        let response = client.acquire_v2(&body, key).await;
+        let response = client.api().acquire(&body, key).await;
         let held = response.as_ref().ok().and_then(|response| held(&response.body));
         self.complete(op, &response, lease_outcome);
         held
@@ -147,7 +146,7 @@ impl Agent {
     pub(crate) async fn renew(&mut self, held: &mut HeldLease) -> bool {
         let Some((_, client)) = self.client().await else { return false };
         let op = self.record_invocation(Invocation::Renew { lease: held.lease.id });
-        let response = client.renew(held.lease.id, &RenewLease::default()).await;
+        let response = client.api().renew(held.lease.id, &RenewLease::new(None)).await;
         if let Some(grant) = response.as_ref().ok().and_then(|response| response.body.grant.clone()) {
             held.grant = grant;
         }
@@ -164,7 +163,7 @@ impl Agent {
     pub(crate) async fn release(&mut self, held: &HeldLease) {
         let Some((_, client)) = self.client().await else { return };
         let op = self.record_invocation(Invocation::Release { lease: held.lease.id });
-        let response = client.release(held.lease.id).await;
+        let response = client.api().release(held.lease.id).await;
         self.complete(op, &response, lease_outcome);
     }
 

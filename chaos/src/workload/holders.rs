@@ -2,7 +2,7 @@
 use super::agent::{Agent, HeldLease, entry};
 use crate::wire::ClientFaults;
 use rand::RngExt;
-use ringfence_protocol::{Mode, ResourceId, body::WriteSetEntry};
+use ringfence_protocol::{Mode, ResourceId, api::WriteSetEntry};
 
 /// Lease TTL, short enough for leases to expire during a fault.
 const TTL_MS: u64 = 1500;
@@ -120,8 +120,7 @@ pub(super) async fn queue(mut agent: Agent) {
 
 const MEMBERS: [&str; 2] = ["pool/a", "pool/b"];
 
-/// Queues for any member of a pool, and sometimes for a certain one. Until an upgrade is complete, the cluster
-/// refuses the pool, and only the second kind of request is granted.
+/// Queues for any member of a pool, and sometimes for a certain one.
 pub(super) async fn pools(mut agent: Agent) {
     while !agent.should_stop() {
         let (fixed, pool) = if agent.random.random_bool(0.2) {

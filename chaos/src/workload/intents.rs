@@ -5,7 +5,7 @@ use rand::RngExt;
 use ringfence_client::fresh_key;
 use ringfence_protocol::{
     Mode, OperationId, OperationState,
-    body::{CompleteOperation, CreateOperation, Ending, Operation, OperationResult, ResolveOperation},
+    api::{CompleteOperation, CreateOperation, Ending, Operation, OperationResult, ResolveOperation},
     idempotency::IdempotencyKey,
 };
 use serde_json::json;
@@ -86,7 +86,7 @@ impl Agent {
             "business_key": claim.matter});
         let spec: CreateOperation = serde_json::from_value(spec).expect("workload requests are valid");
         let op = self.record_invocation(Invocation::Claim(claim.clone()));
-        let response = client.create_operation(&spec, key).await;
+        let response = client.api().create_operation(&spec, key).await;
         let intent = response.as_ref().ok().map(|response| response.body.clone().into());
         self.complete(op, &response, intent_outcome);
         intent
@@ -97,7 +97,7 @@ impl Agent {
         let Some((_, client)) = self.client().await else { return false };
         let lease = held.lease.id;
         let op = self.record_invocation(Invocation::Start { intent, lease });
-        let response = client.start_operation(intent, Some(lease), None).await;
+        let response = client.api().start_operation(intent, Some(lease), None).await;
         let started = response.is_ok();
         self.complete(op, &response, intent_outcome);
         started
@@ -107,7 +107,7 @@ impl Agent {
         let Some((_, client)) = self.client().await else { return };
         let op = self.record_invocation(Invocation::Finish { intent, state: ending.state() });
         let ending = CompleteOperation { state: ending, result: Some(result_of(op)) };
-        let response = client.complete_operation(intent, &ending).await;
+        let response = client.api().complete_operation(intent, &ending).await;
         self.complete(op, &response, intent_outcome);
     }
 
@@ -120,7 +120,7 @@ impl Agent {
             result: Some(result_of(op)),
             evidence: (&json!("the bank's statement")).into(),
         };
-        let response = client.resolve_operation(intent, &resolution).await;
+        let response = client.api().resolve_operation(intent, &resolution).await;
         self.complete(op, &response, intent_outcome);
     }
 }

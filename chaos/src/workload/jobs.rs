@@ -1,4 +1,4 @@
-//! Strict jobs whose workers crash, pause and undo a step, and whose requests are lost or arrive late.
+//! Jobs whose workers crash, pause and undo a step, and whose requests are lost or arrive late.
 //!
 //! An agent starts its next job only once the cluster reports the last as finished, so the target's rows alone show
 //! which jobs must be complete. Nobody resolves a step, and each attempt has a new token for the target.

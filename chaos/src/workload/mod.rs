@@ -11,7 +11,7 @@
 //! | `repeats` | Retries requests with the same idempotency key after any outcome. |
 //! | `register` | Runs read-modify-write cycles under optimistic grants. |
 //! | `intents` | Races to create and execute operations, leaving some outcomes unknown. |
-//! | `jobs` | Runs strict jobs, with crashes, pauses, undone steps and lost messages. |
+//! | `jobs` | Runs jobs, with crashes, pauses, undone steps and lost messages. |
 //! | `reads` | Reads holders and blockers from individual nodes. |
 mod agent;
 mod holders;
@@ -33,7 +33,7 @@ use rand::{SeedableRng, rngs::SmallRng};
 use ringfence_client::{LeaseFilter, OperationFilter, PageOf, RunFilter};
 use ringfence_protocol::{
     ErrorCode,
-    body::{LeaseState, MAX_PAGE},
+    api::{LeaseState, MAX_PAGE},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinSet};
@@ -65,7 +65,7 @@ impl RunContext {
 
     /// Checks the orchestrator's token. If the cluster has lost it, records the loss and issues a new one.
     pub(crate) async fn ensure_credential(&self) -> Result<()> {
-        let known = self.access.orchestrator()?.runs(&RunFilter::default()).await;
+        let known = self.access.orchestrator()?.api().runs(&RunFilter::default()).await;
         if known.is_err_and(|error| error.code() == Some(ErrorCode::Unauthenticated)) {
             self.recorder.record(Event::Lost { what: "the orchestrator's token".to_owned() });
             self.access.issue_credential().await?;
@@ -79,7 +79,7 @@ impl RunContext {
         for state in [LeaseState::Held, LeaseState::Ended] {
             let mut filter = LeaseFilter { state: Some(state), ..LeaseFilter::default() };
             loop {
-                let page = client.leases(&filter).await.context("failed to list leases")?.body;
+                let page = client.api().leases(&filter).await.context("failed to list leases")?.body;
                 for lease in page.items {
                     self.recorder.record(Event::Shown { lease: lease.id, fence: lease.fence });
                 }
@@ -98,12 +98,12 @@ impl RunContext {
         Ok(())
     }
 
-    pub(crate) async fn operations(&self) -> Result<Vec<ringfence_protocol::body::Operation>> {
+    pub(crate) async fn operations(&self) -> Result<Vec<ringfence_protocol::api::Operation>> {
         let mut all = Vec::new();
         let client = self.access.orchestrator()?;
         let mut filter = OperationFilter::default();
         loop {
-            let page = client.operations(&filter).await.context("failed to list operations")?.body;
+            let page = client.api().operations(&filter).await.context("failed to list operations")?.body;
             all.extend(page.items);
             let Some(cursor) = page.next_cursor else { return Ok(all) };
             filter.page = PageOf { limit: Some(MAX_PAGE), cursor: Some(cursor) };

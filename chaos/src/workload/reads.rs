@@ -6,7 +6,7 @@ use rand::{RngExt, rngs::SmallRng};
 use ringfence_client::SendError;
 use ringfence_protocol::{
     Problem, REVISION_HEADER, ResourceId,
-    body::{Planned, Resource},
+    api::{Planned, Resource},
     problem::Applied,
 };
 use std::{sync::Arc, time::Duration};
