@@ -145,17 +145,12 @@ def test_origin_that_imitates_a_gateway_gets_no_credential(tenant, run, send, ga
     assert authorized(other) == []
 
 
-@pytest.mark.parametrize("verdict", [Reply(404), Reply(200, {"verified": False, "has_older_gateway": True})])
-def test_only_the_first_origin_is_trusted_if_no_proof_is_possible(
-    connect, relay, upstream, other, verdict, caplog
-):
-    relay.before = lambda request: verdict if request.path == "/v1/gateways/verify" else None
-    upstream.default = other.default = PENDING
-    with connect(url=relay.url).run() as run:
-        HTTP.get(upstream.url, auth=ringfence.GatewayAuth(run))
-        with pytest.raises(ringfence.ConfigurationError):
-            HTTP.get(other.url, auth=ringfence.GatewayAuth(run))
-    assert authorized(upstream) and not authorized(other) and "without proof" in caplog.text
+def test_origin_without_a_proof_gets_no_credential_before_any_gateway_has_started(tenant, run, send, other):
+    tenant.cluster.role("gateway", tenant=tenant.name)
+    other.default = Reply(401, headers={"Ringfence-Error": "unauthenticated"})
+    with pytest.raises(ringfence.ConfigurationError, match="not a gateway"):
+        send("POST", other.url, json={}, auth=ringfence.GatewayAuth(run))
+    assert other.requests and authorized(other) == other.writes == []
 
 
 def test_each_replica_is_recognized(run, make_gateway, upstream):

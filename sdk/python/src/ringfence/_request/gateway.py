@@ -14,14 +14,11 @@ from typing import Any
 import httpx
 
 from .._common.dual import block
-from .._common.log import warn_once
-from .._common.types import Json, present
 from .._lease.run import RunState
 from .._transport.config import variable
 from .._transport.session import Call
-from ..errors import ConfigurationError, Error
+from ..errors import ConfigurationError
 
-METRIC = b"\nringfence_gateway_config_valid "
 CHALLENGE = "Ringfence-Challenge"
 WITHHELD = ("Authorization", "Content-Length", "Content-Type", "Transfer-Encoding")
 ADVICE = "pass the gateway's `url` to GatewayAuth or set RINGFENCE_GATEWAY_URL, and use it for no other host"
@@ -65,33 +62,16 @@ class Gateway:
         self.require(request.url)
 
     async def examine(self, probe: Any, response: Any, blocking: bool = True) -> None:
-        proof = response.headers.get("Ringfence-Proof")
-        if proof is None:
-            is_plausible = "Ringfence-Error" in response.headers or METRIC in response.content
-        else:
-            is_plausible = bool(re.fullmatch("[0-9a-f]{32}", proof))
+        proof = response.headers.get("Ringfence-Proof", "")
         # A response after a redirect says nothing about the origin of the probe.
-        if not is_plausible or response.request is not probe:
+        if not re.fullmatch("[0-9a-f]{32}", proof) or response.request is not probe:
             return
 
-        origin, verdict = origin_of(probe.url), await self._verify(probe.headers[CHALLENGE], proof, blocking)
-        if verdict["verified"]:
-            self._run.gateways.add(origin)
-        elif verdict["has_older_gateway"] and not self._run.gateways:
-            self._run.gateways.add(origin)
-            warn_once(
-                f"{origin} gets the run's credential without proof that it is a gateway, because the cluster "
-                f"or a gateway is too old for that; upgrade them, or {ADVICE}"
-            )
-
-    async def _verify(self, challenge: str, proof: str | None, blocking: bool) -> Json:
-        call = Call("POST", "/v1/gateways/verify", present(challenge=challenge, proof=proof), read_only=True)
-        try:
-            return dict((await replace(self._run.session, blocking=blocking).send(call, self._wait_s)).body)
-        except Error as error:
-            if error.status != 404:
-                raise
-            return {"verified": False, "has_older_gateway": True}
+        body = {"challenge": probe.headers[CHALLENGE], "proof": proof}
+        call = Call("POST", "/v1/gateways/verify", body, read_only=True)
+        verdict = await replace(self._run.session, blocking=blocking).send(call, self._wait_s)
+        if verdict.body["verified"]:
+            self._run.gateways.add(origin_of(probe.url))
 
     def require(self, url: object) -> None:
         if not self.is_known(url):
