@@ -19,7 +19,6 @@ LAYERS = [
     "_request",
     "_job",
     "_once",
-    "_superseded.planned_jobs",
     ".",
     "guard._common",
     "guard._database",

@@ -84,7 +84,7 @@ def test_credit_that_fails_in_an_outage_is_sent_again(run, cluster):
     assert run.credits_s == [1800, 1810, 190]
 
 
-def test_older_cluster_is_asked_once(run, cluster):
+def test_refused_credit_is_not_sent_again(run, cluster):
     cluster.on(EXTEND, problem(409, "invalid_transition"))
     run.wait(10)
     run.wait(3000)

@@ -5,7 +5,6 @@ import pytest
 import requests
 
 from ringfence._keys.route import Route, RoutingNames, parts_of
-from ringfence._superseded.job_numbers import job_key
 from ringfence.fingerprint import InexactNumberError, fingerprint
 from ringfence.guard import Rejection, Request
 from ringfence.names import resource_id, scope
@@ -43,8 +42,3 @@ def test_lookup_routes():
             names = RoutingNames(case["routing"])
             parts = parts_of(request("POST", case["url"], headers=case["headers"]), names)
             assert names.route_of(case["job"], parts) == Route.parse(case["route"])
-
-
-def test_job_keys():
-    for case in vectors("assignment-keys"):
-        assert job_key(case["job"], case["step"]) == case["key"]

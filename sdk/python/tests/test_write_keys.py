@@ -7,7 +7,6 @@ import pytest
 from ringfence import InvalidRequest
 from ringfence._keys.route import Part
 from ringfence._keys.write_keys import Identity, Outcome, WriteKeys
-from ringfence._superseded.job_numbers import job_key
 
 POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=(), location=(), shard=())
 PUT = replace(POST, method="PUT")
@@ -18,19 +17,12 @@ def keys():
     return WriteKeys()
 
 
-@pytest.fixture
-def job(keys):
-    keys.job = "job"
-    return keys
-
-
 def begin(keys, identity=POST, lease="lease_1"):
     return keys.begin(identity, lease)[0]
 
 
 def send(keys, outcome, identity=POST, lease="lease_1"):
     write = begin(keys, identity, lease)
-    keys.renumber(write, outcome)
     keys.settle(write, outcome)
     return write
 
@@ -38,10 +30,6 @@ def send(keys, outcome, identity=POST, lease="lease_1"):
 def on_shard(name, identity=POST):
     shard = (Part("x-shard", name),)
     return replace(identity, location=shard, shard=shard)
-
-
-def numbered(number, method="POST"):
-    return job_key("job", f"{method} /orders {number}")
 
 
 def assert_ambiguous(keys, lost, identity=POST, lease="lease_1"):
@@ -125,79 +113,24 @@ def test_a_request_that_still_has_its_key_continues_its_write(keys):
     assert begin(keys).key != lost.key
 
 
-def test_a_job_numbers_its_writes_and_reuses_the_number_of_a_rejected_one(job):
-    sent = [send(job, each).key for each in (Outcome.RECORDED, Outcome.REJECTED, Outcome.RECORDED)]
-    assert sent == [numbered(1), numbered(2), numbered(2)]
-    assert begin(job, PUT).key == numbered(1, "PUT")
-
-
-@pytest.mark.parametrize("outcome", Outcome)
-def test_only_a_spent_key_moves_a_write_from_its_own_number(job, outcome):
-    write = begin(job)
-    is_spent = outcome is Outcome.SPENT
-    assert (job.renumber(write, outcome), write.key) == (is_spent, numbered(2 if is_spent else 1))
-
-
-def test_a_later_write_tries_an_unmatched_number_first(job):
-    send(job, Outcome.CONFLICT)
-    write = begin(job)
-    assert write.key == numbered(1)
-    assert job.renumber(write, Outcome.CONFLICT)
-    assert write.key == numbered(2)
-
-
-def test_only_one_of_two_equal_writes_claims_an_unmatched_number(job):
-    send(job, Outcome.CONFLICT)
-    first, second = begin(job), begin(job)
-    assert not job.renumber(first, Outcome.RECORDED)
-    assert job.renumber(second, Outcome.RECORDED)
-    assert (first.key, second.key) == (numbered(1), numbered(2))
-
-
-def test_a_rebuilt_update_keeps_its_key_and_leaves_it_to_no_later_write(job):
-    send(job, Outcome.UNKNOWN, PUT)
-    assert send(job, Outcome.CONFLICT, replace(PUT, content="rebuilt")).key == numbered(1, "PUT")
-    assert begin(job, PUT).key == numbered(2, "PUT")
-
-
-def test_a_jobs_post_with_another_body_is_a_new_write(job):
-    send(job, Outcome.UNKNOWN)
-    assert begin(job, replace(POST, content="other")).key == numbered(2)
-
-
 def test_a_post_does_not_overwrite_a_lost_update(keys):
     lost = send(keys, Outcome.UNKNOWN, PUT)
     send(keys, Outcome.RECORDED)
     assert begin(keys, PUT).key == lost.key
 
 
-def test_a_retry_among_several_lost_updates_takes_its_own_key(job):
+def test_a_retry_among_several_lost_updates_takes_its_own_key(keys):
     other = replace(PUT, content="other")
-    for write in (begin(job, PUT), begin(job, other)):
-        job.settle(write, Outcome.UNKNOWN)
-    assert begin(job, other).key == numbered(2, "PUT")
+    first, second = begin(keys, PUT), begin(keys, other)
+    for write in (first, second):
+        keys.settle(write, Outcome.UNKNOWN)
+    assert begin(keys, other).key == second.key != first.key
 
 
-def test_an_equal_retry_that_conflicts_leaves_its_number_unmatched(job):
-    send(job, Outcome.UNKNOWN)
-    send(job, Outcome.CONFLICT)
-    assert begin(job).key == numbered(1)
-
-
-def test_a_write_keeps_the_number_that_it_has_claimed(job):
-    send(job, Outcome.CONFLICT)
-    write = begin(job)
-    for _ in range(2):
-        assert not job.renumber(write, Outcome.RECORDED)
-
-
-def test_a_resumed_request_that_is_lost_again_can_be_retried(job):
-    send(job, Outcome.CONFLICT)
-    in_flight, lost = begin(job, replace(POST, content="other")), send(job, Outcome.UNKNOWN)
-    assert in_flight.key == lost.key
-
-    job.settle(job.resume(lost.key), Outcome.UNKNOWN)
-    assert begin(job).id is lost.id
+def test_a_resumed_request_that_is_lost_again_can_be_retried(keys):
+    lost = send(keys, Outcome.UNKNOWN)
+    keys.settle(keys.resume(lost.key), Outcome.UNKNOWN)
+    assert begin(keys).id is lost.id
 
 
 def test_writes_that_move_between_shards_leave_each_other_in_doubt(keys):

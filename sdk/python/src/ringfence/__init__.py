@@ -8,14 +8,12 @@
 
 from ._adapters import GatewayAuth, GuardAuth
 from ._client import AsyncClient, Client
-from ._common.released_names import keep_module as _keep_module
 from ._common.types import Approval, OneOf, Operation, Plan, Scope
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
 from ._job.history import History, HistoryWrite
 from ._lease.view import LeaseView
 from ._request.attempt import Attempt, current_attempt
 from ._request.responses import resources_to_read
-from ._superseded.planned_jobs import Job, PlannedJob
 from ._superseded.store import IntentStore
 from ._transport.stream import AsyncStream, Batch, Stream
 from .errors import (
@@ -36,7 +34,6 @@ from .errors import (
     ForeignAssignment,
     Gone,
     InvalidRequest,
-    JobsFailed,
     LeaseLost,
     NoEffect,
     NotFound,
@@ -81,8 +78,6 @@ __all__ = [
     "HistoryWrite",
     "IntentStore",
     "InvalidRequest",
-    "Job",
-    "JobsFailed",
     "Lease",
     "LeaseLost",
     "LeaseView",
@@ -92,7 +87,6 @@ __all__ = [
     "Operation",
     "OutcomeUnknown",
     "Plan",
-    "PlannedJob",
     "Run",
     "Scope",
     "Stale",
@@ -106,10 +100,3 @@ __all__ = [
     "current_attempt",
     "resources_to_read",
 ]
-
-_keep_module("ringfence._attempt", Attempt)
-_keep_module("ringfence._planned_jobs", Job, PlannedJob)
-_keep_module("ringfence._store", IntentStore)
-_keep_module("ringfence._stream", Batch)
-_keep_module("ringfence._strict.history", History, HistoryWrite)
-_keep_module("ringfence._types", Approval, Operation, Plan, Scope)

@@ -84,8 +84,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     with another `X-Shard` or `X-Partition` keeps the key too, so each database executes it once.
 
     In a job, each write is recorded in the history, and one in a step has that step's key. A write
-    outside a step and before `resume()` raises `StepError`. In a superseded, non-strict assignment, a key
-    derives from the assignment's name, the method, the path and a count.
+    outside a step and before `resume()` raises `StepError`.
 
     A redirect to another host, or from HTTPS to HTTP, gets neither the grant nor the approval statement.
     With httpx and httpx2, this needs a transport that supports the `trace` extension, as their own HTTP
@@ -132,7 +131,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
                 return attempt
             return source or LeaseView(lease)
 
-        if not (source or attempt) and (taken := current_takeover()) and taken.run.job:
+        if not (source or attempt) and (taken := current_takeover()):
             return LeaseView(taken)
         if not (source or attempt) and RUNNING_STEPS:
             refuse_unnamed(None, unnamed("a write with `GuardAuth()` outside any step was not sent"))
@@ -210,7 +209,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         with exchange:
             block(exchange.start(request))
             response = yield request
-            while exchange.renumber(request, response) or block(exchange.receive(request, response)):
+            while block(exchange.receive(request, response)):
                 response = yield request
             exchange.settle(response)
 
@@ -303,9 +302,8 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
     is not sent.
 
     If neither `url` nor `RINGFENCE_GATEWAY_URL` is set, an origin gets the credential only after it has
-    proved to be a gateway of the run's tenant. While the cluster or a gateway is too old for that, the run's
-    first origin that responds like a gateway gets it, with a warning. A server that can reach the gateway can
-    relay the proof, so set the URL if a model or a user chooses the addresses.
+    proved to be a gateway of the run's tenant. A server that can reach the gateway can relay the proof, so
+    set the URL if a model or a user chooses the addresses.
 
     In a job, reads are free, even by POST. A write raises `StepError` unless it is the one write of a
     step or follows `resume()`, and `Forbidden` if it is outside the write set.
@@ -365,13 +363,13 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
             response.read()
             block(self._gateway.examine(probe, response))
         exchange = self._authorize(request)
-        resends = Resends(self._run, self._wait_s, exchange)
+        resends = Resends(self._run, self._wait_s)
         with exchange:
             block(exchange.start(request))
             while True:
                 if resends.needs_body(response := (yield request)):
                     response.read()
-                if not (resends.prepare(request, response) or block(exchange.receive(request, response))):
+                if not (resends.prepare(response) or block(exchange.receive(request, response))):
                     break
             exchange.settle(response)
 
@@ -384,17 +382,14 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         if self._needs_body(request):
             await keep_async_body(request)
         exchange = self._authorize(request)
-        resends = Resends(self._run, self._wait_s, exchange)
+        resends = Resends(self._run, self._wait_s)
         with exchange:
             exchange.use_async()
             await exchange.start(request)
             while True:
                 if resends.needs_body(response := (yield request)):
                     await response.aread()
-                if not (
-                    await resends.async_prepare(request, response)
-                    or await exchange.receive(request, response)
-                ):
+                if not (await resends.async_prepare(response) or await exchange.receive(request, response)):
                     break
             exchange.settle(response)
 
@@ -415,8 +410,8 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
 
     def _resend(self, response: Any, **options: Any) -> Any:
         request, exchange = response.request, exchange_of(response.request)
-        resends = Resends(self._run, self._wait_s, exchange)
-        while resends.prepare(request, response) or (exchange and block(exchange.receive(request, response))):
+        resends = Resends(self._run, self._wait_s)
+        while resends.prepare(response) or (exchange and block(exchange.receive(request, response))):
             response.close()
             response = response.connection.send(response.request, **options)
         return response

@@ -2,7 +2,7 @@
 
 import functools
 import math
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Generic, Literal, TypeVar
 
@@ -10,8 +10,8 @@ from typing_extensions import Self
 
 from ._common.dual import Blocking, dual, dual_iterator
 from ._common.time import Duration, millis, seconds, wait_seconds
-from ._common.types import Json, PooledWriteSet, grant_field, present, strings, write_set_fields
-from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Lease, Run, TakenLease
+from ._common.types import Json, PooledWriteSet, present, strings, write_set_fields
+from ._handles import AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Run, TakenLease
 from ._job import assignment as _assignment
 from ._job import readiness, reservation
 from ._job.assignment_ids import path_of
@@ -21,7 +21,6 @@ from ._lease.process_exit import handle_sigterm
 from ._lease.run import RunState
 from ._once.decorator import RunsOnce
 from ._once.execution import Owner
-from ._superseded.planned_jobs import PlannedJob, Scheduler
 from ._transport.api import Api, AsyncApi, BlockingApi
 from ._transport.config import File, locate, token_directory, variable
 from ._transport.credential import Credential
@@ -30,13 +29,6 @@ from ._transport.tls import TlsFiles, tls_context
 
 R = TypeVar("R", bound=BaseRun[Any])
 T = TypeVar("T", bound=BaseTakenLease)
-
-
-def _job_request(
-    name: str, write_set: PooledWriteSet, workers: Sequence[str], allow: Sequence[str] | None
-) -> Json:
-    options = present(workers=strings(workers) or None, allow=strings(allow))
-    return present(job=name) | write_set_fields(write_set) | options
 
 
 class BaseClient(Api, RunsOnce, Generic[R, T]):
@@ -124,70 +116,6 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         return self._run_class(RunState(self._root, request | millis(lifetime=lifetime)))
 
     @dual
-    async def run_jobs(
-        self,
-        jobs: Iterable[PlannedJob],
-        *,
-        max_parallel: int = 8,
-        ttl: Duration = 10,
-        wait: Duration = 60,
-        max_hold: Duration | None = None,
-        stall: Duration | None = None,
-        grant: bool = True,
-    ) -> dict[str, Any]:
-        """Superseded by `assign_job` with `wait`. See docs/reference/superseded.md#run_jobs.
-
-        Run each job under its lease: conflicting jobs in order, and the others in parallel.
-
-        A job runs in a thread, or with `AsyncClient`, in a task. A failure does not stop other jobs. Ctrl-C
-        starts no more jobs, sets `lost` on the running ones and waits for them to return.
-
-        Args:
-            jobs: The jobs, in the order that decides conflicts.
-            max_parallel: Maximum number of jobs that run at the same time.
-            ttl: As for `Run.lease`.
-            wait: Time for which each job waits for leases that other runs hold.
-            max_hold: As for `Run.lease`.
-            stall: As for `Run.lease`.
-            grant: As for `Run.lease`.
-
-        Returns:
-            The return values by job name.
-
-        Raises:
-            JobsFailed: All jobs have finished, and at least one raised an exception or lost its lease.
-        """
-        handle_sigterm()
-        handle = Lease if self._root.blocking else AsyncLease
-        fields = millis(ttl=ttl, max_hold=max_hold, stall=stall) | grant_field(grant)
-        return await Scheduler(self._root, handle, max_parallel, fields, wait_seconds(wait)).run(list(jobs))
-
-    @dual
-    async def assign(
-        self,
-        job: str,
-        write_set: PooledWriteSet,
-        *,
-        strict: bool = False,
-        redo: bool = False,
-        workers: Sequence[str] = (),
-        expires_in: Duration | None = None,
-        wait: Duration = 0,
-        lifetime: Duration | None = None,
-        allow: Sequence[str] | None = None,
-    ) -> str:
-        """Superseded by `assign_job`, which is this call with `strict=True` and describes the arguments.
-
-        Without `strict`, a retry can skip or repeat a write, and a warning is logged.
-        See docs/reference/superseded.md#non-strict-assignments.
-        """
-        request = _job_request(job, write_set, workers, allow)
-        request |= millis(expires_in=expires_in, lifetime=lifetime)
-        # An older node rejects these fields even if they are false.
-        request |= present(strict=strict or None, redo=redo or None)
-        return await reservation.assign(self._root, request, wait_seconds(wait))
-
-    @dual
     async def assign_job(
         self,
         name: str,
@@ -225,9 +153,13 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             AssignmentFinished: A worker has already finished the job.
             AssignmentCanceled: The job was canceled.
         """
-        request = _job_request(name, write_set, workers, allow)
-        request |= millis(expires_in=expires_in, lifetime=lifetime) | present(strict=True, redo=redo or None)
-        return await reservation.assign(self._root, request, wait_seconds(wait))
+        request = write_set_fields(write_set) | millis(expires_in=expires_in, lifetime=lifetime)
+        request |= present(
+            job=name, workers=strings(workers) or None, allow=strings(allow), redo=redo or None
+        )
+        # Without `strict`, a node that has not been upgraded yet would keep no history for the job.
+        request |= present(strict=True, redo=redo or None)
+        return await reservation.reserve(self._root, "/v1/assignments", request, wait_seconds(wait), name)
 
     def take(
         self,
@@ -264,7 +196,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 any list, even an empty one, the worker makes no routing checks. Default: checks find them.
 
         Raises:
-            AssignmentError: On entry, if the job is finished, expired, canceled or foreign.
+            AssignmentError: On entry, if the job is finished, expired, canceled, foreign or has no history.
             Conflict: On entry, if another worker still holds the job after `wait`.
             Unavailable: A guarded service that has writes of the job does not respond to the lookup.
             LeaseLost: On exit, if the lease was lost, for example to another worker.

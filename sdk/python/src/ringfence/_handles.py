@@ -18,7 +18,6 @@ from ._lease.run import RunState
 from ._lease.view import LeaseView
 from ._once.decorator import RunsOnce
 from ._once.execution import Owner
-from ._superseded.job_numbers import job_key
 from ._transport.api import Api, AsyncApi, BlockingApi
 from ._transport.session import Session
 
@@ -96,17 +95,9 @@ class BaseTakenLease(BaseLease):
         return self._state.job
 
     @property
-    def attempt(self) -> int | None:
-        """The cluster's number for this attempt, from 1. It is `None` for a non-strict assignment."""
-        return job.attempt if (job := self._state.run.job) else None
-
-    def key(self, step: str) -> str:
-        """Superseded by `step`. Return an idempotency key that all workers of a non-strict assignment share.
-
-        A job from `assign_job` raises `StepError`.
-        """
-        self._state.check_not_strict("key()")
-        return job_key(self.job, step)
+    def attempt(self) -> int:
+        """The cluster's number for this attempt, from 1."""
+        return self._state.strict_job.attempt
 
 
 class TakenLease(BaseTakenLease, Lease):
@@ -180,9 +171,6 @@ class TakenLease(BaseTakenLease, Lease):
         It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any
         client's gateway write with that credential is the write of the running step. It is rejected unless
         exactly one step is running.
-
-        Raises:
-            StepError: The cluster needs an upgrade.
         """
         return block(self._state.env(blocking=True))
 
@@ -197,7 +185,7 @@ class TakenLease(BaseTakenLease, Lease):
 
         Raises:
             InvalidRequest: `approvals` is empty.
-            StepError: A step is running, or the cluster needs an upgrade.
+            StepError: A step is running.
             OutcomeUnknown: The write of a step is still unknown. The job is left to the next worker.
         """
         block(self._state.pause(approvals))

@@ -25,7 +25,6 @@ __all__ = [
     "ForeignAssignment",
     "Gone",
     "InvalidRequest",
-    "JobsFailed",
     "LeaseLost",
     "NoEffect",
     "NotFound",
@@ -227,16 +226,6 @@ class NoEffect(Error):
         problem: Mapping[str, Any] | None = None,
     ) -> None:
         super().__init__(message, code=code, problem=problem)
-
-
-class JobsFailed(Error):
-    """At least one job raised an exception. `errors` and `results` are by job name."""
-
-    code = "jobs_failed"
-    errors: dict[str, Exception]
-    """The exception of each job that failed."""
-    results: dict[str, Any]
-    """The result of each job that succeeded."""
 
 
 _BY_CODE: dict[str, type[Error]] = {

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from ringfence._common.types import Json
 from ringfence._job.records import Entry
 from ringfence.agents._common.calls import Call, digest_of
-from ringfence.agents._execution.superseded import SupersededLedger
 from ringfence.agents._history.ledger import Ledger
 
 
@@ -15,7 +14,7 @@ def ledger_of(case: Json, job: str = "job") -> Ledger:
         tool = entry["tool"] | {"arguments": f'"{entry["name"]}"'}
         fields = {"tool": tool, "arguments": digest_of([tool["name"], entry["arguments"]])}
         history.append(Entry.parse({"number": number, "order": number, "key": ""} | entry | fields))
-    return (Ledger if case.get("allow_unapplied", True) else SupersededLedger)(job, case["attempt"], history)
+    return Ledger(job, case["attempt"], history)
 
 
 def call_of(

@@ -3,7 +3,7 @@
 import pytest
 
 from ringfence._common.dual import block
-from ringfence.agents import UnappliedCall, Unfinished, is_refusal
+from ringfence.agents import Unfinished
 from ringfence.agents._checks.conflicts import Conflicts, PositionConflict
 from ringfence.agents._checks.decisions import AttemptState
 from ringfence.agents._checks.finishing import Finishing
@@ -11,7 +11,6 @@ from ringfence.agents._common.calls import Ending
 from ringfence.agents._conversation.positions import Positions
 from ringfence.agents._conversation.versions import Versions, tag
 from ringfence.agents._execution import texts as _texts
-from ringfence.agents._execution.superseded import SupersededFinishing
 from ringfence.agents._history.table import (
     Request,
     Row,
@@ -24,7 +23,7 @@ from ringfence.agents._history.table import (
 from ..support import vectors
 from .histories import call_of, ledger_of
 
-DISMISS = {"refusals": is_refusal, "all": lambda _: True}
+DISMISS = {"all": lambda _: True}
 POSITION = f"{'a' * 20}.{1:013}"
 
 
@@ -37,8 +36,7 @@ def name_of(call):
 
 
 def describe(call):
-    details = [call.state, *map(name_of, call.later_writes)] if isinstance(call, UnappliedCall) else []
-    return [name_of(call), *details]
+    return [name_of(call), call.state, *map(name_of, call.later_writes)]
 
 
 async def subjects_of(record):
@@ -75,8 +73,7 @@ def test_the_calls_that_block_a_job(case):
         assert [list(each.record.parts) for each in rows] == case["parts"]
     assert case.get("notice", "") in _texts.hold([], {}, rows, Versions())
 
-    rule = Finishing if case.get("allow_unapplied", True) else SupersededFinishing
-    finishing = rule(state_of(case, ledger), Conflicts())
+    finishing = Finishing(state_of(case, ledger), Conflicts())
     error = refusal_of(finishing, ledger, rows, DISMISS.get(case.get("dismiss")))
     assert [name_of(each) for each in (error.calls if error else ())] == case["blocking"]
     assert (error.approvals if error else []) == case["approvals"]
@@ -85,7 +82,7 @@ def test_the_calls_that_block_a_job(case):
         assert [[each.status, each.approval] for each in error.calls] == case["details"]
     if "unapplied" in case:
         unapplied = block(finishing.unapplied(ledger, rows, subjects_of))
-        assert list(map(describe, finishing.result(unapplied))) == case["unapplied"]
+        assert list(map(describe, unapplied)) == case["unapplied"]
 
 
 @cases("approval-states")

@@ -26,7 +26,7 @@ def routes(monkeypatch):
 
 def write(path="2", headers=None, receipts=("v,order/2,/a,5", "v,cart/2,/b,4"), is_gateway=False):
     request = httpx.Request("PUT", f"{URL}/{path}", headers=headers)
-    call = Writing("save", Versions(receipts), (), False, WritePositions(Positions("job", receipts)))
+    call = Writing("save", Versions(receipts), (), WritePositions(Positions("job", receipts)))
     call.on_write(request, is_gateway)
     return request, call.latest
 
@@ -55,7 +55,7 @@ def test_only_a_known_route_gets_a_version_at_once():
             [],
         ),
     ],
-    ids=["an older guard", "another resource", "no version", "read positions"],
+    ids=["the same resource", "another resource", "no version", "read positions"],
 )
 def test_a_wrong_expectation_is_corrected(rejection, resent, following):
     request, sent = write()

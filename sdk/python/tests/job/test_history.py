@@ -7,7 +7,6 @@ from typing import Any
 import httpx
 import pytest
 
-from ringfence import History
 from ringfence._common.dual import block
 from ringfence._job.history import history_of
 from ringfence._job.lookup import GuardRecord
@@ -48,11 +47,10 @@ def test_the_text_has_each_write_with_its_outcome():
     ]
 
 
-def test_a_history_keeps_the_stored_name_of_release_0_1_6():
+def test_a_history_keeps_its_stored_name():
     history = history_of(JobRecord([entry(1)], False, False, None), {})
     assert Encoder().encode(history, Any, "")["$python"] == "ringfence._strict.history.History"
     assert Encoder().encode(history.writes[0], Any, "")["$python"] == "ringfence._strict.history.HistoryWrite"
-    assert pickle.loads(b"cringfence._strict.history\nHistory\n.") is History
     assert pickle.loads(pickle.dumps(history)) == history
 
 

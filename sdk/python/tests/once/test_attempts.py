@@ -9,7 +9,7 @@ from ringfence import Failed, LeaseLost, NoEffect, OutcomeUnknown, Unavailable, 
 from ringfence._lease.evidence import count_write
 from ringfence._superseded.store_records import History
 
-from ..support import CREATOR_TOKEN, URL, problem, response
+from ..support import URL, problem, response
 from .slot import (
     APPROVAL,
     CANCEL,
@@ -261,15 +261,15 @@ def test_the_function_does_not_run_if_its_start_is_replayed_as_unknown(cluster, 
     assert requeue.key not in (None, cluster.sent(START)[0].key)
 
 
-@pytest.mark.parametrize("error", [problem(404, "not_found"), problem(409, "invalid_transition")])
-def test_the_creator_reports_a_retry_that_the_cluster_cannot_resume(cluster, slot, error):
+def test_a_retry_that_the_cluster_cannot_resume_stays_unknown(cluster, slot):
     slot.configure(idempotent=True)
     cluster.on(CLAIM, operation("unknown", executor={"run": "run_0"}))
     cluster.on(READ, operation("unknown"))
-    cluster.on(RESUME, error)
-    assert slot.call() == "charged"
-    [resume], [report] = cluster.sent(RESUME), cluster.sent(COMPLETE)
-    assert resume.key and (resume.body, report.token) == ({"lease": "lease_1"}, CREATOR_TOKEN)
+    cluster.on(RESUME, problem(409, "invalid_transition"))
+    with pytest.raises(OutcomeUnknown):
+        slot.call()
+    [resume] = cluster.sent(RESUME)
+    assert resume.key and (resume.body, slot.runs) == ({"lease": "lease_1"}, 0)
 
 
 def test_a_forked_child_does_not_requeue_its_parents_operation(cluster, slot, monkeypatch):

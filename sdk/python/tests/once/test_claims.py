@@ -253,10 +253,3 @@ def test_the_same_request_renews_the_approval_of_a_business_keys_holder(cluster,
     cluster.on(CLAIM, holder, operation("queued"))
     cluster.on("GET /v1/operations?key=holder", {"items": [holder]})
     assert (slot.call(), claimed_keys(cluster)) == ("charged", [KEY, "holder"])
-
-
-def test_an_older_node_cancels_a_replaced_operation_without_a_reason(cluster, slot):
-    use_slot_with_other_arguments(cluster, "queued")
-    cluster.on(CANCEL, problem(400, "unknown_field"), operation("canceled"))
-    assert slot.call() == "charged"
-    assert [each.body for each in cluster.sent(CANCEL)] == [{"replaced": True}, {}]

@@ -88,7 +88,7 @@ def test_a_record_of_release_0_1_1_is_trusted_only_for_a_started_operation(clust
     store.create("charge/order-1", "started", True)
     store.create("charge/order-1", "ending", CHARGED)
     cluster.on(READ, operation("queued"))
-    with pytest.raises(Conflict, match="started by release"):
+    with pytest.raises(Conflict, match="not through this cluster and principal"):
         slot.call()
     assert cluster.writes == [CLAIM, CANCEL]
 
@@ -102,7 +102,7 @@ def test_a_record_of_release_0_1_1_is_not_the_result_of_an_unknown_command(clust
         return operation("running")
 
     cluster.on(START, start_beside_an_old_process)
-    with pytest.raises(Conflict, match="started by release"):
+    with pytest.raises(Conflict, match="not through this cluster and principal"):
         slot.call()
 
     cluster.on(CLAIM, problem(410, "key_retired"))
@@ -153,7 +153,6 @@ def test_the_loser_of_a_race_to_start_sees_the_winner(slot, store, monkeypatch):
         patch.setattr(store, "_create", create_too_late)
         history = loser.begin(operation("running"), "loser")
     assert (history.started, history.ending) == (True, CHARGED)
-    # Release 0.1.1 reads the record's value.
     assert store.read("charge/order-1", "started") is True
 
 

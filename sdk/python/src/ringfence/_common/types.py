@@ -67,8 +67,6 @@ class Operation(TypedDict, total=False):
         business_key: The key that deduplicates it across principals.
         approval: The ID of its approval, if it needs one.
         summary: The changes that a guard has shown to the approver. Absent unless the route has `summary`.
-        steps: The writes of a saga, which is superseded by `assign_job`.
-        step_keys: The idempotency keys of those writes.
         executor: The run and lease that started it.
         result: The reported `status`, `body` and `reference`.
         detail: The reason for its state, such as a cancellation.
@@ -98,8 +96,6 @@ class Operation(TypedDict, total=False):
     business_key: str | None
     approval: str | None
     summary: Json
-    steps: list[Json]
-    step_keys: list[Json]
     executor: Json | None
     result: Json | None
     detail: str | None
@@ -127,7 +123,6 @@ class Approval(TypedDict, total=False):
         fingerprint: The digest to pass to `approve`.
         reason: The approver's reason for a denial.
         statement: The signed statement for the target, if the caller may use it.
-        step_statements: The statements of a saga's writes.
     """
 
     id: str
@@ -141,7 +136,6 @@ class Approval(TypedDict, total=False):
     fingerprint: str
     reason: str | None
     statement: str | None
-    step_statements: list[Json]
 
 
 class Plan(TypedDict):
@@ -165,7 +159,6 @@ def present(**fields: Any) -> Json:
 
 
 def grant_field(grant: bool) -> Json:
-    """Omit the default, because a 0.1.0 node rejects the field."""
     return {} if grant else {"grant": False}
 
 

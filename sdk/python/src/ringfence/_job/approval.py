@@ -34,21 +34,21 @@ class Decision:
     statement: str | None = None
 
 
-def claim_for(request: Any, response: Any, with_summary: bool) -> Json | None:
+def claim_for(request: Any, response: Any) -> Json | None:
     """Return the operation that a guard wants approved, if its response describes one."""
     if field_of(response, "error") != "approval_required" or not field_of(response, "action"):
         return None
 
-    # Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header has never
-    # bound an approval, so released steps that read again in each attempt would be asked twice.
+    # Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header binds no
+    # approval, or a step that reads again in each attempt would ask twice.
     version = _ONE_VERSION.fullmatch(str(request.headers.get("If-Match", "")))
     if version and (guards_own := request.headers.get("Ringfence-If-Version")):
         version = _ONE_VERSION.fullmatch(str(guards_own))
 
     claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
-    further = {name: field_of(response, name) for name in ("further_actions", "covers", "read_positions")}
-    if with_summary:
-        further["summary"] = field_of(response, "summary")
+    further = {
+        name: field_of(response, name) for name in ("further_actions", "covers", "read_positions", "summary")
+    }
     return claim | present(expected_version=version[1] if version else None, **further)
 
 

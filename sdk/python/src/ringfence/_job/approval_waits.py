@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from .._common.log import warn_once
 from .._request.responses import field_of
 from .._transport.session import route
 from ..errors import ApprovalDenied, ApprovalPending, Error
@@ -16,10 +15,7 @@ async def pause_if_pending(takeover: Takeover, error: Exception) -> bool:
     """Pause the job if its function has failed only for lack of a decision, and return whether it waits."""
     if takeover.outcome or takeover.ending_error:
         return bool(takeover.waits_for) and _is_pending(error)
-    if not (takeover.run.job and _is_pending(error)):
-        return False
-    if not takeover.run.job.has_readiness:
-        warn_once("`wait_for_approval` needs a cluster at feature level 14, so the task fails instead")
+    if not _is_pending(error):
         return False
 
     if approvals := await _approvals_of(takeover, error):

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from typing import Any, Literal
 
-from .._common.log import log, warn_once
+from .._common.log import log
 from .._common.time import now
 from .._common.types import Json, present, strings
 from .._keys.route import RoutingNames
@@ -16,18 +16,18 @@ from .._lease.run import RunState
 from .._lease.step_context import current_step
 from .._transport.directory import read_gateway_url
 from .._transport.session import Call, Reply, Session, new_key
-from ..errors import AssignmentPaused, Error, InvalidRequest, StepError
+from ..errors import AssignmentError, AssignmentPaused, Error, InvalidRequest, StepError
 from .assignment_ids import path_of
 from .cancel import FailedTakes
 from .job import StrictJob
 from .lookup import Lookups
-from .reservation import NOT_STRICT, USE_ASSIGN_JOB
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
 MAX_AWAITED_APPROVALS = 100
 # These would give a child process the worker's own tokens, or the run or the keys of another job.
 _NOT_INHERITED = ("RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE")
+_NOT_TAKEN = "the assignment has not been taken; use `with client.take(...)`"
 _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default=None)
 
 
@@ -70,13 +70,13 @@ class Takeover(LeaseState):
     @property
     def job(self) -> str:
         if not self._name:
-            raise InvalidRequest("the assignment has not been taken; use `with client.take(...)`")
+            raise InvalidRequest(_NOT_TAKEN)
         return self._name
 
     @property
     def strict_job(self) -> StrictJob:
         if not self.run.job:
-            raise StepError(f"job {self.job!r} has no steps and no history; {USE_ASSIGN_JOB}")
+            raise InvalidRequest(_NOT_TAKEN)
         return self.run.job
 
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
@@ -89,15 +89,17 @@ class Takeover(LeaseState):
             raise
 
         self._failed_takes.add(self._assignment)
-        self._adopt(run)
+        self.run.adopt(run)
+        self._name = run["name"]
         try:
+            self.run.job = job = self._job_of(run["labels"])
             process_exit.track(
                 self.hold,
                 process_exit.Release(self._session, self.run.ending("exited"), self.release_at_exit),
             )
             self._keep(await self._wait(0).for_grant(Reply(run["leases"][0], sent)))
-            if self.run.job and self.run.job.attempt > 1:
-                await self.run.job.settle(self._session)
+            if job.attempt > 1:
+                await job.settle(self._session)
         except BaseException as error:
             if not isinstance(error, GeneratorExit):
                 await self._end_run("failed")
@@ -108,30 +110,25 @@ class Takeover(LeaseState):
 
     async def _take_when_free(self, wait_s: float) -> Reply:
         worker, deadline, pause_s = self.run.creator, now() + wait_s, MIN_PAUSE_S
-        strict = present(strict=True, queue_attempt=self._queue_attempt)
+        request = self._request | present(strict=True, queue_attempt=self._queue_attempt)
         while True:
             try:
-                return await worker.send(
-                    Call("POST", f"{self._path}/take", self._request | strict, new_key())
-                )
+                return await worker.send(Call("POST", f"{self._path}/take", request, new_key()))
             except Error as error:
-                if error.code == "unknown_field" and strict:
-                    # The node is too old to have strict assignments.
-                    strict = {}
-                    continue
                 if error.code != "write_set_conflict" or now() >= deadline:
                     raise
             await worker.io.sleep(min(pause_s, deadline - now()))
             pause_s = min(pause_s * 2, MAX_PAUSE_S)
 
-    def _adopt(self, run: Json) -> None:
-        self.run.adopt(run)
-        self._name = run["name"]
-        if run["labels"].get("strict_attempt"):
-            self.run.job = StrictJob(self, self._path, run["labels"], self._lookups)
-        else:
-            self.run.keys.job = self._name
-            warn_once(NOT_STRICT)
+    def _job_of(self, labels: dict[str, str]) -> StrictJob:
+        # A history would begin empty, so the job would repeat the writes of earlier workers.
+        if "strict_attempt" not in labels:
+            raise AssignmentError(
+                f"job {self.job!r} was assigned without `strict`, so it has no history; finish it with a "
+                "worker that has not been upgraded, or check its writes and use `assign_job` with a new name",
+                code="invalid_transition",
+            )
+        return StrictJob(self, self._path, int(labels["strict_attempt"]), self._lookups)
 
     async def release(self, check: bool = False) -> None:
         """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""
@@ -141,7 +138,6 @@ class Takeover(LeaseState):
         await self._end(self._finish if check else None)
 
     async def pause(self, approvals: Sequence[str] | None = None) -> None:
-        self.strict_job.require_level_12("`pause()`")
         if approvals is not None and not approvals:
             raise InvalidRequest(
                 f"job {self.job!r} would never become ready, because `approvals` is empty; let the attempt "
@@ -161,24 +157,17 @@ class Takeover(LeaseState):
             raise AssignmentPaused(f"job {self.job!r} is paused; assign it again to continue it")
 
     async def _finish(self) -> None:
-        if job := self.run.job:
-            await job.prepare_finish(self._session)
-        body = {"withdraw": True} if job and job.should_withdraw and job.has_readiness else {}
-        body |= job.undone_work if job else {}
+        job = self.strict_job
+        await job.prepare_finish(self._session)
+        body = present(withdraw=job.should_withdraw or None) | job.undone_work
         await self._session.post(f"{self._path}/finish", body or None)
         self.outcome = "finished"
 
     async def _pause(self, approvals: list[str]) -> None:
-        named = approvals[:MAX_AWAITED_APPROVALS] if self.strict_job.has_readiness else []
+        named = approvals[:MAX_AWAITED_APPROVALS]
         await self.strict_job.prepare_end(self._session)
         await self._session.post(f"{self._path}/pause", {"approvals": named} if named else None)
         self.outcome, self.waits_for = "paused", named
-        if approvals and not named:
-            log.warning(
-                "job %r will not become ready, because that needs a cluster at feature level 14; assign it "
-                "again after the decision",
-                self.job,
-            )
 
     async def _end(self, conclude: Callable[[], Awaitable[None]] | None) -> None:
         if self._owner_pid != os.getpid():
@@ -202,7 +191,6 @@ class Takeover(LeaseState):
 
     async def env(self, blocking: bool) -> dict[str, str]:
         job, nodes = self.strict_job, self._session.nodes
-        job.require_level_12("`env()`")
         self.grant()
         await job.adopt(job.session(blocking))
 

@@ -36,12 +36,12 @@ async def run_step(
     args: tuple[Any, ...],
     kwargs: Json,
 ) -> Any:
-    # The option is newer than `step`, so a function that accepts this keyword still gets it.
+    # A function that accepts this keyword still gets it.
     is_option = "rerunnable" in kwargs and not takes_keyword(function, "rerunnable")
     is_rerunnable = is_option and bool(kwargs.pop("rerunnable"))
     values = StepValues(name, function, args, kwargs)
 
-    begin = Begin(name, values.arguments, undoes, is_rerunnable and job.has_level_12)
+    begin = Begin(name, values.arguments, undoes, is_rerunnable)
     encode = functools.partial(values.encode, problem_of=job.result_problem)
     if (outer := current_step()) and outer.job is job and outer.run_inner:
         return values.decode(

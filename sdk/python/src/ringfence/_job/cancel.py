@@ -73,11 +73,11 @@ async def cancel(session: Session, assignment: str, only_this_id: bool | None, f
 
 async def _end_unless_outdated(session: Session, assignment: str) -> bool:
     """End an ID, and return whether it was outdated instead, so that its job can continue under another."""
-    # Ending an ID that was paused would also end the later one. An old node has no such route, and no pauses.
+    # Ending an ID that was paused would also end the later one. The cluster may have evicted the job.
     with suppress(NotFound):
         job = await session.get(path_of(assignment))
         if _has_continued(job, assignment) or (job["state"] == "expired" and not job.get("is_paused")):
-            return bool(job["strict"])
+            return True
     await _end(session, assignment, "end")
     return False
 

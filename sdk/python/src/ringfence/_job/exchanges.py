@@ -277,9 +277,7 @@ class StepExchange(_RecordedExchange):
         self._resend: Resend | None = None
         self._resends_left = 0
         self._has_new_key = self._is_redirect_after_success = False
-        may_ask = (
-            step.job.has_guard_approvals and approval_wait_s is not None and STATEMENT not in request.headers
-        )
+        may_ask = approval_wait_s is not None and STATEMENT not in request.headers
         self._approval_rounds_left = _MAX_APPROVAL_ROUNDS if may_ask else 0
         self._approval_deadline = now() + (approval_wait_s or 0)
         self._has_earlier_statement = False
@@ -320,7 +318,7 @@ class StepExchange(_RecordedExchange):
         step, entry = self._step, self._step.entry
         request.headers.pop(DENIED, None)
         is_resend = entry.outcome == "not_done" and entry.target == self._target and not step.sends
-        if self._is_gateway or not (is_resend and self._approval_rounds_left and self._job.has_summaries):
+        if self._is_gateway or not (is_resend and self._approval_rounds_left):
             return
         if not (earlier := await summarized_request(self._session, entry.key)):
             return
@@ -435,7 +433,7 @@ class StepExchange(_RecordedExchange):
             self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
             self._has_new_key = True
             send.is_rejected, send.has_earlier_copy = True, False
-        elif self._approval_rounds_left and (claim := claim_for(request, response, self._job.has_summaries)):
+        elif self._approval_rounds_left and (claim := claim_for(request, response)):
             await self._await_approval(request, send, claim)
         else:
             return False
@@ -537,7 +535,7 @@ def exchange_for(
     approval_wait_s: float | None = None,
 ) -> JobExchange:
     is_mcp = "MCP-Protocol-Version" in request.headers or "Mcp-Session-Id" in request.headers
-    if is_gateway and is_mcp and job.has_level_12 and not job.is_resumed:
+    if is_gateway and is_mcp and not job.is_resumed:
         return McpExchange(job, request, is_gateway)
     if step:
         return StepExchange(step, request, is_gateway, approval_wait_s)

@@ -36,20 +36,14 @@ MAX_RESULT_BYTES = 32 << 10
 class StrictJob:
     """The methods take a session, because a blocking client can write under an asynchronous lease."""
 
-    def __init__(self, lease: "Takeover", path: str, labels: dict[str, str], lookups: Lookups) -> None:
-        self.lease, self.attempt = lease, int(labels["strict_attempt"])
-        self.has_level_12 = int(labels.get("history_version", 1)) >= 2
-        self.has_guard_approvals = "guard_approvals" in labels
-        self.has_readiness = "job_readiness" in labels
-        self.has_step_positions = "step_positions" in labels
-        self.has_summaries = "summaries" in labels
-        """Whether the cluster accepts the summary of a request, and stores a job's unapplied calls."""
+    def __init__(self, lease: "Takeover", path: str, attempt: int, lookups: Lookups) -> None:
+        self.lease, self.attempt = lease, attempt
         self.undone_work: Json = {}
-        """The fields of the request to finish that list those calls."""
+        """The fields of the request to finish that list the job's unapplied calls."""
         self.should_withdraw = False
         """Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval."""
         self.lookups = lookups
-        self.routing = Routing(lease.job, lookups, self.has_level_12)
+        self.routing = Routing(lease.job, lookups)
         self.is_resumed = self.is_adopting = False
         self.finish_refusal: str | None = None
         """If set, the job cannot finish, and this is the error's message."""
@@ -70,11 +64,6 @@ class StrictJob:
 
     def debug(self, message: str, *args: object) -> None:
         log.debug(f"job %r: {message}", self.lease.job, *args)
-
-    def require_level_12(self, feature: str) -> None:
-        if not self.has_level_12:
-            message = f"{feature} needs a cluster at feature level 12; upgrade all of its nodes"
-            raise StepError(message, code="invalid_transition")
 
     def session(self, blocking: bool) -> Session:
         return replace(self.lease.run.session, blocking=blocking)
@@ -114,8 +103,6 @@ class StrictJob:
         return await self._record(session, "begin", begin)
 
     async def end(self, session: Session, end: End) -> Update:
-        if not self.has_level_12:
-            end = replace(end, stale=None)
         return await self._record(session, "end", end, end.step)
 
     async def report(self, session: Session, findings: list[Finding]) -> None:
@@ -125,8 +112,7 @@ class StrictJob:
     async def report_repeat(self, session: Session, step: str) -> None:
         """Keep a retry that starts at the second call of a name from replaying the first."""
         self.debug("the name %r is used twice", step)
-        if self.has_level_12:
-            await self._record(session, "repeat", step, step, self.begins.sequence_of(step))
+        await self._record(session, "repeat", step, step, self.begins.sequence_of(step))
 
     async def mark(self, session: Session) -> int:
         """Return a number that separates the gateway reads so far from the later ones."""
@@ -210,9 +196,8 @@ class StrictJob:
             advice = f"{resolve}. Until then, another call helps only if the target recognizes retries"
         else:
             advice += f", or {resolve if entry.operation else 'let the job fail and retry'}"
-        if self.has_level_12:
-            command = resolve_command(self.lease.job, entry.label, "--done|--again")
-            advice += f". If the job stays stuck, a person can run {command}"
+        command = resolve_command(self.lease.job, entry.label, "--done|--again")
+        advice += f". If the job stays stuck, a person can run {command}"
 
         problem = {"operation": entry.operation}
         error = OutcomeUnknown(f"{subject} may have taken effect; {advice}", problem=problem)

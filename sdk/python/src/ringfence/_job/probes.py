@@ -19,7 +19,8 @@ from .lookup import Lookups, origin_of, url_of
 
 # After this many probes have found nothing at an origin, the IDs in its responses show when to probe again.
 MAX_IDLE_PROBES = 3
-# An older guard has an ID for each replica. In this order, two routes meet even if replicas take turns.
+# A guard without PostgreSQL has an ID for each replica. In this order, two routes meet even if replicas take
+# turns.
 _TURNS = (0, 1, 1, 1, 0, 0, 1, 0)
 _DATABASE_ID = re.compile(r"db\.(\w+)\.\w+")
 

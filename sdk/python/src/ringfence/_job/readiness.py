@@ -9,8 +9,6 @@ from ..errors import (
     AssignmentExpired,
     AssignmentFinished,
     AssignmentPaused,
-    Conflict,
-    NotFound,
 )
 from .assignment_ids import path_of
 from .reservation import reserve
@@ -50,12 +48,4 @@ async def wait_until_ready(session: Session, assignment: str, timeout_s: float) 
 
 
 async def continue_job(session: Session, assignment: str, wait_s: float) -> str:
-    path = path_of(assignment)
-    try:
-        return await reserve(session, f"{path}/continue", {}, wait_s, strict_job=assignment)
-    except NotFound as error:
-        # If the job exists, the node lacks the route.
-        name = (await session.get(path))["job"]
-        remedy = "upgrade it, or assign the job again"
-        message = f"continuing job {name!r} needs a cluster at feature level 14; {remedy}"
-        raise Conflict(message, code="invalid_transition") from error
+    return await reserve(session, f"{path_of(assignment)}/continue", {}, wait_s, assignment)

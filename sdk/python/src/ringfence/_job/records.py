@@ -172,7 +172,7 @@ def _parse(kind: type[T], body: Json, **parsed: object) -> T:
 
 
 def to_json(value: Any) -> Any:
-    """Leave out the fields that are not set, because an older node rejects those that it does not know."""
+    """Leave out the fields that are not set."""
     if isinstance(value, list):
         return [to_json(each) for each in value]
     if not is_dataclass(value):

@@ -1,27 +1,14 @@
 """Reserving a job's write set."""
 
-from .._common.log import warn_once
-from .._common.time import now
+from .._common.time import MAX_WAIT_S, now
 from .._common.types import Json
 from .._lease.lease import RETRY_S
-from .._lease.polls import POLL_PATH, poller_of
-from .._lease.queueing import LATE_S, POLL_S, ask
-from .._transport.session import Call, Reply, Session
+from .._lease.polls import LATE_S, POLL_PATH, POLL_S, poller_of
+from .._transport.session import Call, Session
 from ..errors import AssignmentCanceled, Conflict, Error, OutcomeUnknown, Unavailable, from_problem
 
-USE_ASSIGN_JOB = "assign it with `assign_job` (in Temporal, `execute_job`), which sets `strict=True`"
-NOT_STRICT = f"a retry of a job that is not strict can skip or repeat a write; {USE_ASSIGN_JOB}"
 
-
-async def assign(session: Session, request: Json, wait_s: float) -> str:
-    if "strict" not in request:
-        warn_once(NOT_STRICT)
-    # Programs without `strict` expect `Conflict`, and may assign again after `AssignmentExpired`.
-    strict_job = request["job"] if "strict" in request else None
-    return await reserve(session, "/v1/assignments", request, wait_s, strict_job)
-
-
-async def reserve(session: Session, path: str, request: Json, wait_s: float, strict_job: str | None) -> str:
+async def reserve(session: Session, path: str, request: Json, wait_s: float, job: str) -> str:
     """Send a request that opens a job until it has the write set, and return the job's ID."""
     deadline = now() + wait_s
     while True:
@@ -29,8 +16,7 @@ async def reserve(session: Session, path: str, request: Json, wait_s: float, str
         try:
             return await _wait_once(session, path, request, deadline)
         except Error as error:
-            if strict_job:
-                await raise_if_canceled(session, strict_job, error)
+            await _raise_if_canceled(session, job, error)
             if now() >= deadline or error.code not in ("write_set_conflict", "approval_pending"):
                 raise
 
@@ -47,7 +33,7 @@ async def _wait_once(session: Session, path: str, request: Json, deadline: float
 
     result = await _poll(session, job["reservation"], deadline)
     if not result:
-        # The polls have reached an older node. A resend keeps the queue position, and blocks.
+        # The shared polls cannot serve it. A resend keeps the queue position, and blocks.
         return str((await _send(session, path, request, deadline, {}))["id"])
     if result["state"] == "ended":
         raise from_problem(result["error"])
@@ -57,15 +43,15 @@ async def _wait_once(session: Session, path: str, request: Json, deadline: float
 
 
 async def _send(session: Session, path: str, request: Json, deadline: float, headers: dict[str, str]) -> Json:
-    async def send(wait_s: float) -> Reply:
-        wait_ms = round(wait_s * 1000)
-        # A resend with `redo` would revive a job that was canceled during the wait. So that request waits
-        # only as long as it must to reopen the job, and the next one continues without `redo`.
-        body = {**request, "wait_ms": min(wait_ms, 1) if "redo" in request else wait_ms}
-        # An older node blocks. A resend keeps the queue position, so a short timeout detects a hung one.
-        return await session.send(Call("POST", path, body, headers=headers, poll_s=POLL_S), wait_s)
-
-    return dict((await ask(send, max(deadline - now(), 0))).body)
+    # The caller asks again for the part of a wait that exceeds the cluster's limit.
+    wait_s = min(max(deadline - now(), 0), MAX_WAIT_S)
+    wait_ms = round(wait_s * 1000)
+    # A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as
+    # long as it must to reopen the job, and the next one continues without `redo`.
+    body = {**request, "wait_ms": min(wait_ms, 1) if "redo" in request else wait_ms}
+    # A resend keeps the queue position, so a request that blocks has a short timeout to detect a hung node.
+    call = Call("POST", path, body, headers=headers, poll_s=POLL_S)
+    return dict((await session.send(call, wait_s)).body)
 
 
 async def _poll(session: Session, reservation: str, deadline: float) -> Json | None:
@@ -93,8 +79,8 @@ def _still_waiting(job: str, result: Json) -> Conflict:
     return Conflict(f"{message}; wait for longer", code="write_set_conflict", problem=problem)
 
 
-async def raise_if_canceled(session: Session, job: str, error: Error) -> None:
-    """Raise `AssignmentCanceled` if a cancellation has caused the error of a waiting `assign`."""
+async def _raise_if_canceled(session: Session, job: str, error: Error) -> None:
+    """Raise `AssignmentCanceled` if a cancellation has caused the error of a waiting request."""
     if error.code != "run_ended" or not (run := error.problem.get("run")):
         return
     if (await session.get(f"/v1/runs/{run}"))["state"] != "expired":

@@ -38,10 +38,10 @@ class ResendCheck(NamedTuple):
 class Routing:
     """The credentials of this attempt's writes are kept only here, in memory."""
 
-    def __init__(self, job: str, lookups: Lookups, stores_routes: bool) -> None:
-        self._job, self._lookups, self._stores_routes = job, lookups, stores_routes
+    def __init__(self, job: str, lookups: Lookups) -> None:
+        self._job, self._lookups = job, lookups
         self.names = lookups.names
-        self.has_probes = stores_routes and not self.names.is_complete
+        self.has_probes = not self.names.is_complete
         self._probes = Probes(job, lookups)
         self._sent: dict[str, Parts] = {}
         self._revealed: dict[tuple[str, Part], Part] = {}
@@ -60,7 +60,7 @@ class Routing:
         """Return the route to record for a write."""
         probed = await self._probes.before_write(session, target, parts) if self.has_probes else None
         route = probed or self.names.route_of(self._job, parts)
-        return route if self._stores_routes and route != Route() else None
+        return route if route != Route() else None
 
     async def corrected_route(self, session: Session, entry: Entry, guard: str | None = None) -> Route | None:
         """Return a better route for a write that has been sent. `guard` is from its successful response."""
@@ -77,9 +77,7 @@ class Routing:
         self, session: Session, entry: Entry, parts: Parts, route: Route | None
     ) -> ResendCheck:
         """Check that a request reaches the database in which the entry's key protects it."""
-        is_allowed = parts == self._sent.get(entry.key) or not (
-            self._stores_routes or entry.key in self._sent
-        )
+        is_allowed = parts == self._sent.get(entry.key)
         if not is_allowed:
             entry = replace(entry, route=await self.corrected_route(session, entry) or entry.route)
             is_allowed = await self._may_resend(session, entry, parts, route)
@@ -98,7 +96,7 @@ class Routing:
         if has_route and self._probed(entry.route, DATABASE) <= self._digests(parts):
             return True
 
-        # A guard from before lookups can show nothing, and its service has always been sent such a retry.
+        # A service that answers no lookups can show nothing, so its retry is sent.
         result = await self._lookups.send(session, str(entry.target), parts, [entry.key])
         if not result or entry.key in result.records or self._is_guard_of(entry, result):
             return True
@@ -108,7 +106,7 @@ class Routing:
         if await self._leads_to_same_database(session, entry, parts):
             return True
 
-        # Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
+        # A stored history can lack the route, even for a service that rejects a request without one.
         return not (recorded or selectors or await self._find_batch(session, [entry], responses=False))
 
     async def _leads_to_same_database(self, session: Session, entry: Entry, parts: Parts) -> bool:
@@ -159,7 +157,7 @@ class Routing:
 
         warn_once(
             f"{_origin_of(last)} does not answer lookups, so unknown or lost writes cannot be found there; "
-            "pass a client with its credentials and CA to `take` as `http`, or upgrade its guard"
+            "pass a client with its credentials and CA to `take` as `http`, or add lookups to its guard"
         )
         return []
 

@@ -73,7 +73,7 @@ class JobReads:
 
     def stored(self, result: str | None, reads: StepReads | None) -> str | None:
         """Return as many of a result's positions as fit. A result without any counts as stale."""
-        if not (result and reads and self._job.has_step_positions) or result in _EMPTY_RESULTS:
+        if not (result and reads) or result in _EMPTY_RESULTS:
             return None
         with self._run.lock:
             save, retries = self._run.remembered.save, _open_retries(reads)

@@ -18,9 +18,9 @@ MAX_ROUTE_BYTES = 2000
 _OVERFLOW = "*"
 _MAX_SHORT_CHARS = 7
 
-# A probe leaves these marks among a route's withheld parts. Earlier workers ignore the last two.
+# A probe leaves these marks among a route's withheld parts.
 GUARD = "ringfence-guard"
-"""The ID of the write's guard. Release 0.1.5 also recorded it for the replicas of one database."""
+"""The ID of the write's guard. A stored history can also have it for the replicas of one database."""
 SELECTS = "ringfence-selects"
 """Every part of the route selects the database, whatever its name."""
 DATABASE = "ringfence-database"
@@ -155,7 +155,7 @@ class RoutingNames:
         return Route(withheld=(whole.digested(job),))
 
     def identity_of(self, job: str, route: Route) -> set[Part]:
-        """Return the digests by which routes are compared. Release 0.1.5 also recorded other parts."""
+        """Return the digests by which routes are compared. A stored route can have other parts too."""
         stored = (part.digested(job) for part in route.stored if self.counts(part))
         return {*stored, *filter(self.counts, route.withheld)}
 

@@ -9,14 +9,12 @@ replayed as a retry, and in another one it is executed as a write of its own.
 """
 
 import threading
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
 from .._common import fork
 from .._common.log import warn_once
-from .._superseded.job_numbers import Position, Series
 from .._transport.session import new_key
 from ..errors import InvalidRequest
 from .route import Parts
@@ -29,8 +27,6 @@ class Outcome(Enum):
     """The target has a result for the key."""
     CONFLICT = auto()
     """The key belongs to another write."""
-    SPENT = auto()
-    """The key belongs to another write, which failed."""
     REJECTED = auto()
     """The key is unused."""
     PENDING = auto()
@@ -54,19 +50,13 @@ class Identity:
     """All routing headers."""
     shard: Parts = field(compare=False)
 
-    @property
-    def series(self) -> str:
-        # A redelivered job skips its finished run-once functions, which must not shift the later numbers.
-        return f"{self.operation} {self.method} {self.target}".lstrip()
-
 
 @dataclass(eq=False)
 class Write:
     identity: Identity
     key: str
-    position: Position | None = None
     id: object = field(default_factory=object)
-    """Shared with its retries. A job's write can change its key, and several can try the same one."""
+    """Shared with its retries."""
     is_retry: bool = False
     is_lost: Callable[[], bool] = lambda: False
     overwrites: tuple[object, ...] = ()
@@ -86,9 +76,7 @@ class Write:
         return self.identity.target == identity.target and self.is_lost() and not is_elsewhere
 
     def retry(self, identity: Identity) -> "Write":
-        if self.position and identity != self.identity:
-            self.position.is_rebuilt = True
-        return Write(identity, self.key, self.position, self.id, is_retry=True, context=self.context)
+        return Write(identity, self.key, self.id, is_retry=True, context=self.context)
 
 
 def _ambiguous(earlier: Write, identity: Identity) -> InvalidRequest:
@@ -106,11 +94,9 @@ def _ambiguous(earlier: Write, identity: Identity) -> InvalidRequest:
 
 
 class WriteKeys:
-    """The unsettled writes of one run. With a `job`, every worker derives the same keys."""
+    """The unsettled writes of one run."""
 
     def __init__(self) -> None:
-        self.job: str | None = None
-        self._series: defaultdict[str, Series] = defaultdict(Series)
         self.after_fork()
         fork.register(self)
 
@@ -124,10 +110,10 @@ class WriteKeys:
             writes = self._unsettled.values()
             on_any_route = [it for it in writes if it.may_be_meant_by(identity)]
             lost = [each for each in on_any_route if each.identity.route == identity.route]
-            if earlier := self._retried(identity, lost):
+            if earlier := next((each for each in lost if each.identity == identity), None):
                 # A run-once function names its write, although each of its attempts has a new lease.
                 has_moved_on = earlier.later_writes or (earlier.context != context and not identity.operation)
-                if has_moved_on and earlier.identity == identity and not earlier.is_pending:
+                if has_moved_on and not earlier.is_pending:
                     raise _ambiguous(earlier, identity)
                 if earlier.identity.location != identity.location:
                     warn_once(
@@ -145,8 +131,7 @@ class WriteKeys:
                 if replace(earlier.identity, route=identity.route) == identity and not earlier.is_pending:
                     raise _ambiguous(earlier, identity)
 
-            write = self._new(identity)
-            write.context = context
+            write = Write(identity, new_key(), context=context)
             if identity.method != "POST":
                 updates = [each for each in lost if each.identity.method != "POST"]
                 write.overwrites = tuple(each.id for each in updates if each.identity.shard == identity.shard)
@@ -174,20 +159,6 @@ class WriteKeys:
             earlier = max(writes, key=lambda each: each.is_lost(), default=None)
             return earlier and self._add(earlier.retry(earlier.identity))
 
-    def renumber(self, write: Write, outcome: Outcome) -> bool:
-        """Return whether a job's write must be resent, and if so give it the next key to try."""
-        is_key_used = outcome in (Outcome.RECORDED, Outcome.CONFLICT, Outcome.SPENT)
-        if not (self.job and (position := write.position) and is_key_used):
-            return False
-        with self._lock:
-            if outcome is Outcome.RECORDED:
-                has_moved = position.on_result()
-            else:
-                has_moved = position.on_conflict(has_failed=outcome is Outcome.SPENT)
-            if has_moved:
-                write.key, write.is_retry = position.key(self.job, write.identity.series), False
-            return has_moved
-
     def settle(self, write: Write, outcome: Outcome) -> None:
         with self._lock:
             if outcome in (Outcome.UNKNOWN, Outcome.PENDING):
@@ -199,8 +170,6 @@ class WriteKeys:
             if outcome is not Outcome.REJECTED:
                 for overwritten in write.overwrites:
                     self._unsettled.pop(overwritten, None)
-            elif write.position:
-                write.position.release()
 
     def note_replay(self, write: Write) -> None:
         """A replay shows that the write for another shard went to the same database."""
@@ -213,19 +182,6 @@ class WriteKeys:
             if each.key == earlier.key and each.identity.shard == identity.shard:
                 del self._unsettled[each.id]
         return self._add(replace(earlier, id=object(), later_writes=1, has_passed_key_on=True))
-
-    def _retried(self, identity: Identity, lost: list[Write]) -> Write | None:
-        matches = [each for each in lost if each.identity == identity]
-        if self.job and identity.method != "POST":
-            # The retry of a read-modify-write has another body if the lost write has landed.
-            matches += [each for each in lost if each.identity.series == identity.series]
-        return matches[0] if matches else None
-
-    def _new(self, identity: Identity) -> Write:
-        if not self.job:
-            return Write(identity, new_key())
-        position = Position(self._series[identity.series])
-        return Write(identity, position.key(self.job, identity.series), position)
 
     def _add(self, write: Write) -> Write:
         self._unsettled[write.id] = write

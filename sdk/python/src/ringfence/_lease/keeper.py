@@ -169,6 +169,6 @@ class Keeper:
             self._end_if_run_is_over(error)
 
     def _end_if_run_is_over(self, error: Error) -> None:
-        # Other errors, such as the 404 of a 0.1.0 node, say nothing about the leases.
+        # Other errors say nothing about the leases.
         if isinstance(error, Unauthorized) or error.code == "run_ended":
             self.end_all(error.code)

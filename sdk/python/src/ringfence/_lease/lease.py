@@ -3,6 +3,7 @@
 import os
 from dataclasses import replace
 
+from .._common.time import MAX_WAIT_S
 from .._common.types import Json
 from .._transport.session import Call, Reply, Session, key_header, new_key
 from ..errors import Error, InvalidRequest, LeaseLost
@@ -11,7 +12,6 @@ from .evidence import count_write
 from .hold import Hold
 from .keeper import loss_reason
 from .limits import Limits
-from .queueing import ask
 from .run import RunState
 from .step_context import current_step, refuse_unnamed, unnamed
 from .wait import Wait
@@ -76,12 +76,10 @@ class LeaseState:
         subtrees = tuple(scope.removesuffix("**") for scope in scopes if scope.endswith("**"))
         return resource in scopes or f"{resource}/".startswith(subtrees)
 
-    def check_not_strict(self, method: str) -> None:
-        if self.run.job or current_step():
-            refuse_unnamed(self.run, unnamed(f"its history would miss a write that uses `{method}`"))
-
     def note_manual_write(self) -> None:
         """Note a write that no adapter follows, and whose outcome the SDK therefore never learns."""
+        if self.run.job or current_step():
+            refuse_unnamed(self.run, unnamed("its history would miss a write that uses `headers()`"))
         count_write(self.run.writes)
         self.run.keys.overtake()
 
@@ -122,18 +120,16 @@ class LeaseState:
     async def _acquire_or_cancel(self, wait: Wait) -> None:
         wait.check_wanted()
         session, key, reply = self._session, new_key(), None
-
-        async def send(accepted_s: float) -> Reply:
-            body, headers = self._request, {}
-            if wait_ms := round(accepted_s * 1000):
-                body, headers = {**body, "wait_ms": wait_ms}, {"Prefer": "respond-async, batch-poll"}
-            return await session.send(Call("POST", "/v1/leases", body, key, headers))
+        body, headers = self._request, {}
+        # The caller asks again for the part of a wait that exceeds the cluster's limit.
+        if wait_ms := round(min(wait.left_s, MAX_WAIT_S) * 1000):
+            body, headers = {**body, "wait_ms": wait_ms}, {"Prefer": "respond-async, batch-poll"}
 
         # This call leaves the queue or releases the lease, whichever applies when it arrives.
         cancel = Call("POST", "/v1/leases/cancel", {"key": key})
         try:
             process_exit.track(self.hold, process_exit.Release(session, cancel, self.release_at_exit))
-            reply = await ask(send, wait.left_s)
+            reply = await session.send(Call("POST", "/v1/leases", body, key, headers))
             self._keep(await wait.for_grant(reply))
             process_exit.track(
                 self.hold, process_exit.Release(self.run.creator, self._revocation(), self.release_at_exit)

@@ -29,7 +29,7 @@ class Lifetime:
 
     def follow(self, created: Reply) -> None:
         self._run, self._latest_end = created.body["id"], created.sent + MAX_LIFETIME_S
-        self._ends_at = created.sent + created.body.get("expires_in_ms", math.inf) / 1000
+        self._ends_at = created.sent + created.body["expires_in_ms"] / 1000
         fork.register(self)
 
     def after_fork(self) -> None:
@@ -77,7 +77,7 @@ class Lifetime:
             if is_transient(error) or error.in_doubt:
                 self._return(by_s)
             else:
-                # The cluster is too old, or the run has ended or reached its limit.
+                # The run has ended or reached its limit.
                 self._ends_at = math.inf
         except BaseException:
             self._return(by_s)

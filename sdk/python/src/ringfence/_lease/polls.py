@@ -24,6 +24,10 @@ from .._transport.session import UNTRUSTED, Call, Nodes, Session, backoff_s, is_
 from ..errors import Error, Unavailable
 
 POLL_PATH = "/v1/leases/poll"
+# The time after a deadline in which the cluster normally reports that the wait has ended.
+LATE_S = 2
+# The length of a single request's poll. Short polls detect a hung node, which closes no connection.
+POLL_S = 2
 # The sum is below the 6 s for which a waiter keeps its position without a poll, so even a poll that never
 # reaches its node is replaced in time.
 ROUND_S = 3.0

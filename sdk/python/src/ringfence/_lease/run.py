@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from .._common.types import Json, present
 from .._keys.write_keys import WriteKeys
-from .._transport.config import variable
 from .._transport.runs import extend_run
 from .._transport.session import Call, Session, new_key
 from ..errors import Gone, InvalidRequest
@@ -40,7 +39,7 @@ class RunState:
         """The origins that were recognized as gateways."""
         self.keys = WriteKeys()
         self.job: StrictJob | None = None
-        """Set if the run is an attempt at a strict job."""
+        """Set if the run is an attempt at a job."""
         self.latest_lease = ""
         self.writes = Writes()
         """The writes that were made outside the context of any run-once function."""
@@ -68,9 +67,6 @@ class RunState:
             if self._request.keys() & {"allow", "authority"}:
                 raise InvalidRequest("a run credential cannot restrict its run; use an orchestrator token")
             self.id, session = joined, session.with_token(session.token)
-            # The command of a strict job has its history, so all of its writes are new.
-            if session.token == variable("TOKEN") and not variable("HISTORY_FILE"):
-                self.keys.job = variable("JOB")
         else:
             created = await session.send(Call("POST", "/v1/runs", self._request, self._key))
             run = created.body

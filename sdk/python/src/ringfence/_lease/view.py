@@ -71,7 +71,6 @@ class LeaseView:
             InvalidRequest: The lease has not been acquired, or was acquired with `grant=False`.
             StepError: The lease is that of a job, whose writes need `GuardAuth` or `GatewayAuth`.
         """
-        self._state.check_not_strict("headers()")
         self._state.note_manual_write()
         return self._state.headers(key)
 

@@ -7,8 +7,7 @@ from .._common.types import Json, grant_field
 from .._transport.session import Call, Reply, Session
 from ..errors import Conflict, LeaseLost, from_problem
 from .hold import Hold, usable_until
-from .polls import poller_of
-from .queueing import LATE_S, POLL_S
+from .polls import LATE_S, POLL_S, poller_of
 from .run import RunState
 
 # The time after which a request that polls by itself tries the shared polls again.

@@ -62,21 +62,11 @@ async def _make_way(session: Session, intent: Intent, problem: Json, own_lease: 
         return False
     if operation["state"] == "queued" and not await has_caller(session, intent.slot, operation, own_lease):
         try:
-            operation = await cancel_as_replaced(session, path)
+            operation = await session.post(f"{path}/cancel", {"replaced": True})
         except Error as error:
             if error.status not in (403, 409):
                 raise
     return operation["state"] == "canceled" or has_found_existing_object(operation)
-
-
-async def cancel_as_replaced(session: Session, path: str) -> Json:
-    try:
-        return dict(await session.post(f"{path}/cancel", {"replaced": True}))
-    except Error as error:
-        if error.code != "unknown_field":
-            raise
-    # The node is too old to record the reason.
-    return dict(await session.post(f"{path}/cancel", {}))
 
 
 async def follow(session: Session, intent: Intent, operation: Json, may_preempt: bool) -> Claim:

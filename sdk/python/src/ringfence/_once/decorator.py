@@ -153,7 +153,7 @@ class RunsOnce(ABC):
 
             async def call(*args: Any, **kwargs: Any) -> Any:
                 named = signature.arguments(args, kwargs)
-                # A store has slots of release 0.1.1, whose text must not change.
+                # The text of a store's slots must not change.
                 if not (name := _fill(slot, named, _stable if options.store else _portable)):
                     raise InvalidRequest(
                         "slot is empty; name the intended effect, for example by its order ID"
@@ -199,7 +199,7 @@ async def _execute(owner: Owner, intent: Intent) -> Any:
 
 
 def _is_complete(listed: tuple[type[BaseException], ...]) -> bool:
-    """Return whether `no_effect` shows a choice about the frameworks' exceptions, which 0.1.2 implied."""
+    """Return whether `no_effect` shows a choice about the frameworks' exceptions."""
     return not listed or NoEffect in listed or any(map(asks_for_another_call, listed))
 
 

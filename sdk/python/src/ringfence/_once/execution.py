@@ -136,7 +136,7 @@ class Execution:
         if await self._refresh() not in NOT_STARTED:
             return
         if is_created:
-            # Otherwise it would hold the business key, and release 0.1.1 would report the record for it.
+            # Otherwise it would hold the business key.
             with suppress(Error):
                 await self._session.post(f"/v1/operations/{self._operation['id']}/cancel", {})
         raise records.unbound()

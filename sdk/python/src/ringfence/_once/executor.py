@@ -25,7 +25,6 @@ from .._values.frameworks import asks_for_another_call
 from .._values.results import NOT_STORED, result_of
 from ..errors import Error, Failed, InvalidRequest, NoEffect
 from .callers import LOCAL_CALLS
-from .claim import cancel_as_replaced
 from .intent import Intent, unknown
 from .rejections import EXISTS, rejection_error, shows_existing_object
 
@@ -136,13 +135,11 @@ class Executor:
             body = {"lease": self._lease.hold.id}
             self._operation = await self._session.post(f"{self._path}/resume", body, self._key)
         except Error as error:
-            if error.status not in (403, 404, 409) or error.code == "lease_ended":
+            if error.status not in (403, 409) or error.code == "lease_ended":
                 raise
             if await self._read_operation_state(self._session) != "unknown":
                 return False
-            # A cluster without this route leaves the executor unchanged, and the creator then resolves.
-            if error.status != 404 and error.code != "invalid_transition":
-                raise unknown(self._operation) from error
+            raise unknown(self._operation) from error
         return bool(self._operation["state"] == "unknown")
 
     async def _call(self) -> Json:
@@ -302,7 +299,7 @@ class Executor:
         # The guard has stored a failure under this key. The slot's next operation has another.
         if self._state is State.KEY_SPENT:
             with suppress(Error):
-                await cancel_as_replaced(session, self._path)
+                await session.post(f"{self._path}/cancel", {"replaced": True})
 
     async def _finish(self, ending: Json) -> None:
         operation, deadline = self._operation, now() + self._options.wait_s

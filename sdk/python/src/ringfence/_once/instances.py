@@ -101,7 +101,7 @@ async def bind(session: Session, intent: Intent, receiver: Receiver) -> Intent:
     first = _first_uses.get(slot) or _retain(
         _first_uses, slot, _FirstUse([_Snapshot(each) for each in objects], receiver.digest, lineage)
     )
-    # Release 0.1.1 left every instance out of the command, and wrote keys without a binding.
+    # A stored key without a binding belongs to a command that leaves every instance out.
     key = await session.io.disk(store._record, intent.name, "key") if store else None
     is_old_slot = bool(key and not key.binding)
     if is_old_slot or receiver.has_opaque:

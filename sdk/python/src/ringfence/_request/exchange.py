@@ -64,8 +64,8 @@ class Exchange:
     ) -> None:
         self._keys, self._context, self._adds_key, self._is_gateway = keys, lease, adds_key, is_gateway
         self._method = request.method
-        # A job numbers its writes or records them, so it needs a key for each shard.
-        self._routing_names = RoutingNames() if keys.job else None
+        self._routing_names: RoutingNames | None = None
+        """Set in a job, which records its writes and so needs a key for each shard."""
         self._write: Write | None = None
         self._outcome: Outcome | None = None
         self._overtakes = False
@@ -116,18 +116,6 @@ class Exchange:
     def _overtake(self) -> None:
         if self._overtakes:
             self._overtaken += self._keys.overtake(self._write)
-
-    @property
-    def has_job_key(self) -> bool:
-        return bool(self._write and self._write.position)
-
-    def renumber(self, request: Any, response: Any) -> bool:
-        """Return whether the request must be resent, because it now has another of its job's keys."""
-        write = self._write
-        if not (write and self._keys.renumber(write, _outcome(response, write.is_retry))):
-            return False
-        self.replace_key(request, write.key)
-        return True
 
     def replace_key(self, request: Any, key: str) -> None:
         """Resend the same write under another key."""
@@ -260,7 +248,7 @@ def exchange_of(prepared: Any) -> Exchange | None:
 
 def resend_prepared(response: Any, **options: Any) -> Any:
     request, exchange = response.request, exchange_of(response.request)
-    while exchange and (exchange.renumber(request, response) or block(exchange.receive(request, response))):
+    while exchange and block(exchange.receive(request, response)):
         response.close()
         response = response.connection.send(response.request, **options)
     return response
@@ -309,7 +297,7 @@ def _outcome(response: Any, is_retry: bool) -> Outcome:
     if state == "unknown" or code in UNDECIDED:
         return Outcome.UNKNOWN
     if code == "fingerprint_conflict":
-        return Outcome.SPENT if field_of(response, "state") == "failed" else Outcome.CONFLICT
+        return Outcome.CONFLICT
     if state in ("succeeded", "failed") or code == "key_retired" or is_replay:
         return Outcome.RECORDED
     if status >= 500 or status in (408, *RESENT) or (is_retry and status in NOT_ADMITTED):

@@ -10,10 +10,9 @@ import anyio
 from .._common.dual import block
 from .._common.time import now
 from .._lease.run import RunState
-from .._superseded.job_numbers import job_key
 from .._transport.session import Call, route
 from ..errors import Error
-from .exchange import CODED, Exchange
+from .exchange import CODED
 from .nesting import is_blocked_by_caller
 
 # The gateway's own errors that a later resend under the same key can clear.
@@ -38,31 +37,28 @@ class Resends:
     If the error names an operation, a pause ends as soon as the cluster reports another state for it.
     """
 
-    def __init__(self, run: RunState, wait_s: float, exchange: Exchange | None) -> None:
-        self._job, self._exchange = run.keys.job, exchange
+    def __init__(self, run: RunState, wait_s: float) -> None:
         self._session = replace(run.session, blocking=True)
         self._deadline = now() + wait_s
         self._count = 0
 
     def needs_body(self, response: Any) -> bool:
         """Return whether to read this response before passing it to `prepare`."""
-        return response.status_code in CODED or _is_waitable(response) or self._is_job_conflict(response)
+        return response.status_code in CODED or _is_waitable(response)
 
-    def prepare(self, request: Any, response: Any) -> bool:
+    def prepare(self, response: Any) -> bool:
         """Wait until the request can be resent. Return `False` if the response is final."""
         if not self._may_wait(response):
-            return self._change_key(request, response)
+            return self._pass_on()
         for delay_s in self._delays(response):
             time.sleep(delay_s)
             if self._has_changed(response):
                 break
         return True
 
-    async def async_prepare(self, request: Any, response: Any) -> bool:
-        if self._is_job_conflict(response):
-            return await anyio.to_thread.run_sync(self._change_key, request, response)
+    async def async_prepare(self, response: Any) -> bool:
         if not self._may_wait(response):
-            return self._change_key(request, response)
+            return self._pass_on()
         for delay_s in self._delays(response):
             await anyio.sleep(delay_s)
             if await anyio.to_thread.run_sync(self._has_changed, response, abandon_on_cancel=True):
@@ -74,26 +70,10 @@ class Resends:
             return False
         return self._count < MAX_RESENDS and now() < self._deadline
 
-    def _change_key(self, request: Any, response: Any) -> bool:
-        if self._is_job_conflict(response) and self._succeed(request, response):
-            return True
+    def _pass_on(self) -> bool:
+        """Leave a response to the exchange. If that resends the request, httpx counts it too."""
         self._count += 1
-        return bool(self._exchange and self._exchange.renumber(request, response))
-
-    def _is_job_conflict(self, response: Any) -> bool:
-        is_conflict = response.headers.get("Ringfence-Error") == "fingerprint_conflict"
-        return bool(is_conflict and self._exchange and self._exchange.has_job_key)
-
-    def _succeed(self, request: Any, response: Any) -> bool:
-        """Replace a rejected write that still has the job's key. Every worker derives the same successor."""
-        path, state = _operation_of(response) or ("", "")
-        if not (self._job and self._exchange and state in ("queued", "canceled")):
-            return False
-        # Otherwise a later worker could still execute the rejected write.
-        canceled = block(self._session.post(f"{path}/cancel", {}))
-        self._count += 1
-        self._exchange.replace_key(request, job_key(self._job, f"after {canceled['id']}"))
-        return True
+        return False
 
     def _delays(self, response: Any) -> Iterator[float]:
         left_s, asked = self._deadline - now(), response.headers.get("Retry-After", "")

@@ -1,1 +1,1 @@
-"""What only the interfaces in docs/reference/superseded.md need. A new reader can skip it."""
+"""The intent stores of `once`. A new reader can skip them."""

@@ -25,11 +25,11 @@ FORMAT = 1
 class Record(NamedTuple):
     value: Any
     binding: Json
-    """What the record is about. Release 0.1.1 neither writes nor reads it."""
+    """What the record is about. The oldest records have none."""
 
 
 class IntentStore:
-    """Superseded by `once` without a `store`. See docs/reference/superseded.md#intent-stores.
+    """Superseded by `once` without a `store`.
 
     A store is a directory of run-once keys and results, which processes can share.
     Each file is written once, atomically, so calls need no locks.

@@ -26,7 +26,7 @@ class History:
     started: bool = False
     ending: Json | None = None
     is_bound: bool = True
-    """False for a record of release 0.1.1, which may be about any cluster and command."""
+    """False for a record without a binding, which may be about any cluster and command."""
 
 
 class Records:
@@ -63,7 +63,7 @@ class Records:
                     raise self._mismatch("was started through another cluster")
 
     def unbound(self) -> Conflict:
-        return self._mismatch("was started by release 0.1.1, but not through this cluster and principal")
+        return self._mismatch("was started, but not through this cluster and principal")
 
     def _mismatch(self, problem: str) -> Conflict:
         message = (

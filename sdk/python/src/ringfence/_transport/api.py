@@ -45,12 +45,6 @@ def _or_new(key: str | None) -> str:
     return new_key() if key is None else key
 
 
-async def plan(session: Session, jobs: Mapping[str, WriteSet], against_live: bool) -> Plan:
-    listed = [{"name": name, "write_set": entries(write_set)} for name, write_set in jobs.items()]
-    call = Call("POST", "/v1/plan", {"jobs": listed, "against_live": against_live}, read_only=True)
-    return cast(Plan, (await session.send(call)).body)
-
-
 class Api(ABC):
     @property
     @abstractmethod
@@ -107,7 +101,7 @@ class Api(ABC):
             The run, with its new `expires_at`.
 
         Raises:
-            Conflict: The run has ended, or the cluster needs an upgrade.
+            Conflict: The run has ended.
             InvalidRequest: The run would last longer than 30 days.
         """
         return await extend_run(self._session, run, by)
@@ -145,7 +139,9 @@ class Api(ABC):
     @dual
     async def plan(self, jobs: Mapping[str, WriteSet], *, against_live: bool = True) -> Plan:
         """Find the conflicts among named write sets. Nothing is reserved."""
-        return await plan(self._session, jobs, against_live)
+        listed = [{"name": name, "write_set": entries(write_set)} for name, write_set in jobs.items()]
+        call = Call("POST", "/v1/plan", {"jobs": listed, "against_live": against_live}, read_only=True)
+        return cast(Plan, (await self._session.send(call)).body)
 
     @dual_iterator
     def operations(self, /, **filters: str | int) -> AsyncIterator[Operation]:
@@ -163,12 +159,13 @@ class Api(ABC):
     ) -> Operation:
         """Claim an operation. Store `key` durably first.
 
-        `fields` are `expected_version`, `business_key`, `lease`, `steps` and `undoes`. An operation with
-        `steps` is a saga, which is superseded by `assign_job`.
+        `fields` are `expected_version`, `business_key`, `lease` and `undoes`.
         """
-        body = present(resource=resource, action=action, **fields)
-        if command is not None or "steps" not in body:
-            body["command"] = command
+        if fields.get("steps"):
+            raise InvalidRequest(
+                "an operation cannot have `steps`; use `assign_job`, with steps that undo others"
+            )
+        body = present(resource=resource, action=action, **fields) | {"command": command}
         return cast(Operation, await self._session.post("/v1/operations", body, key))
 
     @dual

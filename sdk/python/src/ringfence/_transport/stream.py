@@ -85,11 +85,11 @@ class Subscription:
     async def read(self, deadline: float = math.inf) -> Batch | None:
         """Return the next batch, or `None` once closed."""
         failures = compacted = 0
-        count, path = len(self._session.nodes.urls), self._path
+        count = len(self._session.nodes.urls)
         while not self.closed:
             token = self._session.token
             try:
-                return await self._read_batch(path)
+                return await self._read_batch()
             except Error as raised:
                 error = raised
             if self.closed:
@@ -97,9 +97,6 @@ class Subscription:
             if await self._session.replace_token(error, token):
                 continue
             failures += 1
-            if error.status == 400 and path == FENCES:
-                path = "/v1/fences"  # A 0.1.0 node has no withdrawals.
-                continue
             compacted += error.code == "revision_compacted"
             if compacted >= count:
                 if self._path != FENCES:
@@ -108,20 +105,20 @@ class Subscription:
             elif now() >= deadline or not (is_transient(error) or error.status in (410, 500)):
                 raise error
             log.debug("reconnecting %s: %s", self._path, error)
-            self._node, path = (self._node + 1) % count, self._path
+            self._node = (self._node + 1) % count
             await self._session.io.sleep(backoff_s(failures, error))
         await self.disconnect()
         return None
 
-    async def _read_batch(self, path: str) -> Batch:
+    async def _read_batch(self) -> Batch:
         try:
             if not self._response:
-                await self._connect(path)
+                await self._connect()
             events: list[Json] = []
             while True:
                 data, revision = await self._read_message()
                 events += data
-                if revision or path == REVOCATIONS:
+                if revision or self._path == REVOCATIONS:
                     self._after = revision
                     return Batch(events, revision)
         except BaseException as cause:
@@ -130,11 +127,11 @@ class Subscription:
                 raise self._session.network_error(self._node, cause) from None
             raise
 
-    async def _connect(self, path: str) -> None:
+    async def _connect(self) -> None:
         session = self._session
         session.nodes.on_close.add(self.close)
         position = {"Last-Event-ID": self._after} if self._after else {}
-        call = Call("GET", path, headers={"Ringfence-Heartbeats": "1", **position})
+        call = Call("GET", self._path, headers={"Ringfence-Heartbeats": "1", **position})
         request = session.build(call, self._node, min(session.nodes.timeout_s, ATTEMPT_TIMEOUT_S))
         response = await session.io.send(request, stream=True)
         if response.is_closed:

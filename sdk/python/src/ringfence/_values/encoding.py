@@ -35,6 +35,7 @@ from .hints import (
     sequence_hint,
     sole,
 )
+from .upgrade import STORED_NAMES
 
 TAG = "$python"
 MAX_EXACT = 2**53 - 1
@@ -93,7 +94,8 @@ def name_of(kind: type) -> str:
     """Return a class's name in a tag."""
     if kind.__module__ in ("builtins", "__main__", "__mp_main__") or any(kind is s.kind for s in SCALARS):
         return kind.__qualname__
-    return f"{kind.__module__}.{kind.__qualname__}"
+    name = f"{kind.__module__}.{kind.__qualname__}"
+    return STORED_NAMES.get(name, name)
 
 
 def digest(encoded: Any) -> str:

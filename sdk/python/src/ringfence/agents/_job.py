@@ -7,7 +7,6 @@ from .._common.dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from ..errors import InvalidRequest
 from ._checks.decisions import Roles
-from ._checks.finishing import as_unapplied
 from ._common.calls import Dismiss, Ending, FailedCall, Framework, UnappliedCall
 from ._execution.rule import Rule
 
@@ -24,7 +23,7 @@ class BaseAgentJob(Generic[L]):
         reads: Collection[str] = (),
         delegates: Collection[str] = (),
         guarded: bool | Collection[str] = False,
-        allow_unapplied: bool = False,
+        allow_unapplied: bool = True,
     ) -> None:
         """Take charge of a job, which only `finish` can then finish.
 
@@ -35,15 +34,18 @@ class BaseAgentJob(Generic[L]):
             guarded: The names of the tools that write only through a guard, the gateway or a run-once
                 function, or `True` for all. If any other tool fails before such a request, its outcome is
                 unknown unless it raises `NoEffect`.
-            allow_unapplied: Whether the job can finish without a call that was refused or denied, or that the
-                model has given up. Pass the calls that `finish` then returns on to a person.
+            allow_unapplied: Must be true. A job can finish without a call that was refused or denied, or that
+                the model has given up.
         """
+        if not allow_unapplied:
+            raise InvalidRequest(
+                "`allow_unapplied` cannot be false; remove it, and handle the calls that `finish` returns"
+            )
         if any(isinstance(names, str) for names in (reads, delegates, guarded)):
             raise InvalidRequest("`reads`, `delegates` and `guarded` take a list of names, and not a string")
         self._is_blocking: bool = lease._state.blocking
         roles = Roles(reads, delegates, guarded)
-        self._rule: Rule = Rule(lease._state.strict_job, roles, self._framework, allow_unapplied)
-        self._allows_unapplied = allow_unapplied
+        self._rule: Rule = Rule(lease._state.strict_job, roles, self._framework)
 
     def _has_ended(self, result: Any) -> bool:
         raise NotImplementedError
@@ -77,19 +79,16 @@ class BaseAgentJob(Generic[L]):
                 `async`.
 
         Returns:
-            Every call of the job that was not applied. Without `allow_unapplied`, only those that this
-            attempt has held, and has not sent later with the same arguments.
+            Every call of the job that was not applied. Pass them on to a person.
 
         Raises:
             Unfinished: The run has not ended, or a call blocks the job.
             OutcomeUnknown: A write may have taken effect. It cannot be dismissed.
             StepError: A tool has run without the wrapper.
         """
-        has_ended = self._has_ended(result)
-        ending = self._ending(result) if has_ended and self._allows_unapplied else None
+        ending = self._ending(result) if self._has_ended(result) else None
 
         async def finish() -> list[UnappliedCall]:
-            calls = await self._rule.finish(has_ended, dismiss, self._bypassed(result), ending)
-            return [each if isinstance(each, UnappliedCall) else as_unapplied(each) for each in calls]
+            return await self._rule.finish(ending, dismiss, self._bypassed(result))
 
         return block(finish()) if self._is_blocking else finish()

@@ -19,7 +19,6 @@ from .._common.types import Json
 from .._handles import TakenLease
 from .._job.approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
 from .._job.assignment_ids import path_of
-from .._superseded.job_kind import has_history
 from .._transport.session import Call, route
 from ..errors import (
     AssignmentError,
@@ -160,12 +159,8 @@ class Delivery:
         if not self._is_queued:
             return self.client.take(self.assignment, ttl=self.ttl_s, http=self.http, routing=self.routing)
 
-        # Redis also redelivers a job that merely outlasts the visibility timeout. If each copy fenced out
-        # the previous one, that job would never finish. For a strict job, the cluster prevents that.
-        if self.has_worker() and not has_history(self.client, self.assignment):
-            self._postpone("another worker holds it")
-
-        # A copy waits in the queue, where it occupies no worker.
+        # Redis also redelivers a job that merely outlasts the visibility timeout. Such a copy has the same
+        # number, so it replaces no worker. It waits in the queue, where it occupies none.
         attempt = self.task.request.retries + 1
         return self.client.take(
             self.assignment, ttl=self.ttl_s, http=self.http, routing=self.routing, attempt=attempt, wait=0

@@ -4,7 +4,6 @@ The decorators are in `ringfence.guard.fastapi`, `.starlette`, `.django` and `.f
 See docs/guides/guard-python.md.
 """
 
-from .._common.released_names import keep_module as _keep_module
 from ._common.messages import Request, Response, version_headers
 from ._common.rejection import Rejection
 from ._database.migrations import migrate
@@ -29,9 +28,3 @@ __all__ = [
     "migrate",
     "version_headers",
 ]
-
-_keep_module("ringfence.guard._claim", Claim, ExternalEffect, UnknownEffect)
-_keep_module("ringfence.guard._messages", Request, Response)
-_keep_module("ringfence.guard._recovery", Reseeded)
-_keep_module("ringfence.guard._rejection", Rejection)
-_keep_module("ringfence.guard._route", Route)

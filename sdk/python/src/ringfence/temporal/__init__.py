@@ -5,6 +5,6 @@ In a file that defines a workflow, import this module within `workflow.unsafe.im
 
 from ._activity import assigned
 from ._assigner import assigner
-from ._workflow import execute_assigned, execute_job
+from ._workflow import execute_job
 
-__all__ = ["assigned", "assigner", "execute_assigned", "execute_job"]
+__all__ = ["assigned", "assigner", "execute_job"]

@@ -14,10 +14,9 @@ from .._common.io import plain_result
 from .._common.time import Duration
 from .._handles import AsyncTakenLease, TakenLease
 from .._job.approval_waits import pause_if_pending
-from .._superseded.job_kind import has_history, has_history_async
-from ..errors import AssignmentCanceled, ConfigurationError
+from ..errors import ConfigurationError
 from ._assigner import WAITS_SUFFIX
-from ._failures import cancellation, classified_errors, classified_job_errors
+from ._failures import classified_errors, classified_job_errors
 from ._heartbeats import heartbeats_in_task, heartbeats_in_thread
 
 P = ParamSpec("P")
@@ -99,11 +98,8 @@ def _awaiting(function: Function, client: AsyncClient, **options: Any) -> Functi
             stack.enter_context(classified_job_errors())
             lease = None
             with classified_errors():
-                try:
-                    takeover = client.take(assignment, **options, **_delivery_options())
-                    lease = await stack.enter_async_context(takeover)
-                except AssignmentCanceled as error:
-                    raise cancellation(error, await has_history_async(client, assignment)) from error
+                takeover = client.take(assignment, **options, **_delivery_options())
+                lease = await stack.enter_async_context(takeover)
             if not lease:
                 return None
 
@@ -123,10 +119,7 @@ def _blocking(function: Function, client: Client, **options: Any) -> Function:
         with heartbeats_in_thread(), classified_job_errors(), ExitStack() as stack:
             lease = None
             with classified_errors():
-                try:
-                    lease = stack.enter_context(client.take(assignment, **options, **_delivery_options()))
-                except AssignmentCanceled as error:
-                    raise cancellation(error, has_history(client, assignment)) from error
+                lease = stack.enter_context(client.take(assignment, **options, **_delivery_options()))
             if not lease:
                 return None
 

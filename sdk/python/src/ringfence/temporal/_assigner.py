@@ -15,8 +15,7 @@ from temporalio.worker import Worker
 
 from .._client import AsyncClient
 from .._common.time import Duration, now
-from .._common.types import OneOf, PooledWriteSet, Scope
-from .._job.reservation import raise_if_canceled
+from .._common.types import OneOf, Scope
 from .._lease.lease import RETRY_S
 from ..errors import (
     ApprovalPending,
@@ -25,16 +24,17 @@ from ..errors import (
     ConfigurationError,
     Conflict,
     Error,
+    InvalidRequest,
 )
 from ._failures import classified_errors
 from ._heartbeats import heartbeats_in_task
 
-# Workflow histories record these names.
+# Workflow histories record these names, and the activities' arguments.
 ASSIGN = "ringfence.assign"
 CANCEL = "ringfence.cancel_assignment"
 CONTINUE = "ringfence.continue_job"
 QUEUE_SUFFIX = "-ringfence"
-# Marks the ID of an activity that pauses for approvals. Unlike a further argument, older workers ignore it.
+# Marks the ID of an activity that pauses for approvals.
 WAITS_SUFFIX = "-waits-for-approval"
 
 # Less than the time for which a job keeps its position in the queue without a request.
@@ -83,19 +83,23 @@ def assigner(
         if pool:
             scopes.append(OneOf([Scope(**entry) for entry in pool]))
         reserve = partial(
-            _assign,
-            client,
+            client.assign_job,
             job,
             scopes,
             workers=workers,
             expires_in=expires_in,
             wait=math.inf,
             lifetime=lifetime,
-            strict=strict,
         )
         with heartbeats_in_task(), classified_errors():
+            # A job in its place would begin with an empty history, and repeat the writes of earlier workers.
+            if not strict:
+                raise InvalidRequest(
+                    f"job {job!r} is assigned without `strict`, which is not supported; check its writes, "
+                    "and use `execute_job` with a new name"
+                )
             try:
-                return await _within_attempt(_reserve(reserve, strict, redo))
+                return await _within_attempt(_reserve(reserve, redo))
             except asyncio.CancelledError:
                 # The response to a grant may have been on its way. The workflow cancels the ID that it gets.
                 if _is_canceled_by_workflow() and (assignment := await _find_granted(client, job, reserve)):
@@ -140,9 +144,9 @@ async def _within_attempt(reserving: Awaitable[str]) -> str:
         ) from None
 
 
-async def _reserve(reserve: Callable[..., Awaitable[str]], strict: bool, redo: bool) -> str:
+async def _reserve(reserve: Callable[..., Awaitable[str]], redo: bool) -> str:
     # A person may have canceled the job since an earlier attempt reopened it. This then raises.
-    if strict and redo and activity.info().attempt > 1:
+    if redo and activity.info().attempt > 1:
         with suppress(AssignmentFinished):
             await reserve()
     return await reserve(redo=redo)
@@ -186,12 +190,3 @@ async def _find_granted(client: AsyncClient, job: str, reserve: Callable[..., Aw
                 # The list includes other principals' jobs of that name, so only a resend gives the right ID.
                 return await reserve(wait=0) if "reserved" in states else None
     return None
-
-
-async def _assign(client: AsyncClient, job: str, scopes: PooledWriteSet, **options: Any) -> str:
-    try:
-        return await client.assign(job, scopes, **options)
-    except Conflict as error:
-        # Temporal would retry this error, and so revive a job that is not strict.
-        await raise_if_canceled(client._session, job, error)
-        raise

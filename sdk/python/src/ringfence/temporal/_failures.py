@@ -8,9 +8,7 @@ from temporalio.exceptions import ApplicationError
 from .._job.approval_waits import is_denial
 from ..errors import (
     ApprovalDenied,
-    AssignmentCanceled,
     AssignmentError,
-    AssignmentExpired,
     AssignmentFinished,
     Error,
     Forbidden,
@@ -43,11 +41,6 @@ def classified_job_errors() -> Iterator[None]:
         if isinstance(error, StepError | WriteLost) or is_denial(error):
             raise _final(error, type(error)) from error
         raise
-
-
-def cancellation(error: AssignmentCanceled, is_strict: bool) -> ApplicationError:
-    """A workflow compares names, so a subclass would escape the handlers of jobs that are not strict."""
-    return _final(error, AssignmentCanceled if is_strict else AssignmentExpired)
 
 
 def _final(error: Exception, kind: type[Exception]) -> ApplicationError:

@@ -84,63 +84,19 @@ async def execute_job(
         The activity's result, or `None` if the job had already finished.
     """
     # The patch lets a running workflow replay after its code has gained the option.
-    if not (wait_for_approval and workflow.patched("ringfence.wait_for_approval")):
-        return await execute_assigned(
-            activity, *args, job=name, write_set=write_set, strict=True, redo=redo, **options
-        )
+    waits = wait_for_approval and workflow.patched("ringfence.wait_for_approval")
+    if waits:
+        options["activity_id"] = f"{options.get('activity_id') or workflow.uuid4()}{WAITS_SUFFIX}"
 
-    options["activity_id"] = f"{options.get('activity_id') or workflow.uuid4()}{WAITS_SUFFIX}"
-    assignment = await _assign(name, write_set, True, redo)
+    assignment = await _assign(name, write_set, redo)
     while assignment:
         try:
             return await _execute(activity, assignment, args, options)
         except ActivityError as error:
-            if not _may_become_ready(error) or _is_history_full():
+            if not (waits and _may_become_ready(error)) or _is_history_full():
                 raise
         assignment = await _continue_when_ready(assignment)
     return None
-
-
-@overload
-async def execute_assigned(
-    activity: Callable[..., Awaitable[T]],
-    *args: Any,
-    job: str,
-    write_set: PooledWriteSet,
-    strict: bool = False,
-    redo: bool = False,
-    **options: Any,
-) -> T | None: ...
-
-
-@overload
-async def execute_assigned(
-    activity: Callable[..., T] | str,
-    *args: Any,
-    job: str,
-    write_set: PooledWriteSet,
-    strict: bool = False,
-    redo: bool = False,
-    **options: Any,
-) -> T | None: ...
-
-
-async def execute_assigned(
-    activity: Any,
-    *args: Any,
-    job: str,
-    write_set: PooledWriteSet,
-    strict: bool = False,
-    redo: bool = False,
-    **options: Any,
-) -> Any:
-    """Superseded by `execute_job`, which is this call with `strict=True` and describes the arguments.
-
-    Without `strict`, a retry can skip or repeat a write.
-    """
-    if not (assignment := await _assign(job, write_set, strict, redo)):
-        return None
-    return await _execute(activity, assignment, args, options)
 
 
 async def _execute(activity: Any, assignment: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
@@ -183,11 +139,9 @@ async def _continue_when_ready(assignment: str) -> str | None:
         raise
 
 
-async def _assign(job: str, write_set: PooledWriteSet, strict: bool, redo: bool) -> str | None:
-    # An older assigner takes two arguments. It fails on more, and Temporal retries until a newer one polls.
-    fields = write_set_fields(write_set)
-    flags = (strict, redo, fields["pool"]) if "pool" in fields else (strict, redo) if strict or redo else ()
-    assigning = _start(ASSIGN, job, fields["write_set"], *flags)
+async def _assign(job: str, write_set: PooledWriteSet, redo: bool) -> str | None:
+    fields, strict = write_set_fields(write_set), True
+    assigning = _start(ASSIGN, job, fields["write_set"], strict, redo, fields.get("pool"))
     try:
         return await asyncio.shield(assigning)
     except asyncio.CancelledError:
@@ -200,11 +154,9 @@ async def _assign(job: str, write_set: PooledWriteSet, strict: bool, redo: bool)
 
 
 async def _cancel(assignment: str, only_this_id: bool = True) -> None:
-    # An older assigner takes one argument.
-    flags = () if only_this_id else (False,)
     # If this fails, the assignment expires. The caller needs the job's own error.
     with suppress(ActivityError):
-        await asyncio.shield(_start(CANCEL, assignment, *flags))
+        await asyncio.shield(_start(CANCEL, assignment, only_this_id))
 
 
 def _start(

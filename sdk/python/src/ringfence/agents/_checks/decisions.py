@@ -82,7 +82,7 @@ def decide_write(ledger: Ledger, call: Call, roles: Roles, state: AttemptState) 
         if owner is not record:
             return Decision("block", owner)
 
-    return Decision("send", record) if ledger.may_write(call) else Decision("hold")
+    return Decision("send", record) if ledger.has_seen_writes(call) else Decision("hold")
 
 
 def unguarded_failure(ledger: Ledger, roles: Roles, state: AttemptState) -> OutcomeUnknown | None:

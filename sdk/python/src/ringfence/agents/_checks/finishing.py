@@ -11,7 +11,7 @@ from .conflicts import Conflicts
 from .decisions import AttemptState
 
 SubjectsOf = Callable[[Record], Awaitable[set[str]]]
-AWAITS_APPROVAL = (
+_AWAITS_APPROVAL = (
     ", and one awaits approval; call `lease.pause()`, and after the decision assign the job again "
     "and have the agent repeat that call"
 )
@@ -36,7 +36,7 @@ class Finishing:
         answered = told.difference(ending.unanswered).union(ending.answered)
 
         blocking = [each for each in rows if self._blocks(each, ledger, answered)]
-        failed = [self._failed_call(each) for each in blocking]
+        failed = [each.record.failed_call(each.state) for each in blocking]
         waiting = (FailedCall(*astuple(each.summary)) for each in self._state.waiting.values())
         failed += [each for each in waiting if each not in failed]
 
@@ -48,9 +48,6 @@ class Finishing:
     def _blocks(self, row: Row, ledger: Ledger, answered: Collection[str]) -> bool:
         # A gateway checks no positions, so its admission of a later write does not show such a read.
         return self._conflicts.awaits_read(row.record) or blocks(row, ledger, answered)
-
-    def _failed_call(self, row: Row) -> FailedCall:
-        return row.record.failed_call(row.state, row.state in ("refused", "denied"))
 
     def _unfinished(self, calls: list[FailedCall], rows: list[Row]) -> Unfinished:
         approvals = awaited_approvals(rows) if len(rows) == len(calls) else []
@@ -65,7 +62,7 @@ class Finishing:
 
     def _advice(self, calls: list[FailedCall], rows: list[Row]) -> str:
         if all(call.approval == "pending" for call in calls):
-            return AWAITS_APPROVAL
+            return _AWAITS_APPROVAL
         if half_done := next((each for each in rows if each.state == "half_done"), None):
             return (
                 f", and {half_done.record.step!r} is half done; retry the job. If no retry completes that "
@@ -87,22 +84,20 @@ class Finishing:
             later = (
                 each.call for each in writes if each.order > record.order and subjects[each] & record.subjects
             )
-            call = as_unapplied(record.call, row.state)
+            call = _as_unapplied(record.call, row.state)
             calls.append(
                 replace(call, status=record.failure.status, later_writes=tuple(later), reason=row.reason)
             )
-        calls += [as_unapplied(each.call) for each in ledger.records if each.has_found_slot_used]
+        calls += [_as_unapplied(each.call) for each in ledger.records if each.has_found_slot_used]
 
         # A held call with the arguments of a recorded one is that call, and shares its state.
         recorded = {each.entry.arguments for each in ledger.records}
-        others = {digest: as_unapplied(each) for digest, each in self._state.held.items()}
-        others |= {each.digest: as_unapplied(each.summary, "failed") for each in self._state.waiting.values()}
+        others = {digest: _as_unapplied(each) for digest, each in self._state.held.items()}
+        others |= {
+            each.digest: _as_unapplied(each.summary, "failed") for each in self._state.waiting.values()
+        }
         return calls + [each for digest, each in others.items() if digest not in recorded]
 
-    def result(self, unapplied: Sequence[UnappliedCall]) -> Sequence[ToolCall]:
-        """Return the calls that `finish` gives to the program."""
-        return unapplied
 
-
-def as_unapplied(call: ToolCall, state: State = "held") -> UnappliedCall:
+def _as_unapplied(call: ToolCall, state: State = "held") -> UnappliedCall:
     return UnappliedCall(call.tool, call.arguments, call.conversation, state)

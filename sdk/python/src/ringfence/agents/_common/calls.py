@@ -3,7 +3,7 @@
 import hashlib
 import json
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from dataclasses import astuple, dataclass, field
+from dataclasses import astuple, dataclass
 from functools import cached_property
 from typing import Any, Literal
 
@@ -51,12 +51,10 @@ class FailedCall(ToolCall):
     Attributes:
         status: The HTTP status with which its write was rejected, if it has one.
         approval: `pending` if the write awaits an approver, and `denied` if a person or a rule has denied it.
-            Without `allow_unapplied`, it stays `pending` after an approval, until the call runs again.
     """
 
     status: int | None = None
     approval: Literal["pending", "denied"] | None = None
-    _is_refusal: bool = field(default=False, repr=False)
 
 
 Dismiss = Callable[[FailedCall], bool | Awaitable[bool]]

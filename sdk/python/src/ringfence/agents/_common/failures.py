@@ -6,7 +6,6 @@ from typing import Any
 from ..._request.responses import field_of, resources_to_read
 
 REFUSED, DENIED, PENDING, STALE, OTHER = "refused", "denied", "pending", "stale", "other"
-# Without `allow_unapplied`, these two count as `OTHER`, so that no program finishes a job that it left open.
 UNREAD = "unread"
 """The gateway requires a read, which the conversation has not made in this job."""
 FORBIDDEN = "forbidden"

@@ -22,8 +22,6 @@ MAX_RESOURCES = 20
 
 
 class Holds:
-    _holds_first_reply = True
-
     def __init__(self, job: StrictJob, steps: Steps, reads: Reads) -> None:
         self._job, self._name, self._steps, self._reads = job, job.lease.job, steps, reads
         self._turns = Turns()
@@ -40,7 +38,7 @@ class Holds:
         Later replies pass, or a conversation that keeps only its last results would never get further.
         """
         delegation = call.delegation
-        if not self._holds_first_reply or (self._job.attempt == 1 and not delegation):
+        if self._job.attempt == 1 and not delegation:
             return None
 
         async with self._turns.take(session.blocking):
@@ -79,7 +77,7 @@ class Holds:
         self._listed[call.reply] = call.id, text
 
         receipts = [each.receipt for each in latest(writes, call.conversation)]
-        receipts += map(self._receipt_of, rows)
+        receipts += [each.receipt for each in rows]
         # A conversation that keeps only its last results would otherwise lose its reads to the hold.
         windows = read_windows(self._name, call)[-MAX_WINDOWS:]
         receipts += [read_receipt(self._name, call.conversation, *window) for window in windows]
@@ -91,9 +89,6 @@ class Holds:
         if unseen and positions.pin():
             receipts.append(_receipts.WRITER)
         return Outcome(text, receipts)
-
-    def _receipt_of(self, row: Row) -> str:
-        return row.receipt
 
     async def _show(
         self, session: Session, writes: list[Record], rows: list[Row]

@@ -54,9 +54,6 @@ class ToolRun:
         write, send = self._writing.latest, step.latest
         if not (self._writing.is_guarded and write and send and send.may_take_effect) or step.has_written:
             return False
-        # The superseded rule gives the model the gateway's stored response instead.
-        if write.is_gateway and self._writing.is_superseded:
-            return False
 
         if not write.is_gateway and await self._resend(step, write.request):
             return True

@@ -114,7 +114,7 @@ class Reads:
         return tools
 
     def _has_unnamed_foreign_read(self, call: Call) -> bool:
-        """A receipt of release 0.1.5 is only a window, so any read in this job has to stand for it."""
+        """A stored receipt can be only a window, so any read in this job has to stand for it."""
         if read_windows(self._name, call):
             return False
 

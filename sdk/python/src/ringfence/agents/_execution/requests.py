@@ -119,15 +119,10 @@ class Writing(Observer):
     """The requests of a writing call."""
 
     def __init__(
-        self,
-        tool: str,
-        versions: Versions,
-        pin: tuple[str, ...],
-        is_superseded: bool,
-        positions: WritePositions,
+        self, tool: str, versions: Versions, pin: tuple[str, ...], positions: WritePositions
     ) -> None:
         self.positions = positions
-        self.tool, self.versions, self.pin, self.is_superseded = tool, versions, pin, is_superseded
+        self.tool, self.versions, self.pin = tool, versions, pin
         self.outdated = versions.changed_since(pin)
         """The resources that were at another version when the call's arguments were first chosen."""
         self.advances: list[str] = []
@@ -351,7 +346,7 @@ class Write:
             self.advice = texts.unread(self.resource, call.versions.tools_of(_path_of(request)))
         elif kind == STALE and resource and (version or status == 428):
             paths = [each.path for each in call.versions.of(resource)]
-            self.advice = texts.stale(resource, paths, call.versions.tools_of(resource), call.is_superseded)
+            self.advice = texts.stale(resource, paths, call.versions.tools_of(resource))
         self.reason = str(field_of(response, "detail") or "") if kind == FORBIDDEN else ""
         self.failure = Failure(kind, status, self.subjects)
         return False

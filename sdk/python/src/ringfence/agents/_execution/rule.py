@@ -3,7 +3,7 @@
 This module reads the history, and carries out what `_decisions` and `_finishing` decide.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import astuple, dataclass, field, replace
@@ -26,6 +26,7 @@ from .._common.calls import (
     Framework,
     Outcome,
     ToolCall,
+    UnappliedCall,
     Unfinished,
     causes,
     short_hash,
@@ -42,7 +43,6 @@ from .holds import Holds
 from .reads import Reads
 from .requests import Writing
 from .steps import Steps
-from .superseded import SupersededFinishing, SupersededHolds, SupersededSteps
 
 Function = Callable[[], Any]
 
@@ -66,10 +66,7 @@ _FRAME: ContextVar[_Frame | None] = ContextVar("ringfence_tool_call", default=No
 class Rule:
     """The tool calls of one attempt at a job."""
 
-    def __init__(
-        self, job: StrictJob, roles: Roles, framework: Framework, allows_unapplied: bool = False
-    ) -> None:
-        job.require_level_12("wrapping an agent")
+    def __init__(self, job: StrictJob, roles: Roles, framework: Framework) -> None:
         if job.finish_refusal:
             raise StepError("the lease already has an AgentJob; use that one for all agents of the job")
         job.finish_refusal = (
@@ -87,11 +84,9 @@ class Rule:
         self._fatal: Error | None = None
 
         self._reads = Reads(job, self._turns, roles.reads)
-        self._steps = (Steps if allows_unapplied else SupersededSteps)(job, framework)
-        self._holds = (Holds if allows_unapplied else SupersededHolds)(job, self._steps, self._reads)
-        self._finishing = (Finishing if allows_unapplied else SupersededFinishing)(
-            self._state, self._reads.conflicts
-        )
+        self._steps = Steps(job, framework)
+        self._holds = Holds(job, self._steps, self._reads)
+        self._finishing = Finishing(self._state, self._reads.conflicts)
 
     def check(self) -> None:
         """Raise the error that must end the agent, even if its framework has passed it to the model."""
@@ -274,8 +269,6 @@ class Rule:
 
     async def _note_conflicts(self, session: Session, call: Call, writing: Writing) -> None:
         conflict = writing.failed.conflict if writing.failed else None
-        if writing.is_superseded and not conflict:
-            return
         ledger = await self._ledger(session, settle=False)
         self._reads.conflicts.note_open(ledger)
         if conflict and (record := ledger.record_of(call)):
@@ -327,7 +320,7 @@ class Rule:
         job = await self._job.read(session)
         if settle and any(entry.outcome == "unknown" for entry in job.history):
             job = await self._job.settle(session)
-        ledger = self._steps.ledger_type(self._name, self._job.attempt, job.history)
+        ledger = Ledger(self._name, self._job.attempt, job.history)
         self._state.note_unknown(ledger)
         self._reads.conflicts.note_earlier(ledger)
         return ledger
@@ -352,16 +345,15 @@ class Rule:
             warn_once(f"{problem}; wrap it, or list it in `reads` if it does not write")
 
     async def finish(
-        self,
-        has_ended: bool,
-        dismiss: Dismiss | None,
-        bypassed: Iterable[str] = (),
-        ending: Ending | None = None,
-    ) -> Sequence[ToolCall]:
-        """`bypassed` names the tools that have a successful result without a receipt in the last run."""
+        self, ending: Ending | None, dismiss: Dismiss | None, bypassed: Iterable[str]
+    ) -> list[UnappliedCall]:
+        """Finish the job. `ending` is missing if the agent's last run has not ended.
+
+        `bypassed` names the tools that have a successful result without a receipt in that run.
+        """
         self.check()
         self._check_wrapped(bypassed)
-        if self._frames or not has_ended:
+        if self._frames or ending is None:
             raise Unfinished(
                 "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person"
             )
@@ -372,24 +364,21 @@ class Rule:
             raise failure
         if ledger.unknown:
             raise unknown_write(ledger, ledger.unknown[0], self._state)
-        if await self._steps.reopen_unread(session, ledger, self._reads.conflicts):
-            ledger = await self._ledger(session)
 
         rows = await rows_of(self._job, session, ledger.open_calls())
-        check = partial(self._finishing.check, ledger, rows, ending or Ending())
+        check = partial(self._finishing.check, ledger, rows, ending)
         blocking = check(lambda _: True)
         accepted = [astuple(each) for each in blocking if dismiss and await session.io.ask(dismiss, each)]
         dismissed = check(lambda call: astuple(call) in accepted)
 
         unapplied = await self._finishing.unapplied(ledger, rows, partial(self._steps.subjects_of, session))
-        if self._job.has_summaries:
-            owed = await without_unapproved_replacements(self._job, session, ledger, rows, unapplied)
-            self._job.undone_work = undone_work(owed, self._is_private)
+        owed = await without_unapproved_replacements(self._job, session, ledger, rows, unapplied)
+        self._job.undone_work = undone_work(owed, self._is_private)
 
-        self._job.finish_refusal, self._job.should_withdraw = None, not self._steps.is_superseded
+        self._job.finish_refusal, self._job.should_withdraw = None, True
         await self._job.lease.release(check=True)
         self.dismissed = dismissed
-        return self._finishing.result(unapplied)
+        return unapplied
 
     def _is_private(self, call: ToolCall) -> bool:
         # A delegation is no step, and its arguments are a part of the conversation, which is never stored.

@@ -26,7 +26,6 @@ from ...errors import (
     StepError,
     WriteRejected,
 )
-from .._checks.conflicts import Conflicts
 from .._checks.write_positions import WritePositions, relevant_requests
 from .._common.calls import Call, Framework, Outcome, Refused, causes, digest_of, short_hash, shorten
 from .._common.failures import (
@@ -75,8 +74,6 @@ def _failure_of(error: Exception, writing: Writing) -> Failure | None:
 
 
 class Steps:
-    is_superseded, ledger_type = False, Ledger
-
     def __init__(self, job: StrictJob, framework: Framework) -> None:
         self._job, self._framework = job, framework
         self._results: dict[str, Stored] = {}
@@ -88,7 +85,7 @@ class Steps:
     ) -> Writing:
         # A conversation that repeats an open call can have copied arguments that build on an older read.
         pin = (record.label.pin if record and not record.is_conflict else ()) or versions.pin()
-        return Writing(call.tool, versions, pin, self.is_superseded, positions)
+        return Writing(call.tool, versions, pin, positions)
 
     async def positions(
         self, session: Session, ledger: Ledger, call: Call, seen: Positions
@@ -185,7 +182,7 @@ class Steps:
 
     async def _read_record(self, session: Session, call: Call) -> Record | None:
         history = (await self._job.read(session)).history
-        return self.ledger_type(self._job.lease.job, self._job.attempt, history).record_of(call)
+        return Ledger(self._job.lease.job, self._job.attempt, history).record_of(call)
 
     def _explain(self, error: Exception, writing: Writing, value: Any, verdict: str | None) -> str | None:
         """Return the text that the model gets in place of an exception."""
@@ -229,11 +226,7 @@ class Steps:
             return False
 
         # Beginning the step again clears the cluster's own record of the rejection.
-        kind = (
-            STALE
-            if record.is_stale and failure.kind in (OTHER, REJECTED)
-            else self._stored_kind(failure.kind)
-        )
+        kind = STALE if record.is_stale and failure.kind in (OTHER, REJECTED) else failure.kind
         subjects = tuple(dict.fromkeys([*failure.subjects, *sorted(record.subjects)]))[:MAX_SUBJECTS]
         to_read = failure.to_read or await self._reads_before_asking(session, record, writing)
         label = replace(record.label, failure=Failure(kind, failure.status, subjects, to_read))
@@ -252,13 +245,6 @@ class Steps:
         if not operation.get("approval") or operation.get("summary"):
             return ()
         return write.reads_before_asking(operation["resource"])
-
-    def _stored_kind(self, kind: str) -> str:
-        return kind
-
-    def _may_miss_outage(self) -> bool:
-        """A write of another client leaves no trace if its server or the gateway is down."""
-        return self._job.is_adopting
 
     def _unobserved_failure(
         self, record: Record, earlier: Record | None, error: Exception, writing: Writing
@@ -280,7 +266,8 @@ class Steps:
             return earlier.label.failure
 
         has_attempted = record.subjects or record.is_cut_off
-        may_hide_outage = writing.has_met_outage or self._may_miss_outage()
+        # A write of another client leaves no trace if its server or the gateway is down.
+        may_hide_outage = writing.has_met_outage or self._job.is_adopting
         if not (has_attempted or may_hide_outage) and any(
             map(self._framework.rejects_arguments, causes(error))
         ):
@@ -293,10 +280,6 @@ class Steps:
         await self._record_open(
             session, records.Begin(f"{record.step}-rest", digest_of(record.step), tool=tool)
         )
-
-    async def reopen_unread(self, session: Session, ledger: Ledger, conflicts: Conflicts) -> bool:
-        """Return whether the history has changed. No other write ends a conflict, so none needs reopening."""
-        return False
 
     async def _record_open(self, session: Session, begin: records.Begin) -> None:
         def fail() -> None:
@@ -311,25 +294,16 @@ class Steps:
 
     async def results(self, session: Session, writes: Sequence[Record]) -> dict[str, str]:
         """Return what a hold says about the result of each successful call, by step."""
-        results, lost = {}, []
+        results = {}
         for write in (each for each in writes if each.has_succeeded):
             stored = await self.stored(session, write) if write.entry.is_finished else None
             if stored and not stored.is_looked_up:
                 results[write.step] = _texts.returned(stored.excerpt)
             else:
-                lost.append((write, stored or Stored()))
-
-        responses = await self._responses(session, [write.entry for write, _ in lost])
-        for write, stored in lost:
-            if text := responses.get(write.entry.number):
-                results[write.step] = _texts.returned(shorten(text, MAX_EXCERPT_BYTES))
-            else:
-                results[write.step] = _texts.lost(await self._resource_of(session, write.entry, stored))
+                # A response has the fields that its tool would remove, so the model gets none.
+                resource = await self._resource_of(session, write.entry, stored or Stored())
+                results[write.step] = _texts.lost(resource)
         return results
-
-    async def _responses(self, session: Session, entries: list[records.Entry]) -> dict[int, str]:
-        """A response has the fields that its tool would remove, so the model gets none."""
-        return {}
 
     async def _resource_of(self, session: Session, entry: records.Entry, stored: Stored) -> str:
         """Return what a call has written. Only the response to a create has the ID that the server chose."""
@@ -385,9 +359,7 @@ class Steps:
 
     async def _decode(self, session: Session, stored: Stored, entry: records.Entry) -> Any:
         if stored.is_looked_up:
-            text = _texts.looked_up(await self._resource_of(session, entry, stored))
-            response = (await self._responses(session, [entry])).get(entry.number)
-            return f"{text} The service responded: {shorten(response, MAX_ERROR_BYTES)}" if response else text
+            return _texts.looked_up(await self._resource_of(session, entry, stored))
         if stored.value is not MISSING:
             return self._framework.decode(stored.value)
         if stored.excerpt:

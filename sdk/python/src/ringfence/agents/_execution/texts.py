@@ -94,7 +94,7 @@ def looked_up(resource: str) -> str:
     return f"This call{lost(resource)} Do not repeat it."
 
 
-def stale(resource: str, paths: Sequence[str], tools: Sequence[str], names_paths: bool) -> str:
+def stale(resource: str, paths: Sequence[str], tools: Sequence[str]) -> str:
     if not paths:
         return (
             f"Not written (status 428). This conversation has not read {resource}, and a list does not "
@@ -104,7 +104,7 @@ def stale(resource: str, paths: Sequence[str], tools: Sequence[str], names_paths
     what = f"{' and '.join(sorted(set(names)))} again"
     if tools:
         how = f"with {' and '.join(tools)}" + (", repeating each earlier read" if len(paths) > 1 else "")
-        what = f"{what}, {how}" if names_paths else f"it again {how}"
+        what = f"it again {how}"
     return (
         f"Not written (status 412). {resource} has changed since the read on which this call is based. "
         f"Read {what}, and then redo your change if it is still needed."

@@ -124,10 +124,10 @@ class Record:
         has_steps_left = failed.parts and failed.has_written and failed.may_continue
         return self.order > failed.order and is_equal and not has_steps_left
 
-    def failed_call(self, state: str, is_refusal: bool) -> FailedCall:
+    def failed_call(self, state: str) -> FailedCall:
         approval: Any = state if state in ("pending", "denied") else None
         tool, arguments, conversation = astuple(self.call)
-        return FailedCall(tool, arguments, conversation, self.failure.status, approval, is_refusal)
+        return FailedCall(tool, arguments, conversation, self.failure.status, approval)
 
 
 class Ledger:
@@ -213,9 +213,6 @@ class Ledger:
             # The sub-agents of one reply work side by side, and continue after an interrupt.
             others = [each for each in others if not each.reply.startswith(f"{call.reply}/")]
         return {each.receipt for each in latest(others, call.conversation)} <= set(call.receipts)
-
-    def may_write(self, call: Call) -> bool:
-        return self.has_seen_writes(call)
 
 
 def latest(writes: Sequence[Record], conversation: str) -> list[Record]:

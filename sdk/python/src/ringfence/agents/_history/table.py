@@ -120,7 +120,7 @@ def _state_of(record: Record, requests: Collection[str]) -> State:
     kind = record.failure.kind
     if any(each.outcome == "unknown" and not each.resolution for each in record.entries):
         return "unknown"
-    # A cluster below feature level 14 does not name the operation of a write to a guard.
+    # A stored history can lack the operation of a write to a guard.
     if "pending" in requests or (kind == PENDING and not requests):
         return "pending"
     # A record without a reply stands for the rest of a call that has already written.

@@ -37,8 +37,13 @@ def conceal(value: Any) -> Any:
     return _map_text(value, lambda text: digest(text.encode()) if isinstance(text, Secret) else text)
 
 
-def _reveal(value: Any) -> Any:
+def reveal(value: Any) -> Any:
     return _map_text(value, lambda text: getattr(text, "plain", text) if isinstance(text, Secret) else text)
+
+
+def forms_of(command: Any) -> list[Any]:
+    """Return a command with each way in which a client can have written its secrets."""
+    return [conceal(command), reveal(command), command]
 
 
 def _map_text(value: Any, convert: Callable[[str], Any]) -> Any:
@@ -72,7 +77,7 @@ def _without_csrf(fields: Any) -> Any:
     return {name: value for name, value in fields.items() if name not in _CSRF_FIELDS}
 
 
-def _combine(body: Any, inputs: Json) -> Any:
+def combine(body: Any, inputs: Json) -> Any:
     extra = {name: section for name, section in inputs.items() if section}
     return {"body": body, **extra} if extra else body
 
@@ -90,54 +95,29 @@ class Command:
         self.value = self._validate(self._build())
         if (route.command or route.validate) and any(part == _MASK for part in parts_of(self.value)):
             self._content = digest(request.body or json.dumps(request.form, sort_keys=True).encode())
-        self._kept = self._without_ignored(self.value) if isinstance(self.value, dict) else self.value
-        self._inputs = self._sections(needs_pairs=True)
-        self.full = self._with(self._without_caller())
-
-    def forms(self) -> list[Any]:
-        """Return every form of this command. That of 0.1.2 includes the caller's credentials."""
-        return self._forms_with(self._without_caller()) + self._forms_with(self._inputs)
-
-    def unpaired_forms(self) -> list[Any]:
-        """Return the forms of guards that left out a parameter if its name and values occurred anywhere."""
-        sections = self._sections(needs_pairs=False)
-        earlier = {name: sections[name] for name in ("params", "query")}
-        return self._forms_with(self._without_caller() | earlier) + self._forms_with(self._inputs | earlier)
+        self.kept = self._without_ignored(self.value) if isinstance(self.value, dict) else self.value
+        self.all_inputs = self.sections(needs_pairs=True)
+        self.inputs = self._without_caller()
+        self.full = self.with_inputs(self.inputs)
 
     def approvable_forms(self) -> list[Any]:
         """An approver who saw `null` in the body has also approved sending it."""
-        return self.forms() + self._forms_with(self._without_caller() | {"nulls": []})
+        return forms_of(self.full) + forms_of(self.with_inputs(self.inputs | {"nulls": []}))
 
-    def without_added_inputs(self) -> Any:
-        """Return the form of 0.1.1, which without a `command` function took no further parameters."""
-        kept = {} if self._route.command else {name: self._inputs[name] for name in ("params", "query")}
-        return _reveal(_combine(self._kept, kept | {"headers": self._command_headers()}))
-
-    def added_inputs(self) -> list[str]:
-        inputs: Json = self._without_caller() | {"nulls": [], "content": []}
-        return sorted({name for section in inputs.values() for name in section} - {*self._command_headers()})
-
-    def _forms_with(self, inputs: Json) -> list[Any]:
-        commands = [self._with(inputs)]
-        if self._request.form is not None:
-            # Records and approvals from before 0.1.6 have the CSRF token.
-            commands.append(_combine(self._kept, inputs))
-        return [form for command in commands for form in (conceal(command), _reveal(command), command)]
-
-    def _with(self, inputs: Json) -> Any:
+    def with_inputs(self, inputs: Json) -> Any:
         if self._request.form is None:
-            return _combine(self._kept, inputs)
+            return combine(self.kept, inputs)
         fields = {name: _without_csrf(inputs[name]) for name in ("content", "members")}
-        return _combine(_without_csrf(self._kept), inputs | fields)
+        return combine(_without_csrf(self.kept), inputs | fields)
 
     def _without_caller(self) -> Json:
-        caller = self._request.declared.caller - {*self._command_headers()}
-        return self._inputs | {
-            section: {name: value for name, value in self._inputs[section].items() if name not in caller}
+        caller = self._request.declared.caller - {*self.command_headers()}
+        return self.all_inputs | {
+            section: {name: value for name, value in self.all_inputs[section].items() if name not in caller}
             for section in ("headers", "cookies")
         }
 
-    def _command_headers(self) -> Json:
+    def command_headers(self) -> Json:
         return {name.lower(): self._request.headers.get(name.lower()) for name in self._route.command_headers}
 
     def _build(self) -> Any:
@@ -198,7 +178,7 @@ class Command:
             self._members |= {name: command[name] for name in overlooked}
         return dict(result) if isinstance(result, WatchedDict) else result
 
-    def _sections(self, needs_pairs: bool) -> Json:
+    def sections(self, needs_pairs: bool) -> Json:
         def is_kept(name: str, values: list[Any]) -> bool:
             return appears(name, values, self.value) and (
                 not needs_pairs or is_paired(name, values, self.value)
@@ -229,7 +209,7 @@ class Command:
             k: _mark_secrets(self._without_ignored(v), declared.secrets) if v else {}
             for k, v in sections.items()
         }
-        sections["headers"] |= self._command_headers()
+        sections["headers"] |= self.command_headers()
         nulls = [path for path in declared.nulls if path[0] not in route.ignore and self._has_member(path[0])]
         return sections | {"nulls": nulls, "content": self._content}
 

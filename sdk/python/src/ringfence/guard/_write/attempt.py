@@ -11,10 +11,11 @@ from .._common import headers as _headers
 from .._common.messages import POSITION_HEADER, Request
 from .._common.rejection import Json, MissingVersion, Rejection
 from .._database.database import Database
-from .._route.command import Command, business_key_of, conceal, disregards_independent, resource_of
+from .._route.command import Command, business_key_of, conceal, disregards_independent, forms_of, resource_of
 from .._route.further import Further, further_of
 from .._route.route import Route, placeholders
-from .replays import PAIRED_HEADER, ROUTE_HEADER, route_digest
+from .replays import route_digest
+from .upgrade import EarlierForms
 
 _RECORD = """
     SELECT coalesce((SELECT jsonb_build_array(fingerprint, headers) FROM ringfence.operations
@@ -89,6 +90,7 @@ class Attempt:
     def _read_command(self) -> None:
         route, command = self.route, Command(self.route, self.request)
         self.command, self._command = command.value, command
+        self._earlier = EarlierForms(route, self.request, command)
         self.resource = resource_of(route, self.request, self.command)
         try:
             self.full_command = conceal(command.full)
@@ -120,30 +122,22 @@ class Attempt:
         return False
 
     def _match_approval(self, approved: str) -> None:
-        if self._is_among(approved, self._command.approvable_forms()):
+        if self._is_among(approved, self._command.approvable_forms() + self._earlier.approvable()):
             self.fingerprint = approved
-        elif self._is_among(
-            approved, [self._command.without_added_inputs(), *self._command.unpaired_forms()]
-        ):
+        elif self._is_among(approved, self._earlier.incomplete()):
             log.warning(
                 "the approval of a write to %s lacks the inputs %s; list those without an effect in `ignore`",
                 self.resource,
-                self._command.added_inputs(),
+                self._earlier.added_inputs(),
             )
 
     async def match_record(self, db: Database) -> bool:
         """Switch to the fingerprint in the key's record, if it is that of another form of this command."""
-        grant, forms = self.grant, self._command.forms()
+        grant = self.grant
         stored, headers = json.loads(
             await db.value(_RECORD, grant["iss"], grant["tenant"], grant["principal"], self.key)
         )
-        # A response without a route may be from 0.1.1, which had no external effects and added no inputs.
-        # Rejecting its retry would make the caller repeat the write with a new key.
-        lacks_route = self.route_digest and headers is not None and ROUTE_HEADER not in dict(headers)
-        if lacks_route and not self.route.effect:
-            forms.append(self._command.without_added_inputs())
-        if PAIRED_HEADER not in dict(headers or ()):
-            forms += self._command.unpaired_forms()
+        forms = forms_of(self._command.full) + self._earlier.in_record(headers, bool(self.route_digest))
         if stored == self.fingerprint or not self._is_among(stored, forms):
             return False
         self.fingerprint = stored

@@ -280,7 +280,7 @@ class Execution:
             raise self._rejection_for(verdict)
 
         response = stored_response(verdict, self._attempt.route_digest)
-        # On a protected route, an earlier release may have stored a created row's version without its name.
+        # On a protected route, a stored response can have a created row's version without its name.
         if response.status < 400 and (route.versioned or not route.protected):
             self._name_resource(response)
         self._omit_collection(response)

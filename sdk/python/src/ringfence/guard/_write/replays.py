@@ -10,7 +10,7 @@ from .._common.rejection import Json, Rejection
 from .._common.spellings import fold
 
 ROUTE_HEADER = "ringfence-route"
-# Marks a record whose fingerprint cannot be that of `Command.unpaired_forms`.
+# Marks a record whose fingerprint cannot be that of an unpaired form (see `upgrade`).
 PAIRED_HEADER = "ringfence-paired"
 # The TypeScript guard stores the last one.
 PRIVATE_HEADERS = (ROUTE_HEADER, PAIRED_HEADER, "ringfence-command")

@@ -1,0 +1,67 @@
+"""The forms that a command has in the records and approvals of earlier guards.
+
+Rejecting the retry of such a write would make its caller repeat the write with a new key.
+"""
+
+from dataclasses import dataclass
+from typing import Any
+
+from .._common.messages import Request
+from .._common.rejection import Json
+from .._route.command import Command, combine, forms_of, reveal
+from .._route.route import Route
+from .replays import PAIRED_HEADER, ROUTE_HEADER
+
+
+@dataclass(frozen=True)
+class EarlierForms:
+    route: Route
+    request: Request
+    command: Command
+
+    def in_record(self, headers: Any, has_route_digest: bool) -> list[Any]:
+        """Return the forms that a record with these response headers can have."""
+        forms = self._with_credentials_or_token()
+        # A response without a route may be from 0.1.1, which had no external effects and added no inputs.
+        lacks_route = has_route_digest and headers is not None and ROUTE_HEADER not in dict(headers)
+        if lacks_route and not self.route.effect:
+            forms.append(self._without_added_inputs())
+        if PAIRED_HEADER not in dict(headers or ()):
+            forms += self._unpaired()
+        return forms
+
+    def approvable(self) -> list[Any]:
+        """Return the forms in which an approver has seen every input."""
+        return self._with_credentials_or_token() + self._with_csrf_token(self.command.inputs | {"nulls": []})
+
+    def incomplete(self) -> list[Any]:
+        """Return the forms that lack some of the `added_inputs`, and so approve nothing."""
+        return [self._without_added_inputs(), *self._unpaired()]
+
+    def added_inputs(self) -> list[str]:
+        inputs: Json = self.command.inputs | {"nulls": [], "content": []}
+        names = {name for section in inputs.values() for name in section}
+        return sorted(names - {*self.command.command_headers()})
+
+    def _with_credentials_or_token(self) -> list[Any]:
+        """The form of 0.1.2 includes the caller's credentials."""
+        return self._with_csrf_token(self.command.inputs) + self._all_with(self.command.all_inputs)
+
+    def _with_csrf_token(self, inputs: Json) -> list[Any]:
+        """Records and approvals from before 0.1.6 have the CSRF token."""
+        return [] if self.request.form is None else forms_of(combine(self.command.kept, inputs))
+
+    def _unpaired(self) -> list[Any]:
+        """Return the forms of guards that left out a parameter if its name and values occurred anywhere."""
+        command, sections = self.command, self.command.sections(needs_pairs=False)
+        earlier = {name: sections[name] for name in ("params", "query")}
+        return self._all_with(command.inputs | earlier) + self._all_with(command.all_inputs | earlier)
+
+    def _without_added_inputs(self) -> Any:
+        """Return the form of 0.1.1, which without a `command` function took no further parameters."""
+        command = self.command
+        kept = {} if self.route.command else {name: command.all_inputs[name] for name in ("params", "query")}
+        return reveal(combine(command.kept, kept | {"headers": command.command_headers()}))
+
+    def _all_with(self, inputs: Json) -> list[Any]:
+        return forms_of(self.command.with_inputs(inputs)) + self._with_csrf_token(inputs)
