@@ -23,6 +23,8 @@ export interface Problem extends Extensible {
   retry_after_ms?: number | null;
   reason?: string | null;
   operation?: string | null;
+  /** Whether a wait has lost its queue position because its client stopped polling. */
+  abandoned?: boolean;
   conflicts?: { scope: string; lease: string; run: string; purpose?: string | null }[];
 }
 
@@ -65,6 +67,8 @@ export interface LeaseInfo extends Extensible {
   fence?: number | null;
   grant?: string | null;
   reason?: string | null;
+  /** Whether its wait has lost its queue position because its client stopped polling. */
+  abandoned?: boolean;
   ttl_ms: number;
   expires_in_ms: number;
   waited_ms: number;

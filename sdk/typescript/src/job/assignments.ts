@@ -94,7 +94,7 @@ export async function assignJob(
     strict: true,
     redo,
   };
-  return reserve(client.session, "/v1/assignments", request, { totalMs, signal });
+  return reserve(client.session, "/v1/assignments", request, { job: name, totalMs, signal });
 }
 
 export async function take<T>(

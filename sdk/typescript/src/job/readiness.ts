@@ -71,5 +71,5 @@ export async function continueJob(
 ): Promise<string> {
   rejectUnknown(rest);
   const path = `/v1/assignments/${checkId(assignment)}/continue`;
-  return reserve(client.session, path, {}, { totalMs: waitMs, signal });
+  return reserve(client.session, path, {}, { job: assignment, totalMs: waitMs, signal });
 }

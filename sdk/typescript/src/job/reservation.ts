@@ -2,7 +2,7 @@
 import { Conflict, fromProblem, hasCode, OutcomeUnknown, Unavailable } from "../common/errors.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import { POLL_PATH, type PolledLease, Poller } from "../lease/polls.js";
-import { LATE_MS, requestedWaitMs, RETRY_MS } from "../lease/queueing.js";
+import { isAbandoned, LATE_MS, requestedWaitMs, RETRY_MS, warnAbandoned } from "../lease/queueing.js";
 import type { Session } from "../transport/session.js";
 
 interface Assignment {
@@ -25,7 +25,7 @@ export async function reserve(
   session: Session,
   path: string,
   request: { redo?: boolean },
-  { totalMs, signal }: { totalMs: number; signal?: AbortSignal },
+  { job, totalMs, signal }: { job: string; totalMs: number; signal?: AbortSignal },
 ): Promise<string> {
   const deadline = now() + checkDuration("waitMs", totalMs);
   for (;;) {
@@ -38,6 +38,7 @@ export async function reserve(
       const hasEnded = waits && hasCode(error, "run_ended", "canceled");
       const mayWait = hasCode(error, "write_set_conflict") && (isReopening || now() + RETRY_MS < deadline);
       if (!hasEnded && !mayWait) throw error;
+      if (isAbandoned(error)) warnAbandoned(`the job ${job}`);
 
       if (isReopening) request.redo = undefined;
       else await sleep(RETRY_MS, signal);
@@ -65,7 +66,9 @@ async function send(
   // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
   // it must to reopen the job, and the next one continues without `redo`.
   const body = { ...request, wait_ms: request.redo ? Math.min(waitMs, 1) : waitMs };
-  return (await session.send<Assignment>("POST", path, { body, prefer, waitMs, signal })).body;
+  // With `prefer`, the node responds at once, so a request without a response is resent while it still has its position.
+  const timing = prefer ? { timeoutMs: session.nodes.timeoutMs + waitMs } : { waitMs };
+  return (await session.send<Assignment>("POST", path, { body, prefer, signal, ...timing })).body;
 }
 
 async function poll(

@@ -6,7 +6,7 @@ import type { LeaseInfo } from "../common/types.js";
 import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 import { isRunOver, Keeper } from "./keeper.js";
-import { requestedWaitMs, RETRY_MS } from "./queueing.js";
+import { isAbandoned, requestedWaitMs, RETRY_MS } from "./queueing.js";
 import type { Revocations } from "./revocations.js";
 import { LeaseState, type LossAdvice } from "./state.js";
 import { Wait, type WaitingRun } from "./wait.js";
@@ -70,7 +70,8 @@ export class Holder {
     };
 
     const totalMs = checkDuration("waitMs", waitMs ?? 0);
-    const wait = new Wait(this.run, now() + totalMs, signal);
+    const scope = (request.write_set[0] ?? request.pool?.[0])?.scope ?? "a lease";
+    const wait = new Wait(this.run, scope, now() + totalMs, signal);
     try {
       for (let leftMs = totalMs; ; leftMs = wait.leftMs) {
         try {
@@ -80,6 +81,7 @@ export class Holder {
           // request does not wait, and so reports the current holders.
           const mayWait = hasCode(error, "write_set_conflict") && wait.leftMs > 0;
           if (!mayWait && !(leftMs > 0 && hasExpired(error))) throw error;
+          if (isAbandoned(error)) wait.noteAbandoned();
         }
         await sleep(Math.min(RETRY_MS, wait.leftMs), signal);
       }

@@ -17,7 +17,7 @@ export const POLL_PATH = "/v1/leases/poll";
  * never reaches its node is replaced in time.
  */
 const ROUND_MS = 3000;
-const PATIENCE_MS = 2000;
+export const PATIENCE_MS = 2000;
 /** The time for which the polls of a round can return before the next one starts. */
 const MERGE_MS = 100;
 const CHUNK = 100;
@@ -55,6 +55,12 @@ export interface Polled {
   outcome(until: number, signal?: AbortSignal): Promise<Outcome | undefined>;
   /** If the lease still waits, this closes its poll, so that the cluster does not grant a lease that nobody waits for. */
   stop(): void;
+}
+
+/** Returns whether a later poll can succeed, which it cannot if a proxy rejects the route. */
+export function isOutage(error: unknown): boolean {
+  const isUnserved = error instanceof Unavailable || error instanceof Busy || error instanceof OutcomeUnknown;
+  return isUnserved && !(error.cause instanceof ForeignResponse && error.cause.status < 500);
 }
 
 const pollers = new WeakMap<Session, Poller>();
@@ -176,9 +182,7 @@ export class Poller {
 
   /** Returns whether another attempt can overcome the error. Otherwise, drops the poll's waiters. */
   #onError({ waiters }: Poll, error: unknown): boolean {
-    const isUnserved =
-      error instanceof Unavailable || error instanceof Busy || error instanceof OutcomeUnknown;
-    if (isUnserved && !(error.cause instanceof ForeignResponse && error.cause.status < 500)) return true;
+    if (isOutage(error)) return true;
     for (const waiter of waiters) this.#resolve(waiter, "dropped");
     return false;
   }

@@ -1,13 +1,13 @@
 import { Conflict, fromProblem, LeaseLost } from "../common/errors.js";
-import { now } from "../common/time.js";
+import { now, sleep } from "../common/time.js";
 import type { LeaseInfo } from "../common/types.js";
 import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 import type { Lifetime } from "./lifetime.js";
-import { Poller } from "./polls.js";
-import { LATE_MS } from "./queueing.js";
+import { isOutage, PATIENCE_MS, Poller } from "./polls.js";
+import { LATE_MS, RETRY_MS, warnAbandoned } from "./queueing.js";
 
-/** Short polls detect a hung node, which closes no connection. */
+/** With `PATIENCE_MS`, this replaces a poll without a response before the waiter loses its position. */
 const POLL_MS = 2000;
 /** The time after which a request that polls by itself tries the shared polls again. */
 const ALONE_MS = 30_000;
@@ -25,6 +25,7 @@ export interface WaitingRun {
 export class Wait {
   constructor(
     private readonly run: WaitingRun,
+    private readonly scope: string,
     private readonly deadline: number,
     private readonly signal?: AbortSignal,
   ) {}
@@ -33,12 +34,18 @@ export class Wait {
     return Math.max(0, this.deadline - now());
   }
 
-  /** Returns a queued lease once it is held. A renewal establishes how much of its TTL is really left. */
+  /** Warns that the request has lost its queue position, unless it has no time to queue again. */
+  noteAbandoned(): void {
+    if (this.leftMs > 0) warnAbandoned(this.scope);
+  }
+
+  /** Returns a queued lease once it is held. Only its first renewal gives it the whole TTL. */
   async forGrant(queued: LeaseInfo, grant?: boolean): Promise<Reply<LeaseInfo>> {
     this.run.lifetime?.beginWait(this);
     let lease = queued;
     while (lease.state === "waiting")
       lease = (await this.#pollTogether(lease)) ?? (await this.#pollAlone(lease));
+    if (lease.abandoned) this.noteAbandoned();
     if (lease.reason === "released")
       throw new Conflict("canceled", `the request for ${lease.id} was canceled`);
     if (lease.reason === "run_ended") throw new Conflict("run_ended", "the run has ended; create a new one");
@@ -92,8 +99,15 @@ export class Wait {
     let lease = queued;
     for (const until = now() + ALONE_MS; lease.state === "waiting" && now() < until;) {
       await lifetime?.creditIfDue(this.signal);
-      const options = { waitMs: POLL_MS, timeoutMs: this.#timeoutMs, signal: this.signal };
-      lease = (await session.send<LeaseInfo>("GET", path, options)).body;
+      const options = { waitMs: POLL_MS, timeoutMs: PATIENCE_MS, signal: this.signal };
+      const node = session.nodes.preferred;
+      try {
+        lease = (await session.send<LeaseInfo>("GET", path, options)).body;
+      } catch (error) {
+        if (!isOutage(error) || now() >= this.deadline + session.nodes.timeoutMs) throw error;
+        session.nodes.avoid(node);
+        await sleep(RETRY_MS, this.signal);
+      }
     }
     return lease;
   }

@@ -44,6 +44,13 @@ const scenarios = {
       await once(lease.signal, "abort");
     }),
 
+  async waiting({ scope, isJob }) {
+    const options = { waitMs: 3_600_000 };
+    if (isJob) await client.assignJob(scope, scope, options);
+    else await client.run("agent", (run) => run.lease(scope, options, () => {}));
+    console.log("held");
+  },
+
   killedWorker: ({ assignment, url, request }) =>
     client.take(assignment, { attempt: 1 }, (lease) =>
       lease.step("create", null, () => guardFetch(lease)(url, request).then(crash)),

@@ -6,7 +6,18 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { oneOf } from "ringfence";
 import { forward, serve } from "../support/servers.js";
 import { until } from "../support/wait.js";
-import { client, cluster, collect, keep, newRun, newScope, queued, throughProxy, token } from "./fixture.js";
+import {
+  agent,
+  client,
+  cluster,
+  collect,
+  keep,
+  newRun,
+  newScope,
+  queued,
+  throughProxy,
+  token,
+} from "./fixture.js";
 
 const POLL = "/v1/leases/poll";
 const MONTH_MS = 30 * 86_400_000;
@@ -26,7 +37,12 @@ async function answering(respond) {
       else forward(cluster.urls[0], request, response);
     }),
   );
-  return { own: cluster.connect({ url, token }), polls: () => requests.filter(({ path }) => path === POLL) };
+  return {
+    url,
+    requests,
+    own: cluster.connect({ url, token }),
+    polls: () => requests.filter(({ path }) => path === POLL),
+  };
 }
 
 describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
@@ -104,6 +120,98 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
     assert.deepEqual(none, []);
     assert.equal(sent(`/v1/leases/${lease.id}/renew`).length, 1);
   });
+});
+
+describe("a place in the queue", { concurrency: 8, timeout: 120_000 }, () => {
+  const isSinglePoll = (path) => path.includes("?wait_ms=");
+
+  /** Returns a client whose first request that `isChosen` goes to `handle`, and the number of such requests so far. */
+  async function intercepting(isChosen, handle) {
+    let count = 0;
+    const { url } = await keep(
+      serve((request, response) => {
+        if (isChosen === isSinglePoll && request.path === POLL) response.writeHead(405).end();
+        else if (isChosen(request.path) && ++count === 1) handle(request, response);
+        else forward(cluster.urls[0], request, response);
+      }),
+    );
+    return { own: cluster.connect({ url, token }), count: () => count };
+  }
+
+  function warningsAbout(t, scope) {
+    const warnings = [];
+    const listener = ({ message }) => message.includes(scope) && warnings.push(message);
+    process.on("warning", listener);
+    t.after(() => process.off("warning", listener));
+    return warnings;
+  }
+
+  const dropRequest = () => {};
+  const dropResponse = (request, response) =>
+    forward(cluster.urls[0], request, response, () => new Promise(() => {}));
+  for (const [name, hold, isChosen, drop] of [
+    ["a lease's shared poll", holdLease, (path) => path === POLL, dropRequest],
+    ["a job's shared poll", holdJob, (path) => path === POLL, dropRequest],
+    ["a lease's own poll", holdLease, isSinglePoll, dropRequest],
+    ["a lease's request", holdLease, (path) => path === "/v1/leases", dropResponse],
+    ["a job's request", holdJob, (path) => path === "/v1/assignments", dropResponse],
+  ]) {
+    it(`is kept if ${name} gets no response`, async (t) => {
+      const [scope, { own, count }] = [newScope(), await intercepting(isChosen, drop)];
+      const first = await (await newRun(t)).lease(scope);
+      const held = hold(own, scope);
+      await queued(scope, 1);
+      const before = await waiters(scope);
+
+      await until("the request is sent again", () => count() > 1);
+      assert.deepEqual(await waiters(scope), before);
+      await first.release();
+      assert.ok((await held) > first.fence);
+    });
+  }
+
+  for (const [name, options] of [
+    ["lease", {}],
+    ["job", { isJob: true }],
+    ["lease that polls by itself", { rejectsSharedPolls: true }],
+  ]) {
+    it(`is lost by a suspended ${name}, which warns once and queues again`, async (t) => {
+      const scope = newScope();
+      const first = await (await newRun(t)).lease(scope);
+      const { url, requests } = await answering((path) => options.rejectsSharedPolls && path === POLL && 405);
+      const waiter = agent(t, "waiting", { scope, ...options }, { RINGFENCE_URL: url });
+      const isPoll = options.rejectsSharedPolls ? isSinglePoll : (path) => path === POLL;
+      await until("it polls", () => requests.some(({ path }) => isPoll(path)));
+
+      waiter.signal("SIGSTOP");
+      await queued(scope, 0);
+      waiter.signal("SIGCONT");
+      await queued(scope, 1);
+      await first.release();
+      await waiter.exited;
+      assert.match(waiter.output, /^held$/m);
+      assert.equal(waiter.output.match(/lost its place in the queue/g).length, 1);
+    });
+  }
+
+  for (const [hold, route] of [
+    [holdLease, "/v1/leases"],
+    [holdJob, "/v1/assignments"],
+  ]) {
+    it(`of ${hold.name} is reported as lost only if the cluster calls the wait abandoned`, async (t) => {
+      for (const abandoned of [undefined, true]) {
+        const scope = newScope();
+        const warnings = warningsAbout(t, scope);
+        const problem = { status: 409, error: "write_set_conflict", category: "conflict", abandoned };
+        const { own } = await intercepting(
+          (path) => path === route,
+          (_, response) => response.writeHead(409).end(JSON.stringify(problem)),
+        );
+        await hold(own, scope, hold === holdJob ? { name: scope } : {});
+        assert.equal(warnings.length, abandoned ? 1 : 0);
+      }
+    });
+  }
 });
 
 describe("a pool", { concurrency: 4, timeout: 120_000 }, () => {
