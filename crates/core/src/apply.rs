@@ -2,7 +2,7 @@
 use crate::{
     auth::{RequestContext, done, runs::RunRequest, tokens::TokenRequest},
     command::{ClientRequest, Command, Genesis, LeaseRequest, Request, RequestKind, validation::check_range},
-    level, limits,
+    limits,
     outcome::{Outcome, Refusal, Reply, Success},
     state::{ApplyContext, State, empty_reply},
     stored::archive_entry::ArchiveLookup,
@@ -30,7 +30,7 @@ impl State {
         self.advance(command.log_ms, &mut apply);
 
         let reply = match command.request {
-            request if request.level() > self.level => self.expect_level(&request).map(|()| empty_reply()),
+            request if !self.supports(&request) => Err(self.level_too_low(&request)),
             Request::Tick
             | Request::SkipFences
             | Request::Compare
@@ -87,8 +87,7 @@ impl State {
 
     /// Checks a request's fields, some of whose limits depend on the feature level.
     fn validate(&self, operation: &RequestKind) -> Result<(), Refusal> {
-        // Clients rely on this error to fall back to shorter waits, so it is the one that older nodes return.
-        if self.level < level::QUEUE {
+        if !self.features().has_long_waits() {
             check_range("wait_ms", operation.wait_ms(), &(0..=limits::MAX_POLL_MS))?;
         }
         operation.check()?;

@@ -6,6 +6,8 @@
 //! The state holds tokens, runs, leases, the wait queue, operations, approvals and policies. Each command
 //! advances log time, processes due deadlines, applies its request and then grants any unblocked waiters.
 //!
+//! Code that only old logs and snapshots need is in `upgrade/`, behind the predicates of [`Features`].
+//!
 //! This crate is internal to the server. Its command and state types may grow in any release; only their
 //! encodings are stable.
 //!
@@ -31,7 +33,6 @@ mod gateway;
 mod invariants;
 mod lease;
 mod lessor;
-pub mod level;
 pub mod limits;
 mod membership;
 pub mod operation;
@@ -105,3 +106,4 @@ pub use state::{Now, jobs::private_scopes::requested_entries};
 pub use state::{State, Stats};
 pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRenewal, LookupKey};
 pub use stream::FencePage;
+pub use upgrade::{Features, level};

@@ -19,7 +19,7 @@ pub const MAX_LIVE_LEASES: u64 = 2_000_000;
 pub const MAX_LIVE_ENTRIES: u64 = 4_000_000;
 /// Maximum time in the wait queue, in milliseconds: 30 days.
 pub const MAX_WAIT_MS: u64 = ringfence_protocol::api::MAX_WAIT_MS;
-/// Maximum time for which one poll waits, in milliseconds. Below feature level 16, also the maximum time in the queue.
+/// Maximum time for which one poll waits, in milliseconds.
 pub const MAX_POLL_MS: u64 = 300_000;
 /// Range of one extension of a run, in milliseconds.
 pub const EXTENSION_MS: core::ops::RangeInclusive<u64> = 1..=2_592_000_000;
@@ -103,8 +103,6 @@ pub const MAX_RECENT_OPERATIONS: usize = 1000;
 pub const MAX_CACHED_OPERATIONS: usize = 20_000;
 /// Number of archived operations with an approval whose entries stay in memory.
 pub const MAX_CACHED_APPROVALS: usize = 50_000;
-/// Maximum number of archived operations below feature level [`ARCHIVE`](crate::level::ARCHIVE).
-pub const MAX_ARCHIVED_OPERATIONS: usize = 2_000_000;
 /// Range of the retention period for finished operations, in days. Of the others, only settled ones are evicted.
 /// The minimum equals the retention of superseded approvals, which must not outlive their operations.
 pub const RETENTION_DAYS: core::ops::RangeInclusive<u16> = 1..=365;
@@ -147,16 +145,6 @@ pub const WRITE_PICKUP_MS: u64 = 12_000;
 pub const CONFIRM_DELIVERY_MS: u64 = 5000;
 /// Range of a gateway route's `settle_ms`, in milliseconds: 1 millisecond to 1 hour.
 pub const SETTLE_MS: core::ops::RangeInclusive<u64> = 1..=3_600_000;
-/// Below feature level 10, the maximum number of resources whose last read is tracked for one run. After an eviction, a
-/// write to a resource without a tracked read is rejected if another run has changed it since.
-pub const MAX_TRACKED_READS_PER_RUN: usize = 10_000;
-/// Below feature level 10, the number of tracked reads of all runs, above which the record of a run stops growing.
-pub const MAX_TRACKED_READS: usize = 1_000_000;
-/// Below feature level 10, the number of reads that are tracked for a run even if all runs together have reached their limit.
-pub const MIN_TRACKED_READS_PER_RUN: usize = 100;
-/// Below feature level 10, the maximum number of resources and their parents whose latest changes are tracked. Evicting
-/// one makes the reads from before its change stale.
-pub const MAX_TRACKED_CHANGES: usize = 100_000;
 /// Size of the record of what one run has seen, in bytes. An object takes 384 bytes, its ID, and 16
 /// bytes for each field. After an overflow, a write of an existing object is rejected if it may have changed.
 pub const MAX_BASIS_BYTES_PER_RUN: usize = 8 << 20;
@@ -189,8 +177,6 @@ pub const MAX_CANCELLATIONS_PER_RUN: usize = 64;
 
 /// Maximum number of names in the `workers` of a job.
 pub const MAX_WORKERS: usize = 64;
-/// Maximum number of an assigned job's gateway writes that have no key and must not be repeated.
-pub const MAX_JOB_WRITES: usize = 5000;
 /// Number of a job's latest attempts that are retained.
 pub const MAX_LISTED_ATTEMPTS: usize = 20;
 /// Maximum number of keys in a job's history. A step or a write has one, and a run-once call in a step another.
@@ -207,8 +193,6 @@ pub const MAX_FINDINGS: usize = 500;
 pub const HISTORY_ENTRY_BYTES: u64 = 1024;
 /// Approximate maximum memory for the histories of open jobs, in bytes. At the limit, new steps are rejected.
 pub const MAX_HISTORY_BYTES: u64 = 512 << 20;
-/// Below feature level 12, the memory for the histories of finished jobs, in bytes, above which the oldest jobs are evicted early.
-pub const MAX_FINISHED_HISTORY_BYTES: u64 = 512 << 20;
 /// Time after which a job that has ended moves to the archive, in milliseconds.
 pub const RECENT_JOB_MS: u64 = 3_600_000;
 /// Number of ended jobs in memory above which the oldest move to the archive sooner.

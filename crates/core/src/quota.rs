@@ -45,7 +45,7 @@ impl State {
     /// Returns the name, size and limit of each table that rejects requests when it is full.
     #[must_use]
     pub fn table_usage(&self) -> [(&'static str, u64, u64); 10] {
-        let archived = if self.level < crate::level::ARCHIVE { self.operations.archive().len() } else { 0 };
+        let (summaries, max_summaries) = self.summary_usage();
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
             ("leases", self.lessor.live_leases(), limits::MAX_LIVE_LEASES),
@@ -56,7 +56,7 @@ impl State {
             counted("waiters", self.lessor.waiters().len(), limits::MAX_WAITERS),
             counted("idempotency_keys", self.access.key_count(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.operations.count(), limits::MAX_OPERATIONS),
-            counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
+            ("archived_operations", summaries, max_summaries),
             counted("approvals", self.operations.approval_count(), limits::MAX_APPROVALS),
         ]
     }

@@ -118,7 +118,7 @@ impl State {
 
     /// Applies [`Request::SkipFences`](crate::Request::SkipFences).
     pub(crate) fn skip_fences(&mut self, wall: Timestamp) {
-        self.raise_level(crate::level::RECOVERY);
+        self.allow_fence_skips();
         // The clock covers the case in which the lost tail itself held a skip.
         let by_clock = wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000;
         self.lessor.skip_fences(self.lessor.last_fence().saturating_add(MIN_SKIP).max(by_clock));
@@ -127,7 +127,7 @@ impl State {
 
     /// A lost entry may have started a write to any resource.
     fn invalidate_gateway_versions(&mut self) {
-        if self.level >= crate::level::GATEWAY {
+        if self.features().has_gateway() {
             self.gateway.invalidate_versions(MIN_SKIP, self.lessor.last_fence());
         }
     }
@@ -159,7 +159,7 @@ impl State {
     pub fn freeze_all(&mut self, reason: &Reason) {
         let of_tokens = self.access.tokens().values().map(|token| &token.tenant);
         for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
-            if self.level >= crate::level::GATEWAY && self.gateway.freezes().get(tenant).is_none() {
+            if self.features().has_gateway() && self.gateway.freezes().get(tenant).is_none() {
                 self.gateway.freeze(tenant.clone(), reason.clone());
             }
         }

@@ -3,7 +3,7 @@
 //! Deadlines are part of the state and are removed atomically with the expiry, so an expiry cannot be lost.
 //! (etcd once dequeued a lease before its revocation succeeded, and the lease never expired.)
 use crate::{
-    level, limits,
+    limits,
     state::{ApplyContext, State},
     stored::digest::KeyId,
     time::Timer,
@@ -86,12 +86,8 @@ impl State {
             left -= 1;
             self.evict_run(run);
         }
-        while left > 0
-            && self.level < level::JOBS
-            && let Some((_, run)) = self.jobs.records().next_eviction().filter(|(at, _)| *at <= self.log_ms)
-        {
-            left = left.saturating_sub(1 + self.jobs.history(run).map_or(0, |history| history.entries.len()));
-            self.evict_run(run);
+        if !self.features().archives_jobs() {
+            self.evict_unarchived_jobs(left);
         }
     }
 
@@ -145,7 +141,7 @@ impl State {
 
     /// Moves the key of an evicted lease to a generation, unless it would make that generation last longer than usual.
     fn compact_key(&mut self, key: KeyId, until_ms: u64) {
-        if self.level >= level::FIDELITY
+        if self.features().compacts_lease_keys()
             && (self.log_ms..=self.log_ms.saturating_add(limits::LEASE_RETENTION_MS)).contains(&until_ms)
         {
             self.access.compact_key(key, until_ms, self.log_ms, &mut self.deadlines);

@@ -111,7 +111,7 @@ fn add_assignment_members(problem: &mut Problem, refusal: &AssignmentRefusal) {
     }
 }
 
-/// Keeps the code `overloaded` of 0.1.0, but does not suggest that an immediate retry can help.
+/// Keeps the code `overloaded`, but does not suggest that an immediate retry can help.
 fn mark_table_full(problem: &mut Problem) {
     problem.title = "A table of the cluster is full".into();
     problem.retry_after_ms = Some(60_000);

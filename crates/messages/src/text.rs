@@ -490,7 +490,7 @@ fn of_assignment(refusal: &AssignmentRefusal) -> String {
             "was canceled, so do not retry it; to reopen it on purpose, assign it with `redo`"
         }
         AssignmentRefusal::NeedsStrict => {
-            "is strict, and this worker does not record its writes; upgrade its SDK or CLI to 0.1.4 or later, and in Rust use `take_job`"
+            "needs a worker that records its writes; upgrade the worker's SDK or CLI, or send `strict: true`"
         }
         AssignmentRefusal::Held(attempt) => {
             return format!(
@@ -499,7 +499,8 @@ fn of_assignment(refusal: &AssignmentRefusal) -> String {
             );
         }
         AssignmentRefusal::OtherStrictness => {
-            "was assigned with another value of `strict`, so its writes could be repeated; keep that value until the job has finished"
+            "was assigned without `strict`, so it has no history and its name stays taken; check what it has written, \
+             and assign the remaining work under a new name"
         }
         AssignmentRefusal::History(refusal) => return crate::history::text(refusal),
         AssignmentRefusal::Differs => {

@@ -62,7 +62,7 @@ fn escape(segment: &str) -> String {
         let hash = Sha256::digest(&escaped);
         escaped.truncate(MAX_SEGMENT_BYTES - 2 - 2 * HASH_BYTES);
         escaped.push_str("~~");
-        escaped.extend(hash[..HASH_BYTES].iter().map(|byte| format!("{byte:02x}")));
+        escaped.push_str(&hex::encode(&hash[..HASH_BYTES]));
     }
     escaped
 }

@@ -36,13 +36,10 @@ impl core::error::Error for FingerprintError {}
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Every node formats several fingerprints for each operation, so they are written in one piece.
-        const HEX: &[u8; 16] = b"0123456789abcdef";
-        let mut digits = [[0; 2]; 32];
-        for (pair, byte) in digits.iter_mut().zip(&self.0) {
-            *pair = [HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]];
-        }
+        let mut digits = [0; 64];
+        hex::encode_to_slice(self.0, &mut digits).map_err(|_| fmt::Error)?;
         f.write_str(PREFIX)?;
-        f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
+        f.write_str(str::from_utf8(&digits).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -56,24 +53,13 @@ impl FromStr for Fingerprint {
     type Err = FingerprintError;
 
     fn from_str(text: &str) -> Result<Self, FingerprintError> {
-        let hex = text.strip_prefix(PREFIX).ok_or(FingerprintError)?.as_bytes();
-        let (pairs, rest) = hex.as_chunks::<2>();
-        if pairs.len() != 32 || !rest.is_empty() {
+        let digits = text.strip_prefix(PREFIX).ok_or(FingerprintError)?;
+        if digits.bytes().any(|digit| digit.is_ascii_uppercase()) {
             return Err(FingerprintError);
         }
         let mut bytes = [0; 32];
-        for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-            *byte = digit(*high)? << 4 | digit(*low)?;
-        }
+        hex::decode_to_slice(digits, &mut bytes).map_err(|_| FingerprintError)?;
         Ok(Self(bytes))
-    }
-}
-
-fn digit(hex: u8) -> Result<u8, FingerprintError> {
-    match hex {
-        b'0'..=b'9' => Ok(hex - b'0'),
-        b'a'..=b'f' => Ok(hex - b'a' + 10),
-        _ => Err(FingerprintError),
     }
 }
 

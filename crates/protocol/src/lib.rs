@@ -21,7 +21,6 @@
 extern crate alloc;
 
 pub mod api;
-pub mod body;
 pub mod claims;
 mod escape;
 pub mod fence;
@@ -52,6 +51,8 @@ pub mod scope;
 pub mod sse;
 mod text;
 pub mod time;
+#[doc(hidden)]
+pub mod upgrade;
 
 pub use fence::Fence;
 pub use fingerprint::Fingerprint;

@@ -163,22 +163,6 @@ pub fn has_small_archive_cache() -> bool {
     *IS_SMALL.get_or_init(|| std::env::var_os("RINGFENCE_SMALL_ARCHIVE_CACHE").is_some())
 }
 
-#[doc(hidden)]
-pub const JOB_BUG: &str = Bug::TakeoverForgetsHistory.name();
-#[doc(hidden)]
-pub const POOL_BUG: &str = Bug::PoolMemberTwice.name();
-
-#[doc(hidden)]
-pub fn names() -> impl Iterator<Item = &'static str> {
-    Bug::ALL.into_iter().map(Bug::name)
-}
-
-#[doc(hidden)]
-#[must_use]
-pub fn injected_name() -> Option<&'static str> {
-    Bug::ALL.into_iter().find(|bug| has(*bug)).map(Bug::name)
-}
-
 /// Error for an unknown bug name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownBug(pub String);

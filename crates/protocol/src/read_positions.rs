@@ -18,7 +18,7 @@ const INVALID: NameError =
 ///
 /// A value over 1,024 bytes keeps only its latest direct reads, and the newest of its other positions stands for them
 /// all. A change after the request for approval therefore always conflicts, and no change that the caller has seen does.
-/// From feature level 15, `apply` stores the shortened value, so a change of that rule needs a new level.
+/// `apply` stores the shortened value, so a change of that rule needs a new level.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadPositions(ArcStr);
 
@@ -37,17 +37,7 @@ impl FromStr for ReadPositions {
 }
 
 impl ReadPositions {
-    /// Shortens a header as `apply` does at feature level 15, where every position comes before any version.
-    ///
-    /// # Errors
-    ///
-    /// Fails for the same text as [`str::parse`].
-    #[doc(hidden)]
-    pub fn at_level_15(header: &str) -> Result<Self, NameError> {
-        Self::keeping_versions(header, 0)
-    }
-
-    fn keeping_versions(header: &str, kept_versions: usize) -> Result<Self, NameError> {
+    pub(crate) fn keeping_versions(header: &str, kept_versions: usize) -> Result<Self, NameError> {
         let is_text = header.bytes().all(|byte| byte.is_ascii_graphic() || b" \t".contains(&byte));
         if !is_text || !(1..=MAX_HEADER_BYTES).contains(&header.len()) {
             return Err(INVALID);
@@ -143,7 +133,8 @@ mod tests {
         for item in (26..30).flat_map(|row| [format!("/{row:036}="), format!("/{row:036};7=")]) {
             assert!(value.as_str().contains(&item), "{value}");
         }
-        assert!(!ReadPositions::at_level_15(&header).unwrap().as_str().contains(&format!("/{:036};7=", 28)));
+        let stored_earlier = crate::upgrade::positions_before_versions(&header).unwrap();
+        assert!(!stored_earlier.as_str().contains(&format!("/{:036};7=", 28)));
     }
 
     #[test]

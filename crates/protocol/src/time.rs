@@ -1,5 +1,5 @@
 //! Wall-clock timestamps, for display and logging only.
-use chrono::{DateTime, Datelike, Timelike};
+use chrono::{DateTime, SecondsFormat};
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -31,40 +31,19 @@ impl Timestamp {
     pub const fn plus_ms(self, ms: u64) -> Self {
         Self::from_unix_ms(self.0.saturating_add(ms))
     }
-
-    /// Calls `write` with the RFC 3339 form. chrono's own formatting allocates, and most responses have timestamps.
-    fn with_text<T>(self, write: impl FnOnce(&str) -> T) -> T {
-        let at = DateTime::from_timestamp_millis(self.0.cast_signed()).unwrap_or_default().naive_utc();
-        let fields = [
-            at.year().cast_unsigned(),
-            at.month(),
-            at.day(),
-            at.hour(),
-            at.minute(),
-            at.second(),
-            at.nanosecond() / 1_000_000,
-        ];
-        let mut text = *b"0000-00-00T00:00:00.000Z";
-        for (digits, mut value) in text.split_mut(|byte| *byte != b'0').zip(fields) {
-            for digit in digits.iter_mut().rev() {
-                *digit += (value % 10) as u8;
-                value /= 10;
-            }
-        }
-        write(core::str::from_utf8(&text).expect("the text is ASCII"))
-    }
 }
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.with_text(|text| f.pad(text))
+        let at = DateTime::from_timestamp_millis(self.0.cast_signed()).unwrap_or_default();
+        f.pad(&at.to_rfc3339_opts(SecondsFormat::Millis, true))
     }
 }
 
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            self.with_text(|text| serializer.serialize_str(text))
+            serializer.collect_str(self)
         } else {
             self.0.serialize(serializer)
         }
@@ -111,14 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn text_equals_that_of_chrono() {
-        for ms in (0..MAX_UNIX_MS).step_by(99_999_999_977) {
-            let expected = DateTime::from_timestamp_millis(ms.cast_signed()).unwrap();
-            assert_eq!(
-                Timestamp(ms).to_string(),
-                expected.to_rfc3339_opts(chrono::SecondsFormat::Millis, true)
-            );
-        }
+    fn whole_seconds_keep_their_milliseconds() {
+        assert_eq!(Timestamp::default().to_string(), "1970-01-01T00:00:00.000Z");
+        assert_eq!(serde_json::json!(Timestamp(951_782_400_000)), "2000-02-29T00:00:00.000Z");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The decision is an ordinary approval of the action `admit` on `ringfence/runs/CREATOR`. The operation and its
 //! approval reuse the bits of the run's ID.
 use crate::{
-    level, limits,
+    limits,
     outcome::{Refusal, operation::OperationRefusal},
     policy::Requirements,
     state::{ApplyContext, State, operations::tables::key_of},
@@ -13,8 +13,8 @@ use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, Principal, ResourceId, RunId, Tenant,
     api::{ApprovalRule, ApprovalState, CancelReason, CreateOperation, Json, Operation, RunState},
-    format::cancel_text::stored_detail,
     gateway::ADMISSION_PREFIX,
+    upgrade::cancel_text::stored_detail,
 };
 
 const ADMIT: &str = "admit";
@@ -32,10 +32,10 @@ impl State {
         creator: &Principal,
         run: RunId,
     ) -> Result<Option<u64>, Refusal> {
-        // A rule must name the action, so that rules written for 0.1.0 keep their meaning.
+        // A rule must name the action, so that a rule for all writes does not also hold every run.
         let mut rules = self
             .policies(tenant)
-            .filter(|_| self.level >= level::GATEWAY)
+            .filter(|_| self.features().admits_runs())
             .into_iter()
             .flat_map(|policies| policies.rules.iter().enumerate());
         let rule = rules.find(|(_, rule)| {
@@ -65,11 +65,7 @@ impl State {
         let command = Json::from(
             &serde_json::json!({"run": id, "created_by": run.created_by, "name": run.name, "allow": run.allow, "authority": run.authority}),
         );
-        let digest = Sha256::digest(command.as_str())
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<Vec<_>>()
-            .concat();
+        let digest = hex::encode(Sha256::digest(command.as_str()));
         let effect = text::admission_effect(&run.name, &run.created_by);
         let request =
             CreateOperation::new(resource(&run.created_by), ADMIT.parse().expect("an action"), Some(command));
@@ -122,7 +118,7 @@ impl State {
             self.end_operation(operation, OperationState::Succeeded, None, apply);
         } else if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
             // The run stores the text, so it must not differ from what older members store.
-            let reason = if self.level >= level::FIDELITY {
+            let reason = if self.features().describes_denied_admissions() {
                 operation.detail
             } else {
                 stored_detail(&operation).and_then(super::reason)

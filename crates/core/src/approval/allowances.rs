@@ -41,7 +41,7 @@ impl State {
         // The objects of an upstream can lie directly below its name.
         let rules = || {
             self.policies(tenant)
-                .filter(|_| self.checks_objects())
+                .filter(|_| self.features().reviews_reach())
                 .into_iter()
                 .flat_map(|policies| &policies.rules)
         };
@@ -87,7 +87,7 @@ impl State {
         let requirements = self
             .claim_requirements(owner, claim)
             .ok()
-            .filter(|it| it.approval == ApprovalRule::PerRun && self.checks_objects())?;
+            .filter(|it| it.approval == ApprovalRule::PerRun && self.features().reviews_reach())?;
         let (rules, mut scopes, mut actions) =
             (&self.policies(owner.0)?.rules, BTreeSet::new(), Some(BTreeSet::from([claim.action.clone()])));
         for hold in &requirements.holds {
@@ -154,9 +154,9 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Option<GrantedApproval> {
         let parts = crate::policy::parts_of_operation(operation);
-        let is_gated = self.is_strict()
+        let is_gated = self.features().checks_policies_fully()
             && self.requires_approval(&operation.tenant, &operation.resource, &operation.action);
-        let of_gateway = (self.checks_objects() && self.is_gateway_call(operation.id))
+        let of_gateway = (self.features().reviews_reach() && self.is_gateway_call(operation.id))
             .then(|| self.requirements_of(operation).ok())
             .flatten();
         let cost = of_gateway.as_ref().map_or(1, Requirements::held_objects);

@@ -1,6 +1,5 @@
-//! The reason that an approver is asked again about a write, from feature level 15.
+//! The reason that an approver is asked again about a write.
 use crate::{
-    level,
     state::{
         State,
         operations::tables::{ApprovalRecord, Decision, OperationIndex, StaleResource},
@@ -47,24 +46,25 @@ fn cause_of_withdrawal(earlier: &Operation, operation: &Operation) -> UnusedAppr
 impl State {
     /// Adds to the effect of a request what became of the earlier ones for that resource and action.
     pub(super) fn explain_replacement(&self, operation: &Operation, effect: &mut String) {
-        if self.level >= level::POSITIONS {
+        if self.features().explains_replacements() {
             self.explain_unused_approval(operation, effect);
         }
-        if self.level >= level::QUEUE {
+        if self.features().details_replacements() {
             self.explain_denial(operation, effect);
         }
     }
 
     /// Returns the change to record in an approval that is superseded because its write has met newer data.
     pub(crate) fn outdated_resource(&self, operation: &Operation) -> Option<StaleResource> {
-        (self.level >= level::QUEUE).then(|| (operation.resource.clone(), operation.expected_version.clone()))
+        (self.features().details_replacements())
+            .then(|| (operation.resource.clone(), operation.expected_version.clone()))
     }
 
     fn explain_unused_approval(&self, operation: &Operation, effect: &mut String) {
         let Some(earlier) = self.previous_request(operation) else { return };
         let Some((record, decision)) = self.decision_on(earlier) else { return };
         let Some(mut cause) = cause_of(earlier, record) else { return };
-        if self.level < level::QUEUE {
+        if !self.features().details_replacements() {
             return text::append_unused_approval(effect, &decision.by, cause);
         }
 

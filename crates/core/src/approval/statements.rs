@@ -64,7 +64,8 @@ impl State {
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
     pub(crate) fn withdraw(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
-        let Some(record) = self.operations.approval(id).filter(|_| self.is_strict()) else {
+        let Some(record) = self.operations.approval(id).filter(|_| self.features().withdraws_approvals())
+        else {
             return;
         };
         let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
@@ -85,7 +86,7 @@ impl State {
 
     /// Supersedes the unused approvals whose approver has no token left, or that policy no longer accepts.
     pub(crate) fn supersede_unbacked_approvals(&mut self, tenant: &Tenant, apply: &mut ApplyContext) {
-        if !self.is_strict() {
+        if !self.features().withdraws_approvals() {
             return;
         }
         let unbacked = |record: &ApprovalRecord| {

@@ -1,4 +1,4 @@
-//! Strict jobs in the archive, from feature level 12.
+//! Strict jobs in the archive.
 //!
 //! A job that has ended leaves memory as consecutive records, of which the last is found by the job's name and by its
 //! assignment's ID. That record's entry decides most requests. One that needs the history is rejected with the job's
@@ -7,7 +7,7 @@ use super::{Strictness, job_digest};
 use crate::{
     command::{ClientRequest, RequestKind, assignment::AssignmentRequest},
     lessor::records::RunRecord,
-    level, limits,
+    limits,
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{
         ApplyContext, State,
@@ -90,20 +90,20 @@ impl State {
     }
 
     pub(crate) fn next_job_deadline_ms(&self) -> Option<u64> {
-        if self.level < level::JOBS {
+        if !self.features().archives_jobs() {
             return self.jobs.records().next_eviction().map(|(at, _)| at);
         }
 
         let index = self.jobs.index();
         let mut next = [self.next_job_to_archive(), index.next_ended_run(), None, None];
-        if self.level < level::JOB_IDENTITY {
+        if !self.features().keeps_paused_jobs() {
             (next[2], next[3]) = (index.paused().oldest(), index.stuck().oldest());
         }
         next.into_iter().flatten().map(|(at, _)| at).min()
     }
 
     pub(crate) fn archive_jobs(&mut self, apply: &mut ApplyContext) {
-        if self.level < level::JOBS {
+        if !self.features().archives_jobs() {
             return;
         }
 
@@ -119,7 +119,7 @@ impl State {
             }
         }
 
-        let lists_expire = self.level < level::JOB_IDENTITY;
+        let lists_expire = !self.features().keeps_paused_jobs();
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             if self.jobs.evict_from_index(self.log_ms, self.archive_cutoff_ms(), lists_expire) {
                 continue;
@@ -133,7 +133,7 @@ impl State {
         let tenant = self.jobs.record(id)?.tenant.clone();
         let view = self.job_view(&tenant, id)?;
         let until_ms = self.retention_of(&tenant).until_ms(self.log_ms);
-        self.index_job(id, Some(if self.level < level::JOB_IDENTITY { until_ms } else { self.log_ms }));
+        self.index_job(id, Some(if !self.features().keeps_paused_jobs() { until_ms } else { self.log_ms }));
         let earlier_ids = self.jobs.unindex_earlier_ids(id);
 
         // The view has the reasons from the workers' runs, which are evicted sooner.
@@ -186,7 +186,7 @@ impl State {
     /// The run of an earlier assignment can stay in memory for longer than its job.
     fn may_be_archived(&self, id: RunId) -> bool {
         let has_left = || self.jobs.is_assignment(id) && self.jobs.assignment_of(id).is_none();
-        !self.lessor.runs().contains_key(&id) || (self.level >= level::JOB_IDENTITY && has_left())
+        !self.lessor.runs().contains_key(&id) || (self.features().links_assignments() && has_left())
     }
 
     /// Returns the key of the job that a request names, unless that job is in memory.
@@ -351,7 +351,7 @@ impl State {
         self.jobs.reinsert_assignment(id, assignment, Some(record));
         if may_have_continued {
             self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
-            if self.level >= level::JOB_IDENTITY {
+            if self.features().cancels_restored_jobs() {
                 self.cancel_restored_job(id);
             }
         }

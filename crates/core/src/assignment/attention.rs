@@ -1,14 +1,12 @@
-//! The jobs that need a person, and the events and indexes with which operators find them, from feature level 12.
+//! The jobs that need a person, and the events and indexes with which operators find them.
 use crate::{
     command::assignment::Unapplied,
-    level,
     outcome::{Event, JobChange},
     state::{
         ApplyContext, State,
         jobs::{assignments::Phase, records::History},
     },
 };
-use alloc::vec::Vec;
 use ringfence_protocol::{
     Reason, RunId,
     api::{AttentionCause, JobAttention, JobState, RunState},
@@ -31,15 +29,6 @@ impl State {
             && self.lessor.run(id).is_some_and(|run| run.state == RunState::Expired)
     }
 
-    pub(crate) fn index_open_jobs(&mut self) {
-        let ids = self.jobs.assignments().iter().map(|(id, _)| *id);
-        let open: Vec<_> =
-            ids.filter(|id| self.lessor.run(*id).is_some_and(|run| run.state == RunState::Active)).collect();
-        for id in open {
-            self.jobs.list_as_open(id);
-        }
-    }
-
     /// Updates the sets of paused and stuck jobs. `until_ms` is the time that they store for a job that is being archived.
     pub(super) fn index_job(&mut self, id: RunId, until_ms: Option<u64>) {
         let is_paused = self.is_paused(id) || self.awaits_continuation(id);
@@ -47,7 +36,7 @@ impl State {
     }
 
     pub(super) fn emit_job_change(&self, assignment: RunId, change: JobChange, apply: &mut ApplyContext) {
-        if let Some(run) = self.lessor.run(assignment).filter(|_| self.level >= level::JOBS) {
+        if let Some(run) = self.lessor.run(assignment).filter(|_| self.features().reports_jobs()) {
             apply.events.push(Event::Job { tenant: run.tenant.clone(), assignment, change });
         }
     }
@@ -68,7 +57,8 @@ impl State {
         step: Option<Reason>,
         apply: &mut ApplyContext,
     ) {
-        if self.level < level::JOBS || self.jobs.history(id).is_none_or(|history| history.attention.is_some())
+        if !self.features().reports_jobs()
+            || self.jobs.history(id).is_none_or(|history| history.attention.is_some())
         {
             return;
         }
@@ -88,7 +78,7 @@ impl State {
 
     /// Handles the end of a run, if it is that of an assignment.
     pub(crate) fn note_job_end(&mut self, id: RunId, apply: &mut ApplyContext) {
-        if self.level < level::JOBS || !self.jobs.is_assignment(id) {
+        if !self.features().reports_jobs() || !self.jobs.is_assignment(id) {
             return;
         }
         let Some(state) = self.lessor.run(id).and_then(|run| self.job_state(&run.tenant, id)) else { return };
@@ -101,7 +91,7 @@ impl State {
             self.raise_attention(id, AttentionCause::Expired, None, apply);
         }
 
-        if self.level >= level::JOB_IDENTITY {
+        if self.features().has_private_scopes() {
             self.release_private_scope(id);
             self.withdraw_requests(id, state, apply);
         }

@@ -1,11 +1,10 @@
-//! Jobs that pause for approvals, become ready, and continue with their stored options, from feature level 14.
+//! Jobs that pause for approvals, become ready, and continue with their stored options.
 //!
 //! Readiness is derived from the approvals whenever it is read, so a decision that precedes the pause is not missed.
 use super::Strictness;
 use crate::{
     auth::{RequestContext, Subject},
     command::assignment::{Continuation, NewAssignment},
-    level,
     outcome::{Refusal, Success},
     permission::Caller,
     state::{ApplyContext, State, jobs::records::JobOptions},
@@ -19,7 +18,7 @@ use ringfence_protocol::{
 
 impl State {
     pub(super) fn store_options(&mut self, new: &NewAssignment) {
-        if self.level >= level::CONTINUATION && self.jobs.history(new.id).is_some() {
+        if self.features().continues_jobs() && self.jobs.history(new.id).is_some() {
             let options = JobOptions::new(new.write_set.clone(), &new.pool, new.lifetime_ms);
             self.jobs.update_history(new.id, |history| {
                 (history.options, history.pool) = (Some(Arc::new(options)), new.pool.clone());
@@ -31,7 +30,7 @@ impl State {
 
     /// Drops what only a job that can continue needs.
     pub(super) fn close_job(&mut self, id: RunId) {
-        if self.level >= level::CONTINUATION {
+        if self.features().continues_jobs() {
             self.jobs.end_wait(id);
             self.jobs.update_history(id, |history| {
                 (history.options, history.pool, history.idle_attempts) = Default::default();
@@ -126,8 +125,8 @@ impl State {
             (options, self.jobs.assignment(latest), self.lessor.run(latest))
         else {
             let detail = format!(
-                "{latest} has no stored write set, because it was redone, is not strict, or was assigned below feature \
-                 level 14; assign the job again with its write set and options"
+                "{latest} has no stored write set, because it was redone or was assigned by an earlier release; \
+                 assign the job again with its write set and options"
             );
             return Err(Refusal::InvalidTransition(detail.into()));
         };

@@ -1,14 +1,14 @@
-//! The IDs and runs that belong to one job, from feature level 13.
+//! The IDs and runs that belong to one job.
 //!
 //! Each assignment of a job has its own ID. The history lists the earlier ones, which lead to the job in memory and in
 //! the archive. A redo ends that list, so that a late cancellation of the old work cannot stop the new.
 use crate::{
-    level, limits,
+    limits,
     outcome::Refusal,
     state::{State, jobs::records::EarlierId},
 };
 use alloc::{collections::BTreeSet, format};
-use ringfence_protocol::{RunId, Tenant, api::RunState};
+use ringfence_protocol::{RunId, Tenant};
 
 /// The runs whose writes count as those of one job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl State {
 
     /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
     pub(super) fn note_writer(&mut self, id: RunId, run: RunId) {
-        if self.level >= level::JOB_IDENTITY
+        if self.features().links_assignments()
             && self.jobs.history(id).is_some_and(|it| !it.writers.contains(&run))
         {
             self.jobs.update_history(id, |history| history.writers.insert(run));
@@ -78,7 +78,7 @@ impl State {
     }
 
     /// Makes `earlier` lead to the job that `id` continues. After a redo, no earlier ID does, and its budgets start again.
-    pub(super) fn continue_job(&mut self, earlier: RunId, id: RunId, is_redo: bool) {
+    pub(crate) fn continue_job(&mut self, earlier: RunId, id: RunId, is_redo: bool) {
         self.jobs.unindex_earlier_ids(id);
         let earlier = EarlierId { id: earlier, was_paused: self.is_paused(earlier) };
         self.jobs.update_history(id, |history| {
@@ -92,15 +92,5 @@ impl State {
             history.earlier_ids.push(earlier);
         });
         self.jobs.index_earlier_ids(id);
-    }
-
-    /// Links the assignments from below this level that are still in memory. Only a redo follows one that has not expired.
-    pub(crate) fn link_earlier_assignments(&mut self) {
-        for (earlier, _) in &self.jobs.assignments().clone() {
-            if let Some(latest) = self.jobs.assignment_of(*earlier).filter(|latest| latest != earlier) {
-                let is_redo = self.lessor.run(*earlier).is_none_or(|run| run.state != RunState::Expired);
-                self.continue_job(*earlier, latest, is_redo);
-            }
-        }
     }
 }

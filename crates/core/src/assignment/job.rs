@@ -1,7 +1,7 @@
 //! The record of a job, which passes from each of its assignments to the next.
 use crate::{
     collections::{OrdMap, OrdSet},
-    level, limits,
+    limits,
     outcome::JobChange,
     state::{
         ApplyContext, State,
@@ -36,10 +36,10 @@ impl State {
             (record.attempts, record.history, record.member) =
                 (previous.attempts, previous.history, previous.member);
         }
-        if self.level >= level::HISTORY {
+        if self.features().records_attempts() {
             self.jobs.insert_record(id, record);
         }
-        if self.level >= level::JOBS {
+        if self.features().reports_jobs() {
             self.jobs.list_as_open(id);
         }
 
@@ -52,9 +52,9 @@ impl State {
         }
     }
 
-    /// Whether a run was created for a strict job, even one that is archived. Always false below feature level 12.
+    /// Whether a run was created for a strict job, even one that is archived.
     pub(crate) fn is_strict_job_run(&self, run: RunId) -> bool {
-        if self.level < level::JOBS || self.jobs.job_of_run(run).is_none() {
+        if !self.features().attributes_runs_to_jobs() || self.jobs.job_of_run(run).is_none() {
             return false;
         }
         let mut labels = self.lessor.run(run).into_iter().flat_map(|record| record.labels.keys());
@@ -159,7 +159,7 @@ impl State {
         if self.jobs.history(run).is_none() {
             return false;
         }
-        let until_ms = if self.level >= level::JOBS {
+        let until_ms = if self.features().archives_jobs() {
             self.log_ms.saturating_add(limits::RECENT_JOB_MS)
         } else {
             self.retention_of(tenant).until_ms(self.log_ms)
@@ -184,7 +184,7 @@ impl State {
         }
 
         // An archived job is canceled when it is loaded.
-        if self.level >= level::JOB_IDENTITY {
+        if self.features().keeps_paused_jobs() {
             self.jobs.renew_kept();
         }
     }

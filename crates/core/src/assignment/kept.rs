@@ -1,9 +1,9 @@
-//! Paused and stuck jobs, which the archive keeps until they finish or are canceled, from feature level 13.
+//! Paused and stuck jobs, which the archive keeps until they finish or are canceled.
 //!
 //! The archive expires from its start, and never past such a job. Once the job is all that keeps older records, the
 //! leader loads it and it is archived again. A leader that is late therefore costs disk space, but never a job.
 use crate::{
-    level, limits,
+    limits,
     outcome::{Refusal, Success},
     quota::SharedCapacity,
     state::{State, empty_reply, jobs::index::RENEW_NOW},
@@ -15,14 +15,14 @@ use ringfence_protocol::{RunId, Tenant, refusal::AssignmentRefusal};
 impl State {
     pub(crate) fn is_retained(&self, entry: &ArchiveEntry) -> bool {
         self.operations.expiry_ms(entry) > self.log_ms
-            || (self.level >= level::JOB_IDENTITY
+            || (self.features().keeps_paused_jobs()
                 && entry.job.is_some()
                 && self.jobs.index().tenant_of_kept(RunId::from_bits(entry.id.bits())).is_some())
     }
 
     /// Returns the kept job that was archived first, with that log time.
     pub(crate) fn oldest_kept_job(&self) -> Option<(u64, RunId)> {
-        if self.level < level::JOB_IDENTITY {
+        if !self.features().keeps_paused_jobs() {
             return None;
         }
         self.jobs.index().paused().oldest().into_iter().chain(self.jobs.index().stuck().oldest()).min()
@@ -47,7 +47,7 @@ impl State {
             }
             // No request waits for the job, so it returns to the archive at once.
             (Some(location), Some(part)) if !location.is_in_memory => self.add_job_part(location, part, 0),
-            // The records expired below this level, or a restore has left out the archive.
+            // The records expired before such jobs were kept, or a restore has left out the archive.
             (Some(_) | None, _) => {
                 self.index_job(id, None);
                 Ok(empty_reply())
@@ -60,7 +60,7 @@ impl State {
         let index = self.jobs.index();
         let kept = SharedCapacity { bound: limits::MAX_KEPT_JOBS as u64, used: index.kept_len() as u64 };
         let own = || index.paused().of(tenant).chain(index.stuck().of(tenant)).count() as u64;
-        if self.level < level::JOB_IDENTITY || kept.allows(kept.used, 1) || kept.allows(own(), 1) {
+        if !self.features().keeps_paused_jobs() || kept.allows(kept.used, 1) || kept.allows(own(), 1) {
             return Ok(());
         }
         let detail =

@@ -1,13 +1,11 @@
-//! A job's lifetime, which from feature level 16 starts when its write set is reserved.
+//! A job's lifetime, which starts when its write set is reserved.
 //!
 //! While the reservation waits, the job's run lasts for the whole wait and the lifetime. The grant then subtracts the
 //! part of the wait that was not used. That keeps any extension, and needs no further field.
 use crate::{
     lessor::records::WaiterRecord,
-    level,
     state::{State, jobs::assignments::Phase},
 };
-use alloc::vec::Vec;
 use ringfence_protocol::{LeaseId, RunId, Tenant};
 
 impl State {
@@ -29,19 +27,13 @@ impl State {
     }
 
     /// Adds the longest wait of a job's reservation to its run, if the reservation waits.
-    pub(super) fn defer_job_lifetime(&mut self, id: RunId) {
+    pub(crate) fn defer_job_lifetime(&mut self, id: RunId) {
         if let Some((waiter, run)) = self.waiting_reservation(id).zip(self.lessor.run(id)) {
             self.lessor.set_run_deadline(
                 id,
                 run.deadline_ms.saturating_add(waiter.terms.wait_ms),
                 &mut self.deadlines,
             );
-        }
-    }
-
-    pub(crate) fn defer_lifetimes_of_waiting_jobs(&mut self) {
-        for id in self.lessor.waiters().values().map(|waiter| waiter.run).collect::<Vec<_>>() {
-            self.defer_job_lifetime(id);
         }
     }
 
@@ -54,7 +46,7 @@ impl State {
     pub(crate) fn start_job_lifetime(&mut self, lease: LeaseId, waiter: &WaiterRecord) {
         let is_reservation =
             self.jobs.assignment(waiter.run).is_some_and(|record| record.phase == Phase::Reserved(lease));
-        if self.level >= level::QUEUE
+        if self.features().starts_lifetime_at_reservation()
             && is_reservation
             && let Some(run) = self.lessor.run(waiter.run)
         {

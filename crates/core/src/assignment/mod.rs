@@ -43,6 +43,7 @@ use ringfence_protocol::{
 /// The way in which a job is assigned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Strictness {
+    /// Without a history. Only an earlier release proposes this.
     Lenient,
     Strict,
     Redo,
@@ -206,7 +207,7 @@ impl State {
                 self.jobs.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
                 self.store_options(new);
-                if self.level >= crate::level::JOB_IDENTITY
+                if self.features().links_assignments()
                     && let Some(earlier) = earlier
                 {
                     self.continue_job(earlier, new.id, strictness == Strictness::Redo);
@@ -249,7 +250,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Phase, Refusal> {
         let request = new.to_reservation(self.member_of(id))?;
-        if self.level >= crate::level::QUEUE {
+        if self.features().starts_lifetime_at_reservation() {
             // After an admission, the request can still be rejected, and must then change nothing.
             self.check_reservation(context.subject.tenant()?, id, &request)?;
             self.restart_job_lifetime(id, new.lifetime_ms);
@@ -258,7 +259,7 @@ impl State {
 
         let phase = Phase::Reserved(new.reservation);
         self.jobs.set_phase(id, phase);
-        if self.level >= crate::level::QUEUE {
+        if self.features().starts_lifetime_at_reservation() {
             self.defer_job_lifetime(id);
         }
         Ok(phase)

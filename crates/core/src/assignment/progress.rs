@@ -1,9 +1,9 @@
-//! Jobs whose attempts apply no write, from feature level 14.
+//! Jobs whose attempts apply no write.
 //!
 //! Such a job is only reported. It has no `attention`, whose causes released clients decode strictly, and of which it
 //! must not hide a more specific one.
 use crate::{
-    level, limits,
+    limits,
     outcome::JobChange,
     state::{ApplyContext, State},
 };
@@ -12,7 +12,8 @@ use ringfence_protocol::{RunId, api::RunState};
 impl State {
     /// Counts the attempt of a run that stops without finishing its job.
     pub(crate) fn count_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
-        let Some((worker, history)) = self.job_of(run).filter(|_| self.level >= level::CONTINUATION) else {
+        let Some((worker, history)) = self.job_of(run).filter(|_| self.features().counts_idle_attempts())
+        else {
             return;
         };
         let id = worker.assignment;

@@ -84,7 +84,7 @@ impl State {
         self.check_lease_policy(tenant, &request)?;
         self.lessor.may_grant(&request)?;
         self.may_create_run(tenant, run)?;
-        if is_strict && self.level >= crate::level::JOB_IDENTITY && needs_private_scope(&request.write_set) {
+        if is_strict && self.features().has_private_scopes() && needs_private_scope(&request.write_set) {
             let scope = self.jobs.take_private_scope(tenant, job, self.log_ms);
             let private = WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::default() };
             request.write_set = request.write_set.iter().cloned().chain([private]).collect();
@@ -133,24 +133,10 @@ impl State {
         if let Some(history) = self.jobs.history(id) {
             labels.push((text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string()));
 
-            // A worker sends the fields of a feature only if its run has that feature's label, because an older cluster
-            // would reject them.
-            if self.level >= crate::level::JOBS {
+            if self.features().labels_histories() {
                 let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
-                labels.extend(
-                    incomplete
-                        .into_iter()
-                        .chain([text::HISTORY_VERSION_LABEL])
-                        .chain(
-                            (self.level >= crate::level::JOB_IDENTITY).then_some(text::GUARD_APPROVALS_LABEL),
-                        )
-                        .chain(
-                            (self.level >= crate::level::CONTINUATION).then_some(text::JOB_READINESS_LABEL),
-                        )
-                        .chain((self.level >= crate::level::POSITIONS).then_some(text::SUMMARIES_LABEL))
-                        .chain((self.level >= crate::level::QUEUE).then_some(text::STEP_POSITIONS_LABEL))
-                        .map(|(key, value)| (key, value.into())),
-                );
+                let announced = incomplete.into_iter().chain(self.features().worker_labels());
+                labels.extend(announced.map(|(key, value)| (key, value.into())));
             }
         }
         labels

@@ -1,6 +1,6 @@
 //! Enforcement of a run's `allow` list on operations.
 use super::Subject;
-use crate::{level, outcome::Refusal, state::State};
+use crate::{outcome::Refusal, state::State};
 use core::iter::once;
 use ringfence_protocol::{ResourceId, Scope, api::Step};
 
@@ -34,10 +34,5 @@ impl State {
     ) -> Result<(), Refusal> {
         let outside = self.allow_list(subject).and_then(|scopes| first_outside(scopes, resource, steps));
         outside.map_or(Ok(()), |resource| Err(Refusal::OutsideAllowance(resource.scope())))
-    }
-
-    /// Whether the rules of [`level::AUTHORITY`] apply.
-    pub(crate) const fn is_strict(&self) -> bool {
-        self.level >= level::AUTHORITY
     }
 }

@@ -1,4 +1,4 @@
-//! The extension of a run's lifetime, from feature level 16.
+//! The extension of a run's lifetime.
 use super::{RequestContext, done};
 use crate::{
     command::validation::invalid,

@@ -1,9 +1,9 @@
-//! Requests about assignments, from feature level 10.
+//! Requests about assignments.
 use super::{
     Pool, Terms,
     validation::{check_allow, check_count, check_entries, check_range, check_terms, invalid},
 };
-use crate::{level, limits, outcome::Refusal, permission::Permission, stored::archive_entry::LookupKey};
+use crate::{limits, outcome::Refusal, permission::Permission, stored::archive_entry::LookupKey};
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, LeaseId, RunId, Scope,
@@ -11,7 +11,6 @@ use ringfence_protocol::{
         BeginStep, HistoryEvent, ResolveStep, SendWrite, StepResolution, UnappliedCall, UpdateHistory,
         WriteSetEntry,
     },
-    format::record::Record,
     idempotency::IdempotencyKey,
     name::{Name, Reason},
 };
@@ -170,26 +169,6 @@ impl AssignmentRequest {
         }
     }
 
-    pub(super) fn level(&self) -> u32 {
-        match self {
-            Self::Create(_) | Self::Take(_) | Self::Finish(_) => level::CAUSES,
-            Self::CreateStrict { .. } | Self::TakeStrict(..) => level::HISTORY,
-            Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => level::JOBS,
-            Self::FinishAndWithdraw(_) | Self::PauseFor(..) | Self::Continue(_) => level::CONTINUATION,
-            Self::FinishUnapplied { .. } => level::POSITIONS,
-            Self::Update(_, update) => {
-                let of_event = match &update.event {
-                    HistoryEvent::Begin(begin) => begin.level(),
-                    HistoryEvent::Send(send) => send.level(),
-                    HistoryEvent::End(end) => end.level(),
-                    HistoryEvent::Report(_) | HistoryEvent::Resume(_) => 0,
-                    HistoryEvent::Repeat(_) | HistoryEvent::Adopt(_) | HistoryEvent::Mark(_) => level::JOBS,
-                };
-                level::HISTORY.max(of_event).max(update.begin.as_ref().map_or(0, Record::level))
-            }
-        }
-    }
-
     pub(super) const fn wait_ms(&self) -> u64 {
         if let Self::Create(NewAssignment { wait_ms, .. })
         | Self::CreateStrict { new: NewAssignment { wait_ms, .. }, .. }
@@ -218,7 +197,7 @@ impl AssignmentRequest {
 
     /// Only a takeover has both generated IDs and an idempotency key.
     pub(super) fn clear_generated_ids(&mut self) {
-        // A node chooses between the two forms by the feature level, which can rise before a retry.
+        // Old logs have the same request in either form, and a retry must match both.
         if let Self::TakeStrict(takeover, _) = *self {
             *self = Self::Take(takeover);
         }

@@ -1,6 +1,5 @@
 //! State machine commands: validated requests, timestamped by the leader that proposes them.
 pub(crate) mod assignment;
-pub(crate) mod feature_level;
 pub(crate) mod fingerprint;
 pub(crate) mod gateway;
 pub(crate) mod operation;
@@ -141,7 +140,7 @@ pub struct Denial {
     pub route: String,
     /// The request ID.
     pub request_id: String,
-    /// The approval that the request names. Stored by `format::v0_1_1`.
+    /// The approval that the request names. `format/` stores it as a second variant.
     #[serde(skip)]
     pub approval: Option<ApprovalId>,
 }
@@ -168,8 +167,8 @@ pub struct ClientRequest {
     pub operation: RequestKind,
     /// The request ID, for the audit journal. Omitted for high-volume requests such as renewals.
     pub request_id: Option<String>,
-    /// The result of searching the archive for the operations that the request refers to. Stored by
-    /// `format::v0_1_1`.
+    /// The result of searching the archive for the operations that the request refers to. `format/` stores it as a
+    /// second variant.
     #[serde(skip)]
     pub lookup: Option<Box<ArchiveLookup>>,
 }

@@ -141,7 +141,7 @@ impl OperationRequest {
         } else if let Self::Allow { id, .. } = self {
             *id = ApprovalId::from_bits(0);
         } else if let Self::Replace { operation } = *self {
-            // A node chooses between the two forms by the feature level, which can rise before a retry.
+            // Old logs have the same request in either form, and a retry must match both.
             *self = Self::Cancel { operation };
         }
     }

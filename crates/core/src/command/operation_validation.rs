@@ -129,7 +129,7 @@ fn check_classes(policies: &Policies) -> Result<(), Refusal> {
 
 /// Rejects fields of a rule of which one would silently have no effect.
 fn check_combination(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
-    // Four of the older conditions were rejected below feature level 11, and old logs must replay identically.
+    // Four conditions were rejected before `discard` existed, and old logs must replay identically.
     let max_conditions = 3 + usize::from(rule.names_discard());
     rule.when
         .iter()

@@ -3,7 +3,7 @@ use super::{ordering::in_progress, reply};
 use crate::{
     approval::reason,
     auth::RequestContext,
-    level, limits,
+    limits,
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{ApplyContext, State, gateway::transparent_writes::WriteRecord},
 };
@@ -116,7 +116,7 @@ impl State {
     /// Records on a queued operation why it did not start, unless the cause passes by itself.
     fn note_stale_version(&mut self, id: OperationId, refusal: &Refusal) {
         if matches!(refusal, Refusal::Intent(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
-            && self.level >= level::FIDELITY
+            && self.features().explains_queued_writes()
             && let Some(operation) = self.operations.get(id).filter(|operation| operation.has_not_begun())
         {
             let mut operation = operation.as_ref().clone();
@@ -136,7 +136,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let (id, is_resend) = (operation.id, operation.state == Unknown);
         let is_same_version = operation.expected_version == start.expected_version;
-        // A gateway of 0.1.2 would send the operation's ID, which the upstream takes for another write.
+        // The upstream would take a copy with another key for another write.
         let keeps_key = operation.upstream_key.is_none() || operation.upstream_key == start.upstream_key;
         if is_resend
             && !(is_same_version
@@ -277,7 +277,7 @@ impl State {
     }
 
     fn explain_unknown(&self, operation: &mut Operation, result: &OperationResult) {
-        let body = result.body.as_ref().filter(|_| self.level >= level::FIDELITY);
+        let body = result.body.as_ref().filter(|_| self.features().stores_response_details());
         match body.and_then(|body| body.value()[CAUSE].as_str().map(reason)) {
             Some(reported) => operation.set_detail(reported),
             None => self.set_cause(operation, Cause::Inconclusive(result.status)),
@@ -291,7 +291,9 @@ impl State {
             self.refund_budgets(id, executor.run);
         }
         self.return_to_queue(operation, apply);
-        if self.write_record(id).is_some() || self.level >= level::FIDELITY && !self.is_gateway_call(id) {
+        if self.write_record(id).is_some()
+            || self.features().requeues_direct_operations() && !self.is_gateway_call(id)
+        {
             return self.gateway.calls_mut().clear_attempts(id);
         }
         let version = self.gateway.versions().sample(&tenant, &resource);

@@ -140,9 +140,9 @@ impl State {
         Ok(claimed)
     }
 
-    /// Adds the view to an undecided operation that has none, because 0.1.1 claimed it or it needed no approval then.
+    /// Adds the view to an undecided operation that has none, for example because it needed no approval at its claim.
     fn add_view(&mut self, operation: &Operation, claim: &Claim) {
-        if self.level < crate::level::FIDELITY || operation.state != OperationState::AwaitingApproval {
+        if !self.features().adds_missing_views() || operation.state != OperationState::AwaitingApproval {
             return;
         }
         let [Some(mut stored), Some(claimed)] =
@@ -179,7 +179,7 @@ impl State {
             && first.expected_version == claim.spec.expected_version
             && subject.principal.as_ref() == Some(&first.created_by);
         // After a 412, the run sends its request again with the current version.
-        let is_revised = self.level >= crate::level::ARCHIVE
+        let is_revised = self.features().replaces_revised_requests()
             && first.run == subject.run
             && first.expected_version != claim.spec.expected_version;
         if first.has_not_begun()

@@ -4,7 +4,7 @@
 //! then on the key stands for that operation, or it could be used for a second effect.
 use crate::{
     auth::RequestContext,
-    level, limits,
+    limits,
     operation::claim::Claim,
     outcome::Refusal,
     state::{
@@ -36,7 +36,7 @@ impl State {
         let (request, RecordedResult::Operation(operation)) = self.recorded_request(key)? else {
             return None;
         };
-        (self.level >= level::FIDELITY && request == request_of(claim)).then_some(operation)
+        (self.features().binds_further_keys() && request == request_of(claim)).then_some(operation)
     }
 
     /// Binds a key to the operation that its business key found, if the gateway may now send it.
@@ -47,7 +47,7 @@ impl State {
         claim: &Claim,
         operation: &Operation,
     ) -> Result<(), Refusal> {
-        if self.level < level::FIDELITY
+        if !self.features().binds_further_keys()
             || !matches!(operation.state, OperationState::Queued | OperationState::Unknown)
             || operation.fingerprint != claim.fingerprint
             || context.subject.principal.as_ref() != Some(&operation.created_by)

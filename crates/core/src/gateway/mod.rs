@@ -13,11 +13,11 @@ mod transparent;
 pub(crate) mod undo;
 
 pub use claim::operation_request;
+pub(crate) use transparent::is_related;
 
 use crate::{
     auth::{RequestContext, Subject, done},
     command::{Actor, gateway::GatewayRequest, validation::invalid},
-    level,
     outcome::{Refusal, Reply, Success},
     permission::Caller,
     state::{ApplyContext, State, empty_reply, operations::tables::ApprovalIndex},
@@ -93,7 +93,8 @@ impl State {
                 let was_so = self.freeze_reason(tenant) == freeze.frozen.then_some(&freeze.reason);
                 self.freeze(tenant, freeze, apply);
                 // The request has no key, so a retry is recognized by having no effect.
-                let replayed = self.level >= level::CONSOLE && was_so && apply.events.len() == events;
+                let replayed =
+                    self.features().recognizes_retried_freeze() && was_so && apply.events.len() == events;
                 Ok(Success { replayed, ..empty_reply() })
             }
         }
@@ -167,7 +168,7 @@ impl State {
         context: &RequestContext,
         request: &CreateOperation,
     ) -> Result<(), Refusal> {
-        if self.level >= level::GATEWAY
+        if self.features().has_gateway()
             && OperationKind::of(request.command.as_ref()) == OperationKind::Gateway
         {
             return Err(invalid("command", "the member `$gateway` is reserved; rename it"));

@@ -114,7 +114,7 @@ impl State {
         let Some((first, second)) = self.write_record(earlier.id).zip(self.write_record(new.id)) else {
             return false;
         };
-        self.checks_objects()
+        self.features().recognizes_twin_writes()
             && earlier.id != new.id
             && earlier.state == OperationState::Unknown
             && (first.run, first.identity) == (second.run, second.identity)
@@ -127,7 +127,7 @@ impl State {
     /// Whether a gateway write is made by the process that `outer` stands for. It would otherwise wait forever.
     fn contains_write(&self, outer: &Operation, write: &Operation) -> bool {
         let run = self.write_record(write.id).map(|record| record.run).or(write.run);
-        self.level >= crate::level::FIDELITY
+        self.features().nests_writes_in_commands()
             && outer.state == OperationState::Running
             && outer.kind() == OperationKind::Exec
             && outer.executor.is_some_and(|executor| Some(executor.run) == run)
@@ -201,7 +201,8 @@ impl State {
     /// Rejects a start while another overlapping write may still land, if either of them is a gateway write.
     pub(crate) fn check_order(&self, operation: &Operation) -> Result<(), Refusal> {
         let has_calls = !self.gateway.calls().is_empty() || !self.gateway.writes().holds().is_empty();
-        if !self.is_gateway_call(operation.id) && (self.level < crate::level::ARCHIVE || !has_calls) {
+        if !self.is_gateway_call(operation.id) && (!self.features().orders_direct_operations() || !has_calls)
+        {
             return Ok(());
         }
         match self.earlier_write(operation) {
@@ -236,7 +237,9 @@ impl State {
         let run = subject.run.filter(|_| read.is_tracked);
         // The run's next recorded position would be newer than this read.
         self.gateway.exclude_from_positions(run.filter(|_| read.drops_positions));
-        let check = run.filter(|_| self.checks_objects()).map(|run| self.sample_basis(tenant, run, resource));
+        let check = run
+            .filter(|_| self.features().checks_objects())
+            .map(|run| self.sample_basis(tenant, run, resource));
         let read_version = match check {
             Some(_) => Some(self.sample_version(tenant)),
             None => run.and_then(|run| self.sample_read(tenant, run, resource)),

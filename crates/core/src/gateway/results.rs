@@ -1,5 +1,5 @@
 //! The stored responses of gateway operations.
-use crate::{level, state::State};
+use crate::state::State;
 use ringfence_protocol::{
     OperationId,
     api::{Operation, OperationResult},
@@ -10,7 +10,8 @@ use serde_json::json;
 impl State {
     /// Adds the version that a write created to its stored response, if the gateway left room for it.
     pub(super) fn store_version(&mut self, id: OperationId) {
-        let Some(operation) = self.operations.get(id).filter(|_| self.level >= level::FIDELITY) else {
+        let Some(operation) = self.operations.get(id).filter(|_| self.features().stores_response_details())
+        else {
             return;
         };
         let body = operation.result.as_ref().and_then(|result| result.body.as_ref());
@@ -26,7 +27,7 @@ impl State {
     pub(super) fn keep_unconfirmed(&self, operation: &mut Operation, result: OperationResult) {
         // An acceptance says more about the write than a later error.
         let is_accepted = |result: &OperationResult| result.status.map(|status| status < 400);
-        if self.level >= level::FIDELITY
+        if self.features().stores_response_details()
             && is_accepted(&result).is_some()
             && is_accepted(&result) >= operation.result.as_ref().and_then(is_accepted)
         {

@@ -14,7 +14,7 @@ use crate::{
         pools::Availability,
         records::{LeaseRecord, WaiterRecord},
     },
-    level, limits,
+    limits,
     outcome::{GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd, operation::OperationReply},
     state::{
         ApplyContext, State, empty_reply,
@@ -68,7 +68,7 @@ impl State {
     /// Rejects a request for the scopes that the cluster itself adds to the leases of jobs.
     pub(crate) fn check_reserved_scopes(&self, request: &RequestKind) -> Result<(), Refusal> {
         let mut entries = request.write_set().iter().chain(request.pool());
-        if self.level >= level::JOB_IDENTITY && entries.any(|entry| is_private(&entry.scope)) {
+        if self.features().has_private_scopes() && entries.any(|entry| is_private(&entry.scope)) {
             return Err(invalid(
                 "write_set",
                 "the scopes under `ringfence-job/` are reserved; use another name",
@@ -114,7 +114,7 @@ impl State {
 
         // A run that has lost a lease gets no automatic one there, or it could write as if nothing had happened.
         let is_lost = !reason.is_clean() && reason != EndReason::RunEnded && !ended.was_automatic;
-        if is_lost && self.level >= level::FIDELITY {
+        if is_lost && self.features().records_lost_leases() {
             for entry in &*ended.write_set {
                 self.gateway.run_histories_mut().record_loss(ended.run, &entry.scope, lease, reason);
             }
@@ -164,7 +164,7 @@ impl State {
         };
 
         // The policy can have changed during the wait. A gateway checks its own writes when it starts them.
-        if self.level >= level::QUEUE
+        if self.features().rechecks_policy_at_grant()
             && !self.lessor.is_automatic(lease)
             && self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).is_err()
         {

@@ -52,7 +52,7 @@ impl State {
             self.end_lease(lease, EndReason::BreakGlass, Some(reason.clone()), apply);
         }
         // The waiters that this overtakes now wait for the run, which may itself be waiting for one of them.
-        if self.level >= crate::level::QUEUE {
+        if self.features().finds_deadlocks_after_break_glass() {
             apply.rechecks.suspect(run);
         }
         Ok(self.grant_now(context, &owner, run, request, apply))

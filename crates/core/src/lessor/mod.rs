@@ -35,6 +35,7 @@ mod recovery;
 mod renewals;
 mod runs;
 mod tables;
+mod upgrade;
 
 use crate::{
     collections::{OrdMap, OrdSet},

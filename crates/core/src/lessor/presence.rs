@@ -4,8 +4,7 @@
 //! be orphaned for its whole TTL (kazoo issue 760).
 //!
 //! Each node [reports](crate::PresenceReport) the changes among its waiters, and one deadline per node covers all of
-//! them. A waiter that no node reports has a deadline of its own, which a keepalive (`Request::Attend`) extends. Below
-//! feature level 16, that is every waiter.
+//! them. A waiter that no node reports has a deadline of its own, which a keepalive (`Request::Attend`) extends.
 use super::{LeaseContext, Lessor, handoff::Rechecks};
 use crate::{
     command::presence::{PresenceReport, ReporterId},

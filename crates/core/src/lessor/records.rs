@@ -67,7 +67,7 @@ pub(crate) struct RunRecord {
     pub(crate) waiting: OrdSet<LeaseId>,
     /// Retained ended leases.
     pub(crate) ended: OrdSet<LeaseId>,
-    /// Whether the run may acquire no lease until it is admitted. Stored by `format::v0_1_1`.
+    /// Whether the run may acquire no lease until it is admitted. `format/` stores it in a side table.
     #[serde(skip)]
     pub(crate) awaits_admission: bool,
 }

@@ -4,7 +4,6 @@ use super::{
     index::{ended_leases::EndedLeases, pool_waiters::PoolWaiters, presence::PresenceTable, wait_queue::Seq},
     records::{DelayRecord, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
 };
-use crate::outcome::WaitEnd;
 use crate::{
     collections::{OrdMap, OrdSet},
     stored::tables::stored_tables,
@@ -34,18 +33,4 @@ stored_tables! {
         ended_wait_entries: u64,
     }
     derived { has_strict_order }
-}
-
-impl Lessor {
-    /// Whether a reporter's timer, a pool or a new end of a wait is stored. No release before level 16 can decode those.
-    pub(crate) fn has_level_16_records(&self) -> bool {
-        let has_new_end = |wait: &WaitRecord| matches!(wait.why, WaitEnd::Forbidden | WaitEnd::Deadlock);
-        self.presence.has_reporters()
-            || !self.pool_waiters.is_empty()
-            || self
-                .ended_waits
-                .values()
-                .any(|wait| has_new_end(wait) || !wait.waiter.attributes.pool.is_empty())
-            || self.leases.values().any(|lease| !lease.attributes.pool.is_empty())
-    }
 }

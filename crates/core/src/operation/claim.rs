@@ -2,7 +2,7 @@
 use crate::{
     approval::supersede::update_expected_versions,
     auth::{RequestContext, owner_of},
-    level, limits,
+    limits,
     outcome::{
         Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
@@ -40,7 +40,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?.clone();
         let key = context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?.key.clone();
-        if self.is_strict() {
+        if self.features().limits_operations_to_allow_list() {
             self.check_allowed(&context.subject, &claim.spec.resource, &claim.spec.steps)?;
         }
         let id = KeyId::new(&owner_of(&context.subject), &key);
@@ -106,7 +106,8 @@ impl State {
         let operation = self.operations.get(known).expect("every key maps to an operation").as_ref();
         // A gateway's claim states neither list, because the guard names them later. With a summary, the covered
         // scopes depend on the rows of the moment.
-        let is_guards_extent = self.level >= level::POSITIONS && operation.kind() == OperationKind::Gateway;
+        let is_guards_extent =
+            self.features().takes_guard_demands() && operation.kind() == OperationKind::Gateway;
         let has_summary = operation.summary.is_some() || claim.spec.summary.is_some();
         let has_other_extent = self.declared_actions(&operation.further_actions, operation.summary.as_ref())
             != self.declared_actions(&claim.spec.further_actions, claim.spec.summary.as_ref())
@@ -114,7 +115,8 @@ impl State {
         let is_other = operation.business_key != claim.spec.business_key
             || operation.undoes != claim.spec.undoes
             || (has_other_extent && !is_guards_extent);
-        if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
+        if operation.fingerprint != claim.fingerprint || (self.features().compares_whole_claims() && is_other)
+        {
             return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
         if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
@@ -141,7 +143,7 @@ impl State {
                 if has_summary && !is_guards_extent {
                     operation.summary.clone_from(&claim.spec.summary);
                     operation.covers.clone_from(&claim.spec.covers);
-                    if self.level >= level::QUEUE {
+                    if self.features().finds_deletions() {
                         operation.further_actions.clone_from(&claim.spec.further_actions);
                     }
                 }
@@ -170,7 +172,9 @@ impl State {
     /// A request that is still pending is replaced, which costs no decision.
     fn leaves_positions_to_guard(&self, operation: &Operation) -> bool {
         let is_granted = operation.approval.is_some() && operation.state == OperationState::Queued;
-        self.level >= level::QUEUE && operation.kind() == OperationKind::Gateway && is_granted
+        self.features().leaves_positions_to_guard()
+            && operation.kind() == OperationKind::Gateway
+            && is_granted
     }
 
     /// Returns the run that a claim is for: the calling run, or the lease's run if the caller may hold leases
@@ -224,12 +228,8 @@ impl State {
     }
 
     pub(super) fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
-        let (archive, tenant) = (self.operations.archive(), &operation.tenant);
-        let archived =
-            SharedCapacity { bound: limits::MAX_ARCHIVED_OPERATIONS as u64, used: archive.len() as u64 };
-        if self.operations.count() >= limits::MAX_OPERATIONS
-            || (self.level < level::ARCHIVE && !archived.allows(archive.len_of(tenant), 1))
-        {
+        let tenant = &operation.tenant;
+        if self.operations.count() >= limits::MAX_OPERATIONS || self.has_too_many_summaries(tenant) {
             return Err(OperationRefusal::Full.into());
         }
         self.check_memory_quota(tenant, weight(operation))

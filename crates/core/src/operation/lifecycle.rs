@@ -21,10 +21,10 @@ use ringfence_protocol::{
         ApprovalState, Authority, CancelReason, CompleteOperation, DoubtOperation, Executor, Operation,
         OperationResult, ResolveOperation,
     },
-    format::level_9_text,
     planted::{self, Bug},
     problem::EndReason,
     refusal::{Cause, Violation},
+    upgrade::sentences,
 };
 
 /// Maximum number of operations of unknown outcome listed for one lease.
@@ -78,7 +78,7 @@ impl State {
         let tenant = subject.tenant()?;
         let operation = self.operations.get(id).filter(|operation| operation.tenant == *tenant);
         let operation = operation.ok_or(Refusal::NotFound(ObjectKind::Operation))?;
-        if self.is_strict() {
+        if self.features().limits_operations_to_allow_list() {
             self.check_allowed(subject, &operation.resource, &operation.steps)?;
         }
         Ok(operation)
@@ -234,7 +234,7 @@ impl State {
         operation.state = OperationState::Running;
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
         operation.started_at = Some(apply.wall);
-        if self.level >= crate::level::FIDELITY && self.is_gateway_call(id) {
+        if self.features().explains_queued_writes() && self.is_gateway_call(id) {
             operation.set_detail(None);
         }
         self.store_operation(operation, apply);
@@ -338,7 +338,7 @@ impl State {
         operation: &Operation,
     ) -> Result<(), Refusal> {
         let run = context.subject.run.and_then(|run| self.lessor.run(run));
-        if self.is_strict()
+        if self.features().protects_operations_from_proposers()
             && run.is_some_and(|run| run.authority != Authority::Write)
             && operation.run != context.subject.run
         {
@@ -355,10 +355,10 @@ impl State {
 
     /// Explains an operation's state, in the form that all members store at the current level.
     pub(crate) fn set_cause(&self, operation: &mut Operation, cause: Cause) {
-        if self.level >= crate::level::CAUSES {
+        if self.features().stores_causes() {
             (operation.detail, operation.cause) = (None, Some(cause.into()));
         } else {
-            operation.set_detail(Some(Reason::shortened(&level_9_text::of_cause(&cause))));
+            operation.set_detail(Some(Reason::shortened(&sentences::of_cause(&cause))));
         }
     }
 

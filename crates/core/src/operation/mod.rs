@@ -1,5 +1,4 @@
-//! Operations and the approvals and policies that govern them, available from feature level
-//! [`OPERATIONS`](crate::level::OPERATIONS).
+//! Operations and the approvals and policies that govern them.
 //!
 //! A claim binds an idempotency key to an operation. After any required approval, an executor starts it under
 //! a lease and reports its outcome. Finished operations are archived and later evicted. This module must not

@@ -215,7 +215,8 @@ impl State {
     /// Returns the operation of a tenant's approval, for the audit record of a rejected decision.
     #[must_use]
     pub fn operation_under_decision(&self, actor: &crate::Actor, id: ApprovalId) -> Option<OperationId> {
-        let tenant = self.subject(actor).ok().filter(|_| self.is_strict())?.tenant?;
+        let tenant =
+            self.subject(actor).ok().filter(|_| self.features().audits_rejected_decisions())?.tenant?;
         match self.operations.approval(id).filter(|record| record.tenant == tenant)?.about {
             ApprovalSubject::Operation(operation, _) => Some(operation),
             ApprovalSubject::Run(_) => None,

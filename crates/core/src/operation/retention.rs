@@ -1,7 +1,7 @@
 //! The life of a finished operation: in memory, archived with a cached entry, only on disk, and expired.
 use crate::{
     command::retention::Retention,
-    level, limits,
+    limits,
     outcome::{ArchiveRecord, ArchivedOperation, Success},
     state::{ApplyContext, State, access::records::RecordedResult, digest::KeyId, empty_reply},
     stored::archive_entry::{ArchiveEntry, ExpiredEntries},
@@ -58,7 +58,7 @@ impl State {
             return None;
         }
         let (operation, key) = self.operations.take(id)?;
-        if self.level < level::ARCHIVE {
+        if !self.features().archives_to_disk() {
             self.operations.keep_summary(&operation, key, ended_ms);
             return Some(ArchiveRecord::Operation(ArchivedOperation { operation, entry: None }));
         }
@@ -98,7 +98,7 @@ impl State {
 
     /// Notes a keyed request, so that its record is archived with the operation.
     pub(crate) fn track_request(&mut self, operation: OperationId, key: KeyId, until_ms: u64) {
-        if self.level >= level::ARCHIVE {
+        if self.features().archives_to_disk() {
             self.operations.track_request(operation, key, until_ms);
         }
     }

@@ -1,4 +1,4 @@
-//! Operations that were canceled because their approval expired, from feature level 14.
+//! Operations that were canceled because their approval expired.
 //!
 //! A job's run-once function then continues under a key that it derives from the canceled operation's ID. A paused job
 //! can outlast that operation, so the ID is retained for as long as the retired key. Freeing the key instead could repeat
@@ -6,7 +6,6 @@
 use super::claim::Claim;
 use crate::{
     auth::{RequestContext, owner_of},
-    level,
     outcome::Refusal,
     state::{ApplyContext, State, digest::KeyId},
 };
@@ -14,7 +13,7 @@ use ringfence_protocol::api::{CancelReason, Operation};
 
 impl State {
     pub(crate) fn note_unapproved(&mut self, operation: &Operation) {
-        if self.level >= level::CONTINUATION && !self.is_gateway_call(operation.id) {
+        if self.features().continues_unapproved_operations() && !self.is_gateway_call(operation.id) {
             self.operations.note_unapproved(operation);
         }
     }

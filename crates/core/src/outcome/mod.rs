@@ -52,7 +52,7 @@ pub struct ArchivedJob {
 pub struct ArchivedOperation {
     /// The operation.
     pub operation: Arc<Operation>,
-    /// Its entry, from feature level [`ARCHIVE`](crate::level::ARCHIVE).
+    /// Its entry, if the cluster [archives to disk](crate::Features::archives_to_disk).
     pub entry: Option<Arc<crate::ArchiveEntry>>,
 }
 

@@ -2,10 +2,7 @@
 //!
 //! A write is compared with the budget and charged to it in the log entry that starts it, so parallel writes cannot exceed it.
 use super::{Requirements, effects::Hold, stricter};
-use crate::{
-    level,
-    state::{State, digest::Digest, gateway::calls::CallRecord},
-};
+use crate::state::{State, digest::Digest, gateway::calls::CallRecord};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
     OperationId, RunId, Tenant,
@@ -21,10 +18,10 @@ impl State {
     /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
     fn job_with_budgets(&self, run: RunId) -> Option<RunId> {
         let id = self.jobs.assignment_of(run)?;
-        (self.level >= level::JOB_IDENTITY && self.jobs.history(id).is_some()).then_some(id)
+        (self.features().links_assignments() && self.jobs.history(id).is_some()).then_some(id)
     }
 
-    /// An attempt that began below feature level 13 has spent a part as a run.
+    /// An attempt that began before jobs had budgets has spent a part as a run.
     fn spent(&self, run: RunId, key: Digest) -> u64 {
         let of_job = self
             .job_with_budgets(run)

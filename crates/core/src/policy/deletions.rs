@@ -1,4 +1,4 @@
-//! Rules on deletions, for a guarded route that deletes a resource under another action, from feature level 16.
+//! Rules on deletions, for a guarded route that deletes a resource under another action.
 //!
 //! A route such as `POST /devices/bulk-delete` has the action `post`. If it has a summary, its guard sees which resources
 //! cease to exist, and applies the grant's `deletions` to them. Its rejection then names `delete` as a further action, lists
@@ -10,7 +10,7 @@ use super::{
     matching::{DELETE, guarded_actions},
     parts_of_operation,
 };
-use crate::{level, state::State};
+use crate::state::State;
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Action,
@@ -64,11 +64,11 @@ impl State {
     /// Returns the rules on deletions that the grant of a write set carries, whatever actions it allows.
     #[must_use]
     pub fn deletion_rules(&self, policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
-        if self.level < level::QUEUE { Vec::new() } else { deletion_rules(policies, write_set) }
+        if !self.features().finds_deletions() { Vec::new() } else { deletion_rules(policies, write_set) }
     }
 
     fn has_found_deletions(&self, summary: Option<&ChangeSummary>) -> bool {
-        self.level >= level::QUEUE && summary.is_some_and(|it| it.content().seal.contains(SEAL_FIELD))
+        self.features().finds_deletions() && summary.is_some_and(|it| it.content().seal.contains(SEAL_FIELD))
     }
 
     /// Moves the deletions that a guard has found from the write's own resource to its covered scopes.

@@ -37,7 +37,7 @@ pub(super) struct Conditions<'a> {
     general: Vec<RuleCondition>,
     stated: BTreeMap<&'a str, Vec<&'a WriteTarget>>,
     is_delete_request: bool,
-    /// A gateway of 0.1.2 does not say what kind of push it has.
+    /// Whether the request is a push of which the gateway has not stated the kind.
     is_unexamined_push: bool,
 }
 

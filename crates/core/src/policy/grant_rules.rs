@@ -15,7 +15,7 @@ const MAX_FORMS: usize = 8;
 /// Returns the forms of a rule for the parts of `scopes` that it reaches.
 pub(super) fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
     let Some(actions) = guarded_actions(rule) else { return Vec::new() };
-    // A guard of 0.1.2 does not know `*`, so each is replaced by the lease's own segment if there is one.
+    // Each `*` is replaced by the lease's own segment if there is one, so that a guard needs no wildcard there.
     let regions = scopes
         .filter_map(|scope| rule.scope.intersection(scope))
         .map(|region| if rule.scope.has_wildcard() { region } else { rule.scope.clone() });

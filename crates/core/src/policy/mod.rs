@@ -320,7 +320,7 @@ impl State {
             self.policies(tenant).unwrap_or(&Policies::default()),
             &self.with_found_deletions(input),
             reach.unwrap_or(&WriteReach::default()),
-            self.is_strict(),
+            self.features().checks_policies_fully(),
         )
     }
 
@@ -349,7 +349,9 @@ impl State {
     /// Checks a lease request against the tenant's policies.
     pub(crate) fn check_lease_policy(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
         let Some(policies) = self.policies(tenant) else { return Ok(()) };
-        request.entries().try_for_each(|entry| check_entry(policies, entry, &request.terms, self.is_strict()))
+        request.entries().try_for_each(|entry| {
+            check_entry(policies, entry, &request.terms, self.features().checks_policies_fully())
+        })
     }
 
     /// Returns the actions that require approval for each write set entry, or an empty list if no entry has
@@ -429,7 +431,7 @@ fn demand(
     policies: &Policies,
     input: &PolicyInput<'_>,
     reach: &WriteReach,
-    is_strict: bool,
+    checks_fully: bool,
 ) -> Result<Requirements, Refusal> {
     let mut demand = Requirements {
         approval: ApprovalRule::None,
@@ -443,10 +445,10 @@ fn demand(
     };
     let conditions = Conditions::new(policies, input.parts.first().and_then(|part| part.command), reach);
     let (mut within_ms, mut reversible) = (Vec::new(), Vec::new());
-    if let Some((resource, action)) = input.top_level.filter(|_| is_strict) {
+    if let Some((resource, action)) = input.top_level.filter(|_| checks_fully) {
         check_spelling(policies, &resource.scope(), action)?;
         if let Some(rule) =
-            apply_rule(policies, input, &conditions, (resource, action), is_strict, &mut demand)?
+            apply_rule(policies, input, &conditions, (resource, action), checks_fully, &mut demand)?
         {
             within_ms.extend(rule.approve_within_ms);
             reversible.extend(rule.reversible.map(Some));
@@ -455,16 +457,26 @@ fn demand(
     }
     for part in &input.parts {
         let scope = part.resource.scope();
-        if is_strict {
+        if checks_fully {
             check_spelling(policies, &scope, part.action)?;
         }
         check_min_segments(&scope)?;
         registered(policies, &scope)?;
-        let rule =
-            apply_rule(policies, input, &conditions, (part.resource, part.action), is_strict, &mut demand)?;
+        let rule = apply_rule(
+            policies,
+            input,
+            &conditions,
+            (part.resource, part.action),
+            checks_fully,
+            &mut demand,
+        )?;
         let shown = rule
             .map(|rule| {
-                values::check(rule, part.command, &part.field).map_err(name_rule(policies, rule, is_strict))
+                values::check(rule, part.command, &part.field).map_err(name_rule(
+                    policies,
+                    rule,
+                    checks_fully,
+                ))
             })
             .transpose()?
             .unwrap_or_default();
@@ -499,7 +511,7 @@ fn apply_rule<'a>(
     input: &PolicyInput<'_>,
     conditions: &Conditions<'_>,
     (resource, action): (&ResourceId, &Action),
-    is_strict: bool,
+    checks_fully: bool,
     demand: &mut Requirements,
 ) -> Result<Option<&'a PolicyRule>, Refusal> {
     // An alias is another name of an object that may have been counted.
@@ -518,7 +530,7 @@ fn apply_rule<'a>(
         );
     }
     let rule = &policies.rules[index];
-    let named = name_rule(policies, rule, is_strict);
+    let named = name_rule(policies, rule, checks_fully);
     check_rule_segments(rule, &resource.scope()).map_err(named)?;
     if rule.business_key == BusinessKeyRule::Required && !input.has_business_key {
         return Err(named(invalid(
@@ -562,15 +574,15 @@ fn check_entry(
     policies: &Policies,
     entry: &WriteSetEntry,
     terms: &Terms,
-    is_strict: bool,
+    checks_fully: bool,
 ) -> Result<(), Refusal> {
-    for action in entry.actions.list().filter(|_| is_strict).unwrap_or_default() {
+    for action in entry.actions.list().filter(|_| checks_fully).unwrap_or_default() {
         check_spelling(policies, &entry.scope, action)?;
     }
     registered(policies, &entry.scope)?;
     for (rule, _) in applicable_rules(policies, entry) {
         let scope = &rule.scope;
-        let named = name_rule(policies, rule, is_strict);
+        let named = name_rule(policies, rule, checks_fully);
         if rule.lease == LeaseRule::Forbidden && entry.mode != Mode::Optimistic {
             return Err(named(OperationRefusal::LeaseForbidden(entry.scope.clone()).into()));
         }
@@ -600,7 +612,7 @@ fn check_entry(
 fn name_rule<'a>(
     policies: &'a Policies,
     rule: &'a PolicyRule,
-    is_strict: bool,
+    checks_fully: bool,
 ) -> impl Fn(Refusal) -> Refusal + Copy + 'a {
     move |mut refusal| {
         let index = policies.rules.iter().take_while(|other| !core::ptr::eq(*other, rule)).count();
@@ -611,7 +623,7 @@ fn name_rule<'a>(
                 Detail::Typed(violation) => Violation::InRule(name, violation.clone()).into(),
             };
         } else if let Refusal::Intent(cause) = &refusal
-            && is_strict
+            && checks_fully
         {
             return OperationRefusal::Rule(name, cause.clone()).into();
         }

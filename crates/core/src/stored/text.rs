@@ -73,7 +73,6 @@ pub(crate) enum UnusedApproval {
     Outdated,
     Expired,
     Withdrawn,
-    /// From feature level 16.
     OtherCommand,
 }
 
@@ -88,7 +87,7 @@ pub(crate) fn append_unused_approval(effect: &mut String, approver: &Principal, 
     effect.extend(["; ", approver.as_str(), " approved an earlier request, but ", cause]);
 }
 
-/// Appends the columns and tables in which a request differs from the approved one, from feature level 16.
+/// Appends the columns and tables in which a request differs from the approved one.
 pub(crate) fn append_differences(effect: &mut String, names: &[String]) {
     const MAX_NAMES: usize = 8;
 
@@ -100,7 +99,7 @@ pub(crate) fn append_differences(effect: &mut String, names: &[String]) {
     }
 }
 
-/// Appends to the effect of an approval that an earlier request was denied, from feature level 16.
+/// Appends to the effect of an approval that an earlier request was denied.
 pub(crate) fn append_denial(
     effect: &mut String,
     approver: &Principal,

@@ -96,7 +96,8 @@ fn after_an_overflow_at_level_9_only_a_changed_resource_is_in_doubt() {
     let (mut world, [reader, other]) = world_at(level::FIDELITY);
     read(&mut world, reader, "docs/first");
     write(&mut world, other, "docs/first").unwrap();
-    for number in 0..limits::MAX_TRACKED_READS_PER_RUN {
+    let max_tracked_reads = 10_000;
+    for number in 0..max_tracked_reads {
         read(&mut world, reader, &format!("docs/{number}"));
     }
     assert_eq!(write(&mut world, reader, "docs/first"), Err(ErrorCode::StaleVersion));

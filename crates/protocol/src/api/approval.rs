@@ -162,7 +162,7 @@ pub struct Approval {
     pub action: Option<Action>,
     /// The command to execute.
     pub command: Option<Json>,
-    /// The operation's steps, if any.
+    /// The operation's steps. Empty unless an earlier release created the operation.
     pub steps: Vec<Step>,
     /// One-line summary of the effect, including the fields that the policy lists in `show`.
     pub effect: Option<String>,
@@ -199,6 +199,6 @@ pub struct Approval {
     /// Signed JWT to send to the target in `Ringfence-Approval`. Available while the approval is usable; with
     /// `statement: at_start`, only after the start.
     pub statement: Option<String>,
-    /// One statement per step, if the operation has steps.
+    /// Always empty. Only for a rolling upgrade: earlier clients require the field.
     pub step_statements: Vec<StepStatement>,
 }

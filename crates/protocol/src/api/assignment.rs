@@ -37,11 +37,10 @@ pub struct CreateAssignment {
     /// 1,000 to 2,592,000,000 (30 days). Default: 86,400,000 (1 day).
     #[serde(default)]
     pub lifetime_ms: Option<u64>,
-    /// Whether each write must be a named step or follow a resumption, and stay inside the write set. Without this, a
-    /// retry can skip or repeat a write. Default: `false`.
+    /// Must be `true`. Only for a rolling upgrade: without it, an earlier node assigns a job that has no history.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub strict: bool,
-    /// Whether to reopen a strict job that has finished or was canceled, and to let it repeat the writes that a
+    /// Whether to reopen a job that has finished or was canceled, and to let it repeat the writes that a
     /// restore of a service's database has lost. Default: `false`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub redo: bool,
@@ -60,7 +59,7 @@ impl CreateAssignment {
             expires_in_ms: None,
             wait_ms: None,
             lifetime_ms: None,
-            strict: false,
+            strict: true,
             redo: false,
         }
     }
@@ -81,10 +80,10 @@ pub struct TakeAssignment {
     /// Maximum time without a renewal that reports progress, in milliseconds. Default: unlimited.
     #[serde(default)]
     pub stall_ms: Option<u64>,
-    /// Whether the worker records its writes, as a strict assignment requires. The SDKs set this. Default: `false`.
+    /// Whether the worker records its writes, which a job requires. The SDKs set this. Default: `false`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub strict: bool,
-    /// The queue's own number for this attempt. The worker that holds a strict assignment is replaced only if it gave a
+    /// The queue's own number for this attempt. The worker that holds the job is replaced only if it gave a
     /// lower number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_attempt: Option<u64>,

@@ -64,7 +64,7 @@ pub struct AssignedJob {
     pub job: Reason,
     /// Current state.
     pub state: JobState,
-    /// Whether the job's writes must be recorded in its history.
+    /// Whether the job has a history of its writes. True unless an earlier release assigned the job without one.
     pub strict: bool,
     /// The principal that assigned the job.
     pub created_by: Principal,
@@ -76,7 +76,7 @@ pub struct AssignedJob {
     pub attempts: Vec<JobAttempt>,
     /// Whether the history can lack writes, as after a command has worked on the job or the cluster was restored.
     pub may_be_incomplete: bool,
-    /// The steps and writes of a strict job, oldest first. Empty in a list.
+    /// The job's steps and writes, oldest first. Empty in a list.
     pub history: Vec<HistoryEntry>,
     /// The latest assignment of the same job, if `id` is an earlier one.
     pub continued_by: Option<RunId>,

@@ -1,4 +1,4 @@
-//! The events that the worker of a strict job records in its history.
+//! The events that the worker of a job records in its history.
 use super::{HistoryEntry, Nothing};
 use crate::{Fingerprint, Name, Reason};
 use alloc::{boxed::Box, string::String, vec::Vec};
@@ -159,7 +159,7 @@ pub struct EndStep {
     /// Whether the program declares that an unguarded function has failed without an effect.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub no_effect: bool,
-    /// The read positions on which `result` can be based, as JSON text. A replay returns them. Needs feature level 16.
+    /// The read positions on which `result` can be based, as JSON text. A replay returns them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,
 }

@@ -163,7 +163,6 @@ const fn grant_by_default() -> bool {
     true
 }
 
-/// Omitting the default keeps the request valid for a 0.1.0 node.
 const fn is_grant_default(grant: &bool) -> bool {
     *grant
 }

@@ -1,7 +1,7 @@
 //! Request and response bodies shared by the server, client and tests.
 //!
 //! Requests reject unknown fields. Responses can gain fields, so readers must ignore unknown ones. A response
-//! field without a value is `null`, unless it was added after 0.1.0: then it is omitted.
+//! field without a value is `null` or omitted, as its schema states.
 //!
 //! A type marked `#[non_exhaustive]` gains optional fields in later releases. Create it with `new` or `default`, and
 //! then set the fields that you need.

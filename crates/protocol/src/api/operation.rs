@@ -22,7 +22,7 @@ pub struct CreateOperation {
     pub resource: ResourceId,
     /// The action to perform.
     pub action: Action,
-    /// All arguments that determine the effect. Omit it if the operation has steps.
+    /// All arguments that determine the effect.
     #[serde(default)]
     pub command: Option<Json>,
     /// The resource version on which the decision to write was based.
@@ -35,7 +35,7 @@ pub struct CreateOperation {
     /// The lease under which the operation will run.
     #[serde(default)]
     pub lease: Option<LeaseId>,
-    /// Steps of a multi-resource operation, in execution order. At most 32.
+    /// Must be empty. Only for a rolling upgrade: earlier clients always send the field.
     #[serde(default, deserialize_with = "super::null_as_default")]
     #[cfg_attr(feature = "openapi", schema(nullable))]
     pub steps: Vec<Step>,
@@ -102,7 +102,7 @@ impl CreateOperation {
             let missing = || {
                 crate::Problem::invalid_field(
                     "command",
-                    "an operation needs a command or steps; use null for a write without a body",
+                    "an operation needs a command; use null for a write without a body",
                 )
             };
             request.command =
@@ -390,9 +390,9 @@ pub struct Operation {
     pub expected_version: Option<Version>,
     /// External ID used to deduplicate operations.
     pub business_key: Option<BusinessKey>,
-    /// The steps, in execution order.
+    /// The steps, in execution order. Empty unless an earlier release created the operation.
     pub steps: Vec<Step>,
-    /// Idempotency keys of the steps, in the same order.
+    /// Idempotency keys of the steps, in the same order. Earlier clients require the field.
     pub step_keys: Vec<StepKeys>,
     /// The operation that this one rolls back.
     pub undoes: Option<OperationId>,
@@ -441,7 +441,7 @@ pub struct Operation {
     /// Whether the outcome is unknown, but the operation blocks nothing. Omitted if false.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_settled: bool,
-    /// The stored form of a `detail` that the cluster gave, from feature level 10. Only the cluster uses it.
+    /// The stored form of a `detail` that the cluster gave. Only the cluster uses it.
     #[doc(hidden)]
     #[serde(skip)]
     pub cause: Option<Box<Cause>>,

@@ -17,7 +17,7 @@ const MAX_CONTENT_BYTES: usize = 16 << 10;
 const MAX_SEAL_BYTES: usize = 4096;
 const SEAL: &str = "seal";
 /// The position, the counts, the unprotected tables and the MAC.
-const SEAL_FIELDS_OF_0_1_8: usize = 4;
+const SEAL_FIELDS_WITHOUT_VALUES: usize = 4;
 
 /// A guard's summary of a write, exactly as its `409 approval_required` has it.
 ///
@@ -107,10 +107,10 @@ pub struct ColumnChange {
 }
 
 impl SummaryContent {
-    /// Returns whether the guard is older than 0.1.9, and holds the approved write only to its numbers of rows.
+    /// Returns whether an earlier guard made the summary, which holds the approved write only to its numbers of rows.
     #[must_use]
     pub fn binds_only_counts(&self) -> bool {
-        self.seal.split(';').count() == SEAL_FIELDS_OF_0_1_8
+        self.seal.split(';').count() == SEAL_FIELDS_WITHOUT_VALUES
     }
 
     /// Returns the items of a named field of the seal, each as the parts before and after its colon.
@@ -120,7 +120,7 @@ impl SummaryContent {
         items.map(|(key, value)| (key.into(), value.into())).collect()
     }
 
-    /// The seal has the marks, because a console of 0.1.8 rejects a summary with a further member.
+    /// The seal has the marks, because stored summaries have them there.
     fn mark_unbound(&mut self) {
         for (index, items) in self.seal_items("unbound") {
             let row = index.parse::<usize>().ok().and_then(|index| self.rows.as_mut()?.get_mut(index));
@@ -182,7 +182,7 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Json>, D
 }
 
 fn hex_digest(text: &str) -> String {
-    format!("{}", Fingerprint::of_hash(Sha256::digest(text).into())).replace("sha256:", "")
+    hex::encode(Sha256::digest(text))
 }
 
 impl ChangeSummary {
@@ -228,7 +228,7 @@ impl ChangeSummary {
 
     /// Whether this counts a row or names an unprotected table that `earlier` does not.
     ///
-    /// From feature level 15, `apply` uses the result, so a change of this rule needs a new level.
+    /// `apply` uses the result, so a change of this rule needs a new level.
     #[must_use]
     pub fn exceeds(&self, earlier: &Self) -> bool {
         let (now, earlier) = (self.content(), earlier.content());
@@ -238,7 +238,7 @@ impl ChangeSummary {
 
     /// Names the columns with other values than in `earlier`, and the tables with other or more rows, in sorted order.
     ///
-    /// From feature level 16, `apply` stores the result, so a change of this rule needs a new level.
+    /// `apply` stores the result, so a change of this rule needs a new level.
     #[must_use]
     pub fn differences(&self, earlier: &Self) -> Vec<String> {
         let (now, earlier) = (self.content(), earlier.content());

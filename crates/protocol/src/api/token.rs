@@ -26,7 +26,7 @@ pub enum TokenRole {
 }
 
 impl TokenRole {
-    /// Returns the role in the token's principal. That of a gateway token is `target`, which 0.1.0 clients can decode.
+    /// Returns the role in the token's principal. That of a gateway token is `target`.
     #[must_use]
     pub const fn principal_role(self) -> Role {
         match self {
@@ -77,7 +77,7 @@ impl CreateToken {
     }
 }
 
-/// A token. A gateway token reports the role `target`, so that 0.1.0 clients can decode it.
+/// A token. A gateway token reports the role `target`, and sets `gateway`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]

@@ -5,8 +5,6 @@
 mod payload;
 
 pub use payload::{GrantPayload, GrantRule, StatementPayload, SummaryClaim};
-// The names in release 0.1.1.
-pub use payload::{GrantPayload as GrantClaimsV2, StatementPayload as ApprovalClaimsV2};
 
 use crate::{
     Action, Fence, LeaseId, Mode, OperationId, Principal, ResourceId, RunId, Scope, Tenant,

@@ -1,4 +1,4 @@
-//! The complete payloads of grants and statements. A 0.1.0 guard ignores the claims outside `base`.
+//! The complete payloads of grants and statements. Each has its basic claims in `base`.
 use super::{ApprovalClaims, GrantClaims, GrantScope};
 use crate::{Action, ApprovalId, Fingerprint, ResourceId, RunId, Scope, api::Actions, scope::ResourceError};
 use alloc::{format, string::String, vec::Vec};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StatementPayload {
-    /// The claims of 0.1.0.
+    /// The basic claims.
     #[serde(flatten)]
     pub base: ApprovalClaims,
     /// The approval, as withdrawals name it.
@@ -88,7 +88,7 @@ impl StatementPayload {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GrantPayload {
-    /// The claims of 0.1.0.
+    /// The basic claims.
     #[serde(flatten)]
     pub base: GrantClaims,
     /// The policy rules, in order, that narrow `apr` to parts of a scope or deny a write. Empty if `apr` says it all.

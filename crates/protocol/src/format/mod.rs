@@ -2,16 +2,13 @@
 //!
 //! Version 1 of a binary record is the bare postcard value. A later version starts with [`ESCAPE`] and a version
 //! byte. Version 1 of a JSON file may omit the `format` member. See `docs/reference/formats.md`.
-#[cfg(feature = "json")]
-#[doc(hidden)]
-pub mod cancel_text;
 mod layouts;
-#[cfg(feature = "json")]
-#[doc(hidden)]
-pub mod level_9_text;
 #[doc(hidden)]
 pub mod record;
 
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub use crate::upgrade::sentences as level_9_text;
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 

@@ -1,4 +1,4 @@
-//! Messages of the check for lost updates, from feature level 10. The gateway states facts, and the cluster decides.
+//! Messages of the check for lost updates. The gateway states facts, and the cluster decides.
 //!
 //! Every digest here has 53 bits, so that JSON represents it exactly.
 use crate::{ResourceId, RunId, api::SkippedStep};
@@ -153,9 +153,9 @@ pub enum WriteKind {
     Delete,
     /// Depends on a condition that the client chose and the upstream enforces.
     Conditional,
-    /// Like `Overwrite`, for fields that the client singles out and does not take from a manifest. From feature level 11.
+    /// Like `Overwrite`, for fields that the client singles out and does not take from a manifest.
     Patch,
-    /// Like `Conditional`, where the condition is that the object is missing. From feature level 11.
+    /// Like `Conditional`, where the condition is that the object is missing.
     Create,
 }
 
@@ -181,7 +181,7 @@ pub enum InspectionDepth {
     Effect,
 }
 
-/// The facts about a write that its check needs. The default describes a request of a 0.1.2 gateway.
+/// The facts about a write that its check needs. The default describes a request that states none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

@@ -1,4 +1,4 @@
-//! The owners of pushed commits, by which the rule condition `discard` is decided, from feature level 11.
+//! The owners of pushed commits, by which the rule condition `discard` is decided.
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 

@@ -94,7 +94,7 @@ impl Operation {
     }
 }
 
-/// Returns the digest in the command of a gateway operation. Claims of 0.1.1 have none.
+/// Returns the digest in the command of a gateway operation. An old operation can have none.
 #[must_use]
 pub fn request_digest(command: &Json) -> Option<String> {
     command.value()[DETAILS]["digest"].as_str().map(String::from)
@@ -319,7 +319,6 @@ pub struct GatewayStatement {
 #[serde(remote = "Self")]
 pub struct GatewayStatus {
     /// The operation.
-    #[serde(serialize_with = "crate::format::cancel_text::for_gateway")]
     pub operation: Option<Operation>,
     /// The number of attempts started so far.
     pub starts: u32,
@@ -345,13 +344,15 @@ pub struct GatewayStatus {
     /// The state of the check for lost updates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckStatus>,
-    /// Whether the cluster takes the `check` of a write. Only a wait states it.
+    /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway checks no objects.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub checks_objects: bool,
-    /// Whether it also takes the kinds `patch` and `create`, and the `changes` of a report.
+    /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway omits the kinds `patch` and
+    /// `create`, and the `changes` of a report.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub has_finer_kinds: bool,
-    /// Whether it also keeps the read positions of a run, and takes the demands of a guard. A wait and a read state it.
+    /// Always true in a wait and a read. Only for a rolling upgrade: without it, an earlier gateway reports no read
+    /// positions and no demands of a guard.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub tracks_positions: bool,
     /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.

@@ -21,7 +21,7 @@ pub struct GatewayProof {
 pub struct GatewayVerdict {
     /// Whether the proof was made with a gateway token of the caller's tenant.
     pub verified: bool,
-    /// If there was no proof, whether the tenant has a gateway that is too old to give one.
+    /// Always false. Only for a rolling upgrade: an earlier SDK requires the field.
     pub has_older_gateway: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Everything that a write can change, for policy, from feature level 10.
+//! Everything that a write can change, for policy.
 use crate::{
     Scope,
     api::{Actions, RuleCondition},

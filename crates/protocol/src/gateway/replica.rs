@@ -79,7 +79,7 @@ pub struct Announcement {
     /// The part that the console shows.
     #[serde(flatten)]
     pub replica: GatewayReplica,
-    /// Absent from a replica of 0.1.2.
+    /// Its settings and faults, if it reports them.
     pub condition: Option<Condition>,
 }
 

@@ -1,4 +1,4 @@
-//! The state that the cluster keeps for a run at an upstream, from feature level 10: its locks and its MCP sessions.
+//! The state that the cluster keeps for a run at an upstream: its locks and its MCP sessions.
 use super::GatewayClaim;
 use crate::{LeaseId, OperationId, Reason, ResourceId};
 use alloc::{boxed::Box, string::String};

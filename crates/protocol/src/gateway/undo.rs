@@ -1,4 +1,4 @@
-//! The records from which a run can be undone, and the messages of an undo. From feature level 11.
+//! The records from which a run can be undone, and the messages of an undo.
 use crate::{
     Action, ApprovalId, OperationId, Problem, ResourceId, RunId, Scope,
     api::{UndoItem, UndoVerdict},

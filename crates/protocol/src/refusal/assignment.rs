@@ -1,4 +1,4 @@
-//! The rejections of requests about assignments, from feature level 10.
+//! The rejections of requests about assignments.
 use crate::{ErrorCode, OperationId, Principal, Reason, Scope};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ pub enum AssignmentRefusal {
     Archived([u8; 16], core::ops::Range<u64>),
 }
 
-/// The reason that a strict job cannot call a step, write or finish, from feature level 11.
+/// The reason that a strict job cannot call a step, write or finish.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryRefusal {
     /// The write is neither in a step nor in a resumed attempt.
@@ -81,7 +81,6 @@ pub enum HistoryRefusal {
 }
 
 impl HistoryRefusal {
-    /// Gateways of every release pass these on, so each is a code of 0.1.0.
     const fn code(&self) -> ErrorCode {
         match self {
             Self::Unnamed | Self::OutsideWriteSet(_) | Self::KeyUsed(_) | Self::Ambiguous => {

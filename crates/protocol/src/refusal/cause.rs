@@ -1,4 +1,4 @@
-//! The explanations that the state and the audit journal store from feature level 10.
+//! The explanations that the state and the audit journal store.
 use super::{Detail, Refusal, Violation};
 use crate::{Timestamp, problem::EndReason};
 use alloc::string::String;

@@ -1,6 +1,6 @@
 //! The details of rejections that share a variant, such as all invalid fields.
 use super::Refusal;
-use crate::{Action, LeaseId, OperationId, Principal, Reason, ResourceId, Scope, format::level_9_text};
+use crate::{Action, LeaseId, OperationId, Principal, Reason, ResourceId, Scope, upgrade::sentences};
 use alloc::{boxed::Box, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,7 @@ impl From<Violation> for Detail {
 
 impl From<Detail> for String {
     fn from(detail: Detail) -> Self {
-        level_9_text::of_detail(&detail)
+        sentences::of_detail(&detail)
     }
 }
 

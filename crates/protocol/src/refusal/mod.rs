@@ -116,7 +116,7 @@ pub enum Refusal {
     Intent(Box<OperationRefusal>),
     /// The assignment with this ID cannot be used.
     Assignment(RunId, AssignmentRefusal),
-    /// The form in which [`Violation::Denied`] reaches another node, from feature level 13. It is never stored.
+    /// The form in which [`Violation::Denied`] reaches another node. It is never stored.
     Denied(String),
 }
 

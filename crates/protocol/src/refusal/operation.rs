@@ -63,7 +63,7 @@ pub enum OperationRefusal {
     },
     /// An approval check failed.
     Approval(ApprovalRefusal),
-    /// A rejection with the name of the policy rule that caused it. Requires feature level 5.
+    /// A rejection with the name of the policy rule that caused it.
     Rule(String, Box<Self>),
     /// The resource was written after the agent read it through the gateway.
     StaleVersion(ResourceId),
@@ -73,7 +73,7 @@ pub enum OperationRefusal {
     VersionRequired(ResourceId),
     /// The archive lookup that came with the request is incomplete.
     LookupOutdated,
-    /// A write in transparent mode cannot start, or holds back this one. Requires feature level 9.
+    /// A write in transparent mode cannot start, or holds back this one.
     Write(Box<WriteRefusal>),
 }
 

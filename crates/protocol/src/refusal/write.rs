@@ -35,7 +35,7 @@ pub enum WriteCause {
     Write(BlockingWrite),
     /// An identical request of the run is in progress.
     Identical(OperationId),
-    /// The write would replace a change that the run has not seen. From feature level 10, this replaces `StaleRead`.
+    /// The write would replace a change that the run has not seen. Old logs have `StaleRead` instead.
     Unseen(Box<UnseenChange>),
     /// The object is no longer in the state that its approver saw.
     NotAsApproved,

@@ -8,7 +8,7 @@ use mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;
 use ringfence_protocol::{
     ResourceId, Scope,
-    body::{AcquireLease, CreateRun, CreateToken, Heartbeat, Plan, RenewLeases, RevokeLease, Verify},
+    api::{AcquireLease, CreateRun, CreateToken, Heartbeat, Plan, RenewLeases, RevokeLease, Verify},
     idempotency::IdempotencyKey,
     json::{from_slice, is_strict_json},
     jws::{Jwks, KeySet, Signer25519},

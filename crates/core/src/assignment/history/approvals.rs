@@ -1,4 +1,4 @@
-//! The approval of a write to a guard, from feature level 13.
+//! The approval of a write to a guard.
 //!
 //! A worker that gets `approval_required` claims an operation under the write's own key. The entry remains a direct
 //! write, whose outcome only the guard can show, so here the operation follows the entry. The worker never starts or
@@ -6,7 +6,6 @@
 use super::{Worker, stale::PRECONDITION_FAILED};
 use crate::{
     auth::RequestContext,
-    level,
     operation::claim::Claim,
     outcome::{Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State},
@@ -20,7 +19,7 @@ use ringfence_protocol::{
 impl State {
     /// Returns the caller's attempt, and its entry whose write was sent to a guard with this key and is not done.
     pub(crate) fn guarded_write_of(&self, context: &RequestContext, key: &str) -> Option<(Worker, u64)> {
-        if self.level < level::JOB_IDENTITY {
+        if !self.features().approves_guarded_writes() {
             return None;
         }
         let (worker, history) = self.job_of(context.subject.run?)?;
@@ -92,7 +91,7 @@ impl State {
             operation.set_detail(None);
             self.return_to_queue(operation, apply);
             if is_outdated && let Some(queued) = self.open_approval_operation(id, number) {
-                let moved = (self.level >= level::POSITIONS)
+                let moved = (self.features().explains_replacements())
                     .then(|| (queued.resource.clone(), queued.expected_version.clone()));
                 self.require_reapproval(&queued.into(), moved, apply);
             }

@@ -2,7 +2,7 @@
 use super::Worker;
 use crate::{
     auth::{RequestContext, done},
-    level, limits,
+    limits,
     outcome::{Refusal, Reply, Success},
     state::{
         ApplyContext, State,
@@ -62,7 +62,7 @@ impl History {
     /// A name that is used twice can stand for two writes, of which a later attempt would skip the second. But if a step
     /// is unfinished, the worker was retrying its own body, and the job only has to call that step again.
     fn record_repeat(&mut self, worker: &Worker, sequence: u64, step: &Reason) {
-        if worker.level >= level::JOB_IDENTITY {
+        if worker.tolerates_retried_steps {
             if let Some(unfinished) = self.unfinished_step(step) {
                 self.unfinished.insert(unfinished);
                 return;
@@ -137,14 +137,16 @@ impl State {
             }
             HistoryEvent::End(end) => {
                 number.into_iter().for_each(|number| self.cancel_spent_operation(id, number, apply));
-                if let Some(number) = number.filter(|_| self.level >= level::JOBS && !is_retry) {
+                if let Some(number) = number.filter(|_| self.features().pins_reads() && !is_retry) {
                     update = self.pin_or_reset(&worker, number, end, apply);
                     self.note_step_end(&worker, number, end, apply);
                 }
             }
             HistoryEvent::Mark(_) => update.mark = Some(self.mark_reads(&worker)),
             HistoryEvent::Repeat(step) => {
-                if self.level < level::JOB_IDENTITY || self.history_of(&worker).repeated.contains_key(step) {
+                if !self.features().tolerates_retried_steps()
+                    || self.history_of(&worker).repeated.contains_key(step)
+                {
                     self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply);
                 }
             }
@@ -166,7 +168,7 @@ impl State {
     }
 
     fn note_step_end(&mut self, worker: &Worker, number: u64, end: &EndStep, apply: &mut ApplyContext) {
-        if self.level < level::JOB_IDENTITY {
+        if !self.features().approves_guarded_writes() {
             return;
         }
         if self.history_of(worker).entry(number).view.is_finished {

@@ -13,7 +13,7 @@ mod steps;
 mod writes;
 
 use crate::{
-    level, limits,
+    limits,
     outcome::Refusal,
     quota::SharedCapacity,
     state::{
@@ -40,7 +40,7 @@ pub(crate) struct Worker {
     is_resumed: bool,
     /// Whether the tenant's histories may grow.
     has_memory: bool,
-    level: u32,
+    tolerates_retried_steps: bool,
 }
 
 impl Worker {
@@ -82,7 +82,7 @@ impl State {
             attempt: attempt.number,
             is_resumed: attempt.is_resumed,
             has_memory: self.has_history_memory(&record.tenant),
-            level: self.level,
+            tolerates_retried_steps: self.features().tolerates_retried_steps(),
         };
         Ok(Some((worker, history)))
     }
@@ -93,9 +93,9 @@ impl State {
         memory.allows(self.jobs.records().unfinished_bytes_of(tenant), limits::HISTORY_ENTRY_BYTES)
     }
 
-    /// Returns the attempt of a run that holds a strict job, from feature level 12.
+    /// Returns the attempt of a run that holds a strict job.
     pub(crate) fn job_of(&self, run: RunId) -> Option<(Worker, &History)> {
-        if self.level < level::JOBS {
+        if !self.features().attributes_runs_to_jobs() {
             return None;
         }
         self.strict_worker(run).ok()?

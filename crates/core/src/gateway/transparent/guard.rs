@@ -1,4 +1,4 @@
-//! Writes for which the upstream's guard decides what must be leased and approved, from feature level 15.
+//! Writes for which the upstream's guard decides what must be leased and approved.
 //!
 //! Only the guard knows the further actions of a command, and the rows that its handler changes. To ask a person once, the
 //! write therefore goes to the guard before its approval. If policy already holds it, its grant requires a statement

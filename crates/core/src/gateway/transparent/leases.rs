@@ -116,7 +116,7 @@ impl State {
         self.update_write(operation.id, |record| record.progress.lease = Some(id));
         if is_blocked {
             self.add_waiter(tenant.clone(), run, request, None, apply);
-            if self.checks_objects()
+            if self.features().overtakes_own_waiters()
                 && self
                     .lessor
                     .overtake_own_waiters(id, &mut apply.for_lessor(self.log_ms, &mut self.deadlines))

@@ -5,9 +5,7 @@
 mod check;
 mod commits;
 mod guard;
-mod job_writes;
 mod leases;
-mod legacy_reads;
 mod positions;
 mod report;
 mod retirement;
@@ -17,11 +15,12 @@ mod settling;
 mod undone;
 mod waiting;
 
+pub(crate) use undone::is_related;
+
 use super::{keys::has_same_details, reply};
 use crate::{
     auth::{RequestContext, owner_of},
     command::gateway::WriteIds,
-    level,
     operation::claim::Claim,
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{
@@ -35,12 +34,12 @@ use core::ops::ControlFlow;
 use ringfence_protocol::{
     Fingerprint, LeaseId, OperationId, OperationState, Reason, RunId, Tenant,
     api::{CancelReason, Json, Operation, OperationResult, RunState},
-    format::level_9_text,
     gateway::{
         AttemptOutcome, CheckStatus, DETAILS, GatewayClaim, GatewayReport, GatewayStart, GatewayStatus,
         GatewayWrite, InspectionRequest, WriteWait,
     },
     refusal::{Cause, Detail, Violation, WriteCause, WriteRefusal},
+    upgrade::sentences,
 };
 
 /// One step of a request, and the run for which the gateway makes it.
@@ -90,18 +89,12 @@ impl NotSent<'_> {
 }
 
 impl State {
-    /// Whether the check for lost updates inspects objects. Below feature level 10, it knows only a run's last read.
-    #[must_use]
-    pub const fn checks_objects(&self) -> bool {
-        self.level >= level::CAUSES
-    }
-
     pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
         self.gateway.call(id)?.write.as_deref()
     }
 
     /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
-    pub(super) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
+    pub(crate) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
         self.lessor.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
     }
 
@@ -214,7 +207,7 @@ impl State {
     ) {
         let is_denied =
             matches!(refusal, Refusal::Forbidden(Detail::Typed(it)) if matches!(**it, Violation::Denied(..)));
-        if self.level >= level::HISTORY && is_denied && step.is_push() && !step.write.has_key {
+        if self.features().records_denied_pushes() && is_denied && step.is_push() && !step.write.has_key {
             let spec = super::operation_request(step.write.claim.clone());
             let claim =
                 Claim { id: ids.operation, approval: ids.approval, fingerprint: ids.fingerprint, spec };
@@ -234,9 +227,9 @@ impl State {
         }
         self.sweep_retries(step.run);
         self.check_retry_capacity(step)?;
-        self.check_job_capacity(step)?;
-        if !self.checks_objects() {
-            return self.check_new_reads(step, claim).map(|()| None);
+        self.check_job_capacity(step.run, step.write)?;
+        if !self.features().checks_objects() {
+            return self.check_new_reads((tenant, step.run), step.write, claim).map(|()| None);
         }
         if self.needs_approval((tenant, step.run), claim) {
             self.check_before_approval(step, claim)
@@ -310,13 +303,13 @@ impl State {
         }
         self.update_write(id, |record| record.next_step = write.step);
         // The gateway decides on a resend from the stored response, which it has not seen before the first step.
-        // A gateway of 0.1.2 would send a copy without the pin, or with another key.
+        // A request without `check` would send a copy without the pin, or with another key.
         let is_same_copy =
             write.check.is_some() || !(self.has_pinned_copy(&operation) || operation.upstream_key.is_some());
         let may_start = operation.state == OperationState::Queued
             || (write.operation.is_some() && is_same_copy && self.may_resend(&operation, apply.wall));
         if operation.state != OperationState::Unknown || may_start {
-            if self.checks_objects() {
+            if self.features().checks_objects() {
                 self.check_write(step, &operation, false).map(drop)?;
             } else {
                 self.check_reads(step.run, &operation)?;
@@ -350,7 +343,7 @@ impl State {
         };
         self.expect_retry(operation, &record, write.check.as_ref().and_then(|rules| rules.undone_by.clone()));
         self.gateway.calls_mut().update(id, |call| call.write = Some(Box::new(record)));
-        if self.checks_objects() {
+        if self.features().checks_objects() {
             self.capture_bases(step, operation);
         }
         self.capture_positions(step, operation);
@@ -379,17 +372,21 @@ impl State {
             return Ok(reply(GatewayStatus { wait, ..self.status_of(id, apply.wall) }));
         }
         self.check_children(step.run, operation)?;
-        let check =
-            match self.checks_objects().then(|| self.check_write(step, operation, true)).transpose()? {
-                Some(ControlFlow::Break(request)) => {
-                    // The queue position keeps every other gateway write from coming between the inspection and the start.
-                    self.issue_ticket(id, step.new_lease);
-                    let check = Some(CheckStatus::Inspect(request));
-                    return Ok(reply(GatewayStatus { check, ..self.status_of(id, apply.wall) }));
-                }
-                Some(ControlFlow::Continue(check)) => check,
-                None => None,
-            };
+        let check = match self
+            .features()
+            .checks_objects()
+            .then(|| self.check_write(step, operation, true))
+            .transpose()?
+        {
+            Some(ControlFlow::Break(request)) => {
+                // The queue position keeps every other gateway write from coming between the inspection and the start.
+                self.issue_ticket(id, step.new_lease);
+                let check = Some(CheckStatus::Inspect(request));
+                return Ok(reply(GatewayStatus { check, ..self.status_of(id, apply.wall) }));
+            }
+            Some(ControlFlow::Continue(check)) => check,
+            None => None,
+        };
         self.check_as_approved(step, operation, apply)?;
         let start = GatewayStart {
             operation: id,
@@ -413,7 +410,7 @@ impl State {
         self.record_guarded_copy(operation, is_held);
         if operation.has_not_begun() {
             self.record_check(step, id, check);
-            self.record_job_write(step, operation);
+            self.record_job_write(step.run, write, operation);
             self.expect_creation(step, operation);
             self.track_copies(step, operation);
             self.record_commit_owners(&operation.tenant, id, step);
@@ -439,8 +436,8 @@ impl State {
         let mut operation = operation.as_ref().clone();
         let reason = why.cancel_reason();
         match why {
-            NotSent::Rejected(refusal) if self.level < level::CAUSES => {
-                operation.set_detail(Some(Reason::shortened(&level_9_text::of_refusal(refusal))));
+            NotSent::Rejected(refusal) if !self.features().stores_causes() => {
+                operation.set_detail(Some(Reason::shortened(&sentences::of_refusal(refusal))));
             }
             NotSent::Rejected(refusal) => self.set_cause(&mut operation, Cause::of(refusal.clone())),
             NotSent::Cause(cause) => self.set_cause(&mut operation, cause),

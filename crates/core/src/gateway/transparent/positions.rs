@@ -1,24 +1,18 @@
-//! The read positions that a gateway sends to a guarded service for a client that keeps none, from feature level 15.
+//! The read positions that a gateway sends to a guarded service for a client that keeps none.
 //!
 //! The cluster only carries them from a run's reads to its writes. The guard decides whether a write conflicts.
 use super::Step;
-use crate::{
-    level,
-    state::{
-        State,
-        digest::Digest,
-        gateway::{
-            calls::SentPositions,
-            read_positions::{Positions, ReadTime},
-        },
-        jobs::records::History,
+use crate::state::{
+    State,
+    digest::Digest,
+    gateway::{
+        calls::SentPositions,
+        read_positions::{Positions, ReadTime},
     },
+    jobs::records::History,
 };
 use alloc::{boxed::Box, string::String};
-use ringfence_protocol::{
-    OperationId, ReadPositions, RunId,
-    api::{Operation, RunState},
-};
+use ringfence_protocol::{OperationId, ReadPositions, RunId, api::Operation, upgrade};
 
 /// Returns the reads from which a job's next write may have been built.
 fn positions_of_job(history: &History, upstream: Digest) -> Positions {
@@ -44,18 +38,6 @@ fn positions_of_job(history: &History, upstream: Digest) -> Positions {
 }
 
 impl State {
-    /// Whether the cluster takes the positions of reads, and returns them for writes.
-    #[must_use]
-    pub const fn tracks_positions(&self) -> bool {
-        self.level >= level::POSITIONS
-    }
-
-    /// Notes the runs that may have read before this level. Their first recorded position would be too new.
-    pub(crate) fn exclude_runs_from_positions(&mut self) {
-        let active = self.lessor.runs().iter().filter(|(_, run)| run.state == RunState::Active);
-        self.gateway.exclude_from_positions(active.map(|(id, _)| *id));
-    }
-
     pub(super) fn record_positions(&mut self, run: RunId, upstream: Digest, read: &Positions) {
         if read.is_empty() || self.gateway.lacks_positions(run) {
             return;
@@ -96,11 +78,11 @@ impl State {
     /// Returns the positions to which the approval of a new write is bound.
     pub(super) fn positions_for_approval(&self, step: &Step<'_>) -> Option<ReadPositions> {
         let (_, positions, writer) = self.present_positions(step).filter(|(_, it, _)| !it.is_empty())?;
-        let header = positions.header(writer, self.level);
-        if self.level >= level::QUEUE {
+        let header = positions.header(writer, self.features().keeps_latest_versions());
+        if self.features().keeps_latest_versions() {
             header.parse().ok()
         } else {
-            ReadPositions::at_level_15(&header).ok()
+            upgrade::positions_before_versions(&header).ok()
         }
     }
 
@@ -113,7 +95,7 @@ impl State {
         let sent = self.present_positions(step).map(|(upstream, positions, writer)| {
             Box::new(SentPositions {
                 upstream,
-                header: positions.header(writer, self.level),
+                header: positions.header(writer, self.features().keeps_latest_versions()),
                 is_empty: positions.is_empty(),
             })
         });

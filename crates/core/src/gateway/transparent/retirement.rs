@@ -1,4 +1,4 @@
-//! The end of a settled write whose outcome nobody resolves, from feature level 10.
+//! The end of a settled write whose outcome nobody resolves.
 //!
 //! It moves to the archive as `unknown`, where its keys still prevent a second execution. It would otherwise stay in
 //! memory, until its tenant's quota rejects new work.
@@ -14,14 +14,14 @@ use ringfence_protocol::{OperationId, OperationState, Tenant};
 
 impl State {
     /// Sets the times at which a settled write is archived, and at which an identical request becomes a new write.
-    pub(super) fn schedule_retirement(&mut self, tenant: &Tenant, id: OperationId) {
+    pub(crate) fn schedule_retirement(&mut self, tenant: &Tenant, id: OperationId) {
         let until_ms = self.retention_of(tenant).until_ms(self.log_ms);
         self.gateway.calls_mut().update(id, |call| call.deadline_ms = Some(until_ms));
         self.settle_retry(id);
     }
 
     /// Makes the oldest settled writes of a tenant due at once, if it has too many.
-    pub(super) fn limit_settled(&mut self, tenant: &Tenant) {
+    pub(crate) fn limit_settled(&mut self, tenant: &Tenant) {
         let unknown =
             self.operations.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
         // Only `resolve` can free a business key, and an archived operation cannot be resolved.
@@ -33,18 +33,6 @@ impl State {
             if newer >= limits::MAX_SETTLED_PER_TENANT || total_bytes > limits::MAX_SETTLED_BYTES_PER_TENANT {
                 self.gateway.calls_mut().update(id, |call| call.deadline_ms = Some(now_ms));
             }
-        }
-    }
-
-    /// Schedules the writes that settled below feature level 10.
-    pub(crate) fn schedule_earlier_retirements(&mut self) {
-        for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant.clone()).collect::<Vec<_>>() {
-            let unknown =
-                self.operations.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
-            for id in unknown.filter(|it| it.is_settled).map(|it| it.id).collect::<Vec<_>>() {
-                self.schedule_retirement(&tenant, id);
-            }
-            self.limit_settled(&tenant);
         }
     }
 

@@ -72,7 +72,7 @@ impl State {
         undone_by: Option<ResourceId>,
     ) {
         // Retries that are only rejected must not keep a settled write from expiring.
-        let is_expected = self.checks_objects()
+        let is_expected = self.features().retires_settled_writes()
             && operation.is_settled
             && self.undelivered(record.run, record.identity).is_some_and(|it| it.operation == operation.id);
         if !record.has_key && !is_expected {
@@ -105,7 +105,7 @@ impl State {
             .gateway
             .run_histories()
             .get(run)
-            .filter(|_| self.checks_objects())
+            .filter(|_| self.features().retires_settled_writes())
             .into_iter()
             .flat_map(|history| &history.undelivered);
         let expired = entries.filter(|(_, earlier)| {

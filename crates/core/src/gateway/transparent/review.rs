@@ -28,7 +28,7 @@ impl State {
     ) -> Result<Option<ReviewDepth>, Refusal> {
         let (subject, write) = (&step.context.subject, step.write);
         let (tenant, owner) = (subject.tenant()?, owner_of(subject));
-        if !self.checks_objects() || (self.policies(tenant).is_none() && !claim.needs_approval) {
+        if !self.features().reviews_reach() || (self.policies(tenant).is_none() && !claim.needs_approval) {
             return Ok(None);
         }
         claim.reach.follows_conflict = self.follows_conflict((tenant, step.run), write);

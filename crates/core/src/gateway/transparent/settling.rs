@@ -67,7 +67,7 @@ impl State {
     }
 
     fn record_change(&mut self, operation: &Operation, call: Option<&CallRecord>, apply: &ApplyContext) {
-        if self.checks_objects() {
+        if self.features().checks_objects() {
             if let Some(record) =
                 call.and_then(|call| call.write.as_deref()).filter(|record| !record.creates())
             {
@@ -178,7 +178,7 @@ impl State {
         self.update_write(id, |record| record.progress.settled_version = Some(version));
         let tenant = operation.tenant.clone();
         self.operations.put(operation);
-        if self.checks_objects() {
+        if self.features().retires_settled_writes() {
             self.schedule_retirement(&tenant, id);
             self.limit_settled(&tenant);
         }

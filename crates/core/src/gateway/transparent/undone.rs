@@ -17,10 +17,11 @@ use ringfence_protocol::{
 };
 
 impl State {
-    /// Whether a write may yet take effect. Below feature level 10, a settled one counts too.
+    /// Whether a write may yet take effect.
     pub(super) fn is_open_write(&self, id: OperationId) -> bool {
         self.is_gateway_call(id)
-            && !(self.checks_objects() && self.operations.get(id).is_some_and(|it| it.is_settled))
+            && !(self.features().retires_settled_writes()
+                && self.operations.get(id).is_some_and(|it| it.is_settled))
     }
 
     /// Returns the run's undelivered updates that are no longer open, each with the resource that it changed.
@@ -69,15 +70,15 @@ impl State {
     }
 
     /// Whether a read of a resource could end a replay, as far as the changes of runs show.
-    pub(super) fn may_end_replay(&self, tenant: &Tenant, run: RunId, read: &ResourceId) -> bool {
+    pub(crate) fn may_end_replay(&self, tenant: &Tenant, run: RunId, read: &ResourceId) -> bool {
         self.finished_updates(run).any(|(_, earlier, updated)| {
-            (updated == read || (self.checks_objects() && is_related(read, updated)))
+            (updated == read || (self.features().checks_objects() && is_related(read, updated)))
                 && self.was_followed(tenant, earlier, updated)
         })
     }
 
     /// Ends the replays of the updates that a response shows to be undone. `version` was sampled before its request.
-    pub(super) fn end_observed_replays(
+    pub(crate) fn end_observed_replays(
         &mut self,
         tenant: &Tenant,
         run: RunId,
@@ -88,8 +89,9 @@ impl State {
             let is_covered =
                 *updated == seen.resource || (seen.covers_parts && is_at_or_above(&seen.resource, updated));
             let is_read = is_covered && matches!(seen.kind, ReadKind::Read | ReadKind::Unchecked);
-            let is_probed =
-                state.checks_objects() && earlier.is_idempotent && is_related(&seen.resource, updated);
+            let is_probed = state.features().checks_objects()
+                && earlier.is_idempotent
+                && is_related(&seen.resource, updated);
             (is_read || is_probed)
                 && (state.was_followed(tenant, earlier, updated)
                     || state.shows_outside_change((tenant, run), version, (earlier, updated), seen))
@@ -129,6 +131,6 @@ impl State {
     }
 }
 
-pub(super) fn is_related(one: &ResourceId, other: &ResourceId) -> bool {
+pub(crate) fn is_related(one: &ResourceId, other: &ResourceId) -> bool {
     is_at_or_above(one, other) || is_at_or_above(other, one)
 }

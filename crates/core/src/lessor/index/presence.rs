@@ -1,4 +1,4 @@
-//! The nodes on which each waiter's client is waiting, from feature level 16.
+//! The nodes on which each waiter's client is waiting.
 //!
 //! A client can be on two nodes at once, for example while it fails over. Each node therefore has an entry of its own
 //! for a waiter, which no report of another node changes.

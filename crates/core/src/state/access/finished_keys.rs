@@ -1,4 +1,4 @@
-//! The idempotency keys of leases that have ended and were evicted, from [`FIDELITY`](crate::level::FIDELITY).
+//! The idempotency keys of leases that have ended and were evicted.
 //!
 //! A busy cluster retains millions of them, and none changes again. They are kept in *generations*: sorted arrays that
 //! are immutable once full, shared with snapshots, and dropped whole when their last key has expired.

@@ -1,4 +1,4 @@
-//! The states on which the next writes of active runs are assumed to build, from feature level 10.
+//! The states on which the next writes of active runs are assumed to build.
 use super::object_state::StoredState;
 use crate::{
     collections::{OrdMap, OrdSet},

@@ -24,7 +24,7 @@ pub(crate) struct CallRecord {
     pub(crate) deadline_ms: Option<u64>,
     /// Set in transparent mode.
     pub(crate) write: Option<Box<WriteRecord>>,
-    /// Set with `write`, from feature level 10.
+    /// Set with `write`.
     pub(crate) check: Option<Box<CheckRecord>>,
     pub(crate) reach: ringfence_protocol::gateway::WriteReach,
     /// The budgets against which its start was counted, and by how much.

@@ -1,4 +1,4 @@
-//! The latest changes of each object, and the runs that made them, from feature level 10.
+//! The latest changes of each object, and the runs that made them.
 //!
 //! Each tenant has its own log and budget, so that its volume cannot make another tenant's reads doubtful.
 use super::{

@@ -11,6 +11,7 @@ pub(crate) mod read_positions;
 pub(crate) mod run_history;
 pub(crate) mod runs;
 pub(crate) mod transparent_writes;
+pub(crate) mod upgrade;
 pub(crate) mod versions;
 
 use super::operations::tables::Decision;
@@ -46,7 +47,7 @@ pub(crate) struct Gateway {
 
     /// Versions of the resources written through the gateway.
     versions: Versions,
-    /// The counter of changes, and the changes from below feature level 10.
+    /// The counter of changes, and the changes that predate the change logs.
     changes: Changes,
     /// The changes that can conflict with a basis.
     change_logs: OrdMap<Tenant, ChangeLog>,
@@ -61,7 +62,7 @@ pub(crate) struct Gateway {
     origins: OrdMap<RunId, OrdMap<Digest, Origin>>,
     /// The read positions of each active run without a job.
     read_positions: OrdMap<RunId, PositionLog>,
-    /// The active runs that may have read without a record: below feature level 15, or through an older gateway.
+    /// The active runs that may have read without a record, so that their first position would be too new.
     runs_without_positions: OrdSet<RunId>,
     /// The Terraform locks of active runs.
     locks: OrdMap<Tenant, OrdMap<ResourceId, LockRecord>>,

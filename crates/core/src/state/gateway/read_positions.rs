@@ -1,8 +1,8 @@
-//! The read positions that guarded services have given a run or a job, from feature level 15.
+//! The read positions that guarded services have given a run or a job.
 //!
 //! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
 //! `crates/guard/schema/13_read_positions.sql` explains the header in which they travel.
-use crate::{collections::OrdMap, level, stored::digest::Digest};
+use crate::{collections::OrdMap, stored::digest::Digest};
 use alloc::{format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const MAX_DIRECT_READS: usize = 64;
 /// Leaves room for the writer ID within the limits of common servers.
 const MAX_HEADER_BYTES: usize = 5950;
-/// The number of latest versions that may exceed [`MAX_HEADER_BYTES`], from feature level 16.
+/// The number of latest versions that may exceed [`MAX_HEADER_BYTES`].
 const KEPT_VERSIONS: usize = 8;
 /// With the writer ID, this is still below the 8 KiB that a guard and common servers accept in one header.
 const MAX_BYTES_WITH_KEPT_VERSIONS: usize = 7950;
@@ -62,7 +62,7 @@ pub(crate) struct Positions {
 }
 
 impl Positions {
-    /// Parses the header of a response. An item that this level does not know is left out.
+    /// Parses the header of a response. An item of an unknown form is left out.
     pub(crate) fn parse(header: &str) -> Self {
         let items = || header.split(',').map(str::trim);
         let mut positions = Self::default();
@@ -155,8 +155,8 @@ impl Positions {
     ///
     /// Beside many open transactions, only a version resolves a conflict. The latest ones therefore get room of their
     /// own, or no new read would help a run whose positions fill the header.
-    pub(crate) fn header(&self, writer: Digest, feature_level: u32) -> String {
-        let kept = if feature_level >= level::QUEUE { KEPT_VERSIONS } else { 0 };
+    pub(crate) fn header(&self, writer: Digest, keeps_latest_versions: bool) -> String {
+        let kept = if keeps_latest_versions { KEPT_VERSIONS } else { 0 };
         let mut items = self.oldest.clone();
         items.extend(self.direct.iter().map(|read| format!("{}={}", read.resource, read.position)));
 
@@ -271,7 +271,7 @@ mod tests {
     fn a_full_header_drops_versions_before_positions_and_keeps_the_oldest() {
         let mut positions = Positions::default();
         (100..200).for_each(|row| positions.extend(&read(row, row)));
-        let header = positions.header(Digest::NONE, level::QUEUE);
+        let header = positions.header(Digest::NONE, true);
 
         assert!(header.len() <= 6000 && header.starts_with(&position(1, 100)));
         assert_eq!(header.split(',').filter(|it| it.starts_with("product") && !it.contains(';')).count(), 64);
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_header_that_its_positions_fill_keeps_the_latest_versions() {
         let positions = busy_reads(36);
-        let [old, new] = [level::POSITIONS, level::QUEUE].map(|it| positions.header(Digest::NONE, it));
+        let [old, new] = [false, true].map(|it| positions.header(Digest::NONE, it));
 
         assert!(!old.contains(';'));
         assert!((62..70).all(|row| new.contains(&format!("product/{row:036};7="))));
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn the_latest_versions_never_take_a_header_past_the_limit_of_a_guard() {
-        let header = busy_reads(240).header(Digest::NONE, level::QUEUE);
+        let header = busy_reads(240).header(Digest::NONE, true);
         assert!(header.len() <= 8000 && header.contains(&format!("product/{:0240};7=", 69)));
     }
 
@@ -316,7 +316,7 @@ mod tests {
     fn an_earlier_read_at_the_same_position_takes_the_version_away() {
         let mut positions = read(1, 5);
         positions.limit_to(&Positions::parse(&position(1, 5)), true);
-        assert!(!positions.header(Digest::NONE, level::QUEUE).contains(';'));
+        assert!(!positions.header(Digest::NONE, true).contains(';'));
     }
 
     #[test]
@@ -329,6 +329,6 @@ mod tests {
     fn invalid_items_and_versions_of_another_read_are_left_out() {
         let (old, new) = (position(1, 1), position(1, 2));
         let parsed = Positions::parse(&format!("é,=,writer={:032},a b={old},a={new},a;3={old},{new}-x", 1));
-        assert_eq!(parsed.header(Digest::NONE, level::QUEUE), format!("{old},a={new},writer={:032}", 0));
+        assert_eq!(parsed.header(Digest::NONE, true), format!("{old},a={new},writer={:032}", 0));
     }
 }

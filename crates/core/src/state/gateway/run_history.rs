@@ -1,24 +1,12 @@
 //! The reads, lost leases and undelivered responses of an active run, from which transparent mode protects it.
-use crate::{
-    collections::{OrdMap, OrdSet},
-    limits,
-    stored::digest::Digest,
-};
+use super::upgrade::LegacyReads;
+use crate::{collections::OrdMap, limits, stored::digest::Digest};
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{LeaseId, OperationId, ResourceId, RunId, Scope, problem::EndReason};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of reacquired parts of one lost scope. Further parts still count as lost.
 const MAX_REGAINED: usize = 32;
-
-/// A run's knowledge of a resource below feature level 10, as a version of [`Changes`](super::changes::Changes).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum LegacyBasis {
-    Unread,
-    Read(u64),
-    /// The record has overflowed. If the run read the resource, it did so at this version or later.
-    Evicted(u64),
-}
 
 /// A scope on which a lease ended without a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,10 +47,7 @@ pub(crate) struct InTransit {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RunHistory {
-    reads: OrdMap<Digest, u64>,
-    reads_by_age: OrdSet<(u64, Digest)>,
-    /// The lowest version of any evicted read.
-    evicted_read: Option<u64>,
+    pub(super) legacy: LegacyReads,
     lost: OrdMap<Scope, LostLease>,
     /// A lost lease that did not fit `lost`. It counts for every resource.
     lost_overflow: Option<LostLease>,
@@ -76,9 +61,9 @@ pub(crate) struct RunHistory {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RunHistories {
-    runs: OrdMap<RunId, RunHistory>,
-    /// The number of reads of all runs.
-    reads: usize,
+    pub(super) runs: OrdMap<RunId, RunHistory>,
+    /// The number of [`LegacyReads`] of all runs.
+    pub(super) reads: usize,
 }
 
 impl RunHistories {
@@ -95,38 +80,7 @@ impl RunHistories {
     }
 
     pub(super) fn remove(&mut self, run: RunId) {
-        self.reads -= self.runs.remove(&run).map_or(0, |history| history.reads.len());
-    }
-
-    pub(crate) const fn has_reads(&self) -> bool {
-        self.reads > 0
-    }
-
-    pub(crate) fn basis(&self, run: RunId, resource: &ResourceId) -> LegacyBasis {
-        let Some(history) = self.get(run) else { return LegacyBasis::Unread };
-        let read = history.reads.get(&Digest::of(resource)).copied().map(LegacyBasis::Read);
-        read.or(history.evicted_read.map(LegacyBasis::Evicted)).unwrap_or(LegacyBasis::Unread)
-    }
-
-    pub(crate) fn record_read(&mut self, run: RunId, resource: &ResourceId, version: u64) {
-        let is_full = self.reads >= limits::MAX_TRACKED_READS;
-        let limit =
-            if is_full { limits::MIN_TRACKED_READS_PER_RUN } else { limits::MAX_TRACKED_READS_PER_RUN };
-        let (history, key) = (self.runs.get_or_default(&run), Digest::of(resource));
-        let count = history.reads.len();
-        let earlier = history.reads.remove(&key);
-        if let Some(earlier) = earlier {
-            history.reads_by_age.remove(&(earlier, key));
-        } else if count >= limit
-            && let Some((oldest, key)) = history.reads_by_age.pop_first()
-        {
-            history.reads.remove(&key);
-            history.evicted_read = Some(history.evicted_read.map_or(oldest, |lowest| lowest.min(oldest)));
-        }
-        let version = earlier.map_or(version, |earlier| earlier.max(version));
-        history.reads.insert(key, version);
-        history.reads_by_age.insert((version, key));
-        self.reads += history.reads.len() - count;
+        self.reads -= self.runs.remove(&run).map_or(0, |history| history.legacy.len());
     }
 
     pub(crate) fn record_loss(&mut self, run: RunId, scope: &Scope, lease: LeaseId, reason: EndReason) {

@@ -1,5 +1,5 @@
 //! The queue positions and holds of writes in transparent mode.
-use super::{bases::Basis, run_history::LegacyBasis};
+use super::{bases::Basis, upgrade::LegacyBasis};
 use crate::{
     collections::{OrdMap, OrdSet},
     lessor::index::wait_queue::Seq,

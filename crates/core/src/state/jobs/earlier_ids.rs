@@ -1,4 +1,4 @@
-//! The index from the earlier IDs of a job to that job, from feature level 13.
+//! The index from the earlier IDs of a job to that job.
 use super::Jobs;
 use crate::stored::digest::Digest;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! The parts of jobs that stay in memory while their histories are archived, from feature level 12.
+//! The parts of jobs that stay in memory while their histories are archived.
 use super::{Jobs, followers::FollowedOutcome};
 use crate::{
     collections::{OrdMap, OrdSet},
@@ -22,7 +22,7 @@ struct Loading {
 }
 
 /// A set of jobs, with a log time for each archived one. That is the time at which it was archived, or [`RENEW_NOW`].
-/// Below feature level 13, it is the end of its retention, at which it leaves the set.
+/// In an old log, it can be the end of the job's retention, at which the job leaves the set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobSet {
     members: OrdMap<RunId, (Tenant, Option<u64>)>,

@@ -1,4 +1,4 @@
-//! The private scopes of jobs that hold nothing exclusively, from feature level 13.
+//! The private scopes of jobs that hold nothing exclusively.
 //!
 //! Two optimistic grants never conflict, so a guard could not tell that one attempt has replaced another. Each attempt
 //! therefore also holds an exclusive scope that only its job uses. A guard keeps the high-water mark of every scope for

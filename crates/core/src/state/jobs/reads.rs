@@ -1,4 +1,4 @@
-//! The reads of a strict job, which outlast its attempts, from feature level 12.
+//! The reads of a strict job, which outlast its attempts.
 //!
 //! A job's bases pass from run to run, so their serials rise through all attempts. A *mark* is such a serial. Setting
 //! one saves the reads since the last, which a later read of the same object would otherwise replace.

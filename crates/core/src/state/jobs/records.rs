@@ -1,4 +1,4 @@
-//! The attempts and histories of assigned jobs, from feature level 11.
+//! The attempts and histories of assigned jobs.
 use super::reads::JobReads;
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
@@ -337,7 +337,7 @@ impl JobRecords {
     pub(crate) fn next_to_archive(&self, log_ms: u64) -> Option<(u64, RunId)> {
         let are_many = self.finished.len() + self.abandoned.len() > limits::recent_jobs();
         let next_of = |queue: &OrdSet<(u64, RunId)>, bytes| {
-            // A job that ended below feature level 12 has its whole retention ahead.
+            // A job that ended before jobs were archived has its whole retention ahead.
             let &(latest_ms, latest) = queue.iter_backwards().next()?;
             if latest_ms > log_ms.saturating_add(limits::RECENT_JOB_MS) {
                 return Some((0, latest));
@@ -352,9 +352,10 @@ impl JobRecords {
             .min()
     }
 
-    /// Below feature level 12, returns the next strict job to evict, and the log time at which that is due.
+    /// Returns the next job to evict while jobs are not archived, and the log time at which that is due.
     pub(crate) fn next_eviction(&self) -> Option<(u64, RunId)> {
-        let is_full = self.finished_bytes > limits::MAX_FINISHED_HISTORY_BYTES;
+        const MAX_FINISHED_BYTES: u64 = 512 << 20;
+        let is_full = self.finished_bytes > MAX_FINISHED_BYTES;
         let finished = self.finished.first().map(|&(until_ms, id)| (if is_full { 0 } else { until_ms }, id));
         finished.into_iter().chain(self.abandoned.first().copied()).min()
     }

@@ -1,5 +1,4 @@
-//! Archive sequence numbers, retired keys, and the summaries of operations archived below feature level
-//! [`ARCHIVE`](crate::level::ARCHIVE).
+//! Archive sequence numbers, retired keys, and the summaries of operations that were archived without an entry on disk.
 
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},

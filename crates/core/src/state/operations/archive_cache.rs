@@ -1,4 +1,4 @@
-//! The bounded cache of archive entries, from feature level [`ARCHIVE`](crate::level::ARCHIVE).
+//! The bounded cache of archive entries.
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,

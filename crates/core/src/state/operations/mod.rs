@@ -6,6 +6,7 @@ mod invariants;
 mod policies;
 mod retention;
 pub(crate) mod tables;
+mod upgrade;
 
 use crate::{
     collections::{OrdMap, OrdSet},
@@ -25,7 +26,7 @@ use tables::{OperationIndex, OperationTables, index_keys_of, key_of, weight};
 /// Operations, from their claim to the expiry of their key, with their approvals and the policies that require those.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Operations {
-    /// Operations, approvals and policies, from feature level [`OPERATIONS`](crate::level::OPERATIONS).
+    /// Operations, approvals and policies.
     records: OperationTables,
     /// Key and expiry of the keyed requests for each operation in memory.
     requests: OrdMap<OperationId, Vec<(KeyId, u64)>>,

@@ -11,10 +11,7 @@ use crate::{
 };
 use alloc::{sync::Arc, vec::Vec};
 use core::ops::Range;
-use ringfence_protocol::{
-    ApprovalId, OperationId, OperationState, Tenant,
-    api::{ApprovalState, CancelReason, Operation},
-};
+use ringfence_protocol::{ApprovalId, OperationId, Tenant, api::Operation};
 
 /// Maximum number of request keys archived with an operation. Further ones stay in memory until they expire.
 const MAX_ARCHIVED_REQUESTS: usize = 8;
@@ -134,11 +131,6 @@ impl Operations {
         }
     }
 
-    /// Below feature level [`ARCHIVE`](crate::level::ARCHIVE), keeps the summary of an archived operation in memory.
-    pub(crate) fn keep_summary(&mut self, operation: &Operation, key: KeyId, ended_ms: u64) {
-        self.records.archive.add(operation, key, ended_ms);
-    }
-
     /// Assigns the next sequence number to an operation.
     pub(crate) fn next_summary(&mut self, operation: &Operation, key: KeyId) -> OperationSummary {
         self.records.archive.next_summary(operation, key)
@@ -222,21 +214,6 @@ impl Operations {
     pub(crate) fn note_unapproved(&mut self, operation: &Operation) {
         if self.unapproved.len() < limits::MAX_RETIRED_KEYS {
             self.unapproved.insert(key_of(operation), operation.id);
-        }
-    }
-
-    /// Notes those from below feature level 14 that are still in memory or in the archive's cache.
-    pub(crate) fn index_unapproved(&mut self) {
-        for operation in self.records.operations.values() {
-            if operation.cancel_reason == Some(CancelReason::ApprovalExpired) {
-                self.unapproved.insert(key_of(operation), operation.id);
-            }
-        }
-        for entry in self.archive_cache.with_approvals() {
-            let has_expired = entry.approval.iter().any(|(_, record)| record.state == ApprovalState::Expired);
-            if has_expired && entry.summary.state == OperationState::Canceled {
-                self.unapproved.insert(entry.summary.key, entry.id);
-            }
         }
     }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// The operation, approval and policy tables. Indexes are derived from the records; see [`put`](super::Operations::put).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OperationTables {
-    /// `format/` completes these from the side tables of 0.1.1.
+    /// `format/` completes these from its side tables.
     pub(crate) policies: OrdMap<Tenant, PolicyRecord>,
     pub(super) operations: OrdMap<OperationId, Arc<Operation>>,
     pub(super) keys: OrdMap<KeyId, OperationId>,

@@ -12,8 +12,7 @@ use crate::{
 use ringfence_core::{OperationRequest, RequestKind};
 use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, OperationId, OperationState,
-    api::{CompleteOperation, DoubtOperation, Ending, Json, ResolveOperation},
-    body::CreateOperation,
+    api::{CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, ResolveOperation},
 };
 use serde_json::json;
 
@@ -36,21 +35,15 @@ impl Pair {
         let (who, actor) = self.by(by, run);
         let lease = lease.map(|lease| self.lease(lease));
         let id = self.world.id();
-        let request = CreateOperation {
-            resource: RESOURCES[place].parse().unwrap(),
-            action: "deploy".parse().unwrap(),
-            command: Some(Json::from(&json!({"meaning": meaning}))),
-            expected_version: None,
-            business_key: None,
-            lease: lease.map(LeaseId::from_bits),
-            steps: Vec::new(),
-            undoes: None,
-        };
+        let command = Some(Json::from(&json!({"meaning": meaning})));
+        let mut request =
+            CreateOperation::new(RESOURCES[place].parse().unwrap(), "deploy".parse().unwrap(), command);
+        request.lease = lease.map(LeaseId::from_bits);
         let intent = OperationRequest::Claim {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(place * 2 + usize::from(meaning)),
-            spec: Box::new(request.into()),
+            spec: Box::new(request),
         };
         let request_key = Some(key(&format!("op-{name}"), 0));
         let outcome = self.ask(actor, request_key, RequestKind::Intent(Box::new(intent)));

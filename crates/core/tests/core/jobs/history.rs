@@ -212,3 +212,8 @@ fn only_a_new_step_can_begin_with_its_first_event() {
     assert_refused!(end(&mut job, "count"), Repeated);
     assert_eq!(job.event(&begin("count", 1, None)).unwrap().result.as_deref(), Some("7"));
 }
+
+#[test]
+fn a_job_is_not_listed_as_an_assignment_without_a_history() {
+    assert_eq!(Job::taken().world.state.open_non_strict_assignments(), []);
+}

@@ -7,8 +7,7 @@ use proptest::{
 use ringfence_core::{PolicyEvaluator, Terms, grant_rules};
 use ringfence_protocol::{
     ErrorCode,
-    api::{ApprovalRule, Policies, WriteSetEntry},
-    body::CreateOperation,
+    api::{ApprovalRule, CreateOperation, Policies, WriteSetEntry},
     claims::{GrantRule, GrantScope},
 };
 use serde_json::{Value, from_value, json};
@@ -39,7 +38,7 @@ fn check_denials(policies: &Policies, entry: &WriteSetEntry) {
     for (resource, action) in RESOURCES.iter().flat_map(|it| ACTIONS.iter().map(move |action| (it, action))) {
         let write: CreateOperation =
             from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
-        let is_denied = match PolicyEvaluator(policies).operation(&write.clone().into()) {
+        let is_denied = match PolicyEvaluator(policies).operation(&write) {
             Ok(_) => false,
             // The action differs from a rule's only in case.
             Err(refusal) if refusal.code() == ErrorCode::InvalidField => continue,
@@ -66,7 +65,7 @@ fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
         {
             let write: CreateOperation =
                 from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
-            let Ok(demand) = PolicyEvaluator(policies).operation(&write.clone().into()) else { continue };
+            let Ok(demand) = PolicyEvaluator(policies).operation(&write) else { continue };
             if scope.s.covers(&write.resource) && scope.a.allows(&write.action) {
                 let at_target = scope.needs_approval(&write.action)
                     && (rules.is_empty()

@@ -1,12 +1,11 @@
 //! Approval and allowance rules.
-use super::{Stage, approval, command, deploy, intent_refusal, operation, operation_spec};
+use super::{Stage, approval, command, deploy, intent_refusal, operation, operation_spec, with};
 use ringfence_core::{
     Actor, ApprovalRefusal, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, ReviewedVersion,
 };
 use ringfence_protocol::{
     ApprovalId, OperationState,
-    api::{Actions, Approval, ApprovalState, Ending},
-    body::CreateOperation,
+    api::{Actions, Approval, ApprovalState, CreateOperation, Ending},
 };
 use serde_json::{Value, json};
 
@@ -39,7 +38,7 @@ fn why<T: std::fmt::Debug>(result: Result<T, Refusal>) -> ApprovalRefusal {
 }
 
 fn reviewed_version(version: &str) -> CreateOperation {
-    CreateOperation { expected_version: version.parse().ok(), ..deploy("a") }
+    with(deploy("a"), |spec| spec.expected_version = version.parse().ok())
 }
 
 #[test]
@@ -161,7 +160,7 @@ fn allowance_limits_the_number_of_versioned_writes() {
     assert_eq!(stage.operation(waiting.id).state, OperationState::Queued);
     let unversioned = stage.claim(run, "k1", deploy("a")).unwrap();
     assert_eq!(unversioned.state, OperationState::AwaitingApproval);
-    let elsewhere = CreateOperation { resource: "release/us".parse().unwrap(), ..reviewed_version("1") };
+    let elsewhere = with(reviewed_version("1"), |spec| spec.resource = "release/us".parse().unwrap());
     assert_eq!(stage.claim(run, "k2", elsewhere).unwrap().state, OperationState::AwaitingApproval);
     let by_other_run = Actor::Run(stage.world.create_run(stage.planner, 100_000));
     assert_eq!(
@@ -182,15 +181,15 @@ fn rollback_is_a_separate_operation_with_its_own_approval() {
     let first = stage.claim(run, "k", deploy("a")).unwrap();
     let undo = |id| {
         let body = json!({"resource": "release/prod-eu", "action": "rollback", "command": {"artifact": "b"}, "undoes": id});
-        CreateOperation { command: Some(command()), ..operation_spec(&body) }
+        with(operation_spec(&body), |spec| spec.command = Some(command()))
     };
-    let early = stage.claim(run, "undo", CreateOperation { command: deploy("b").command, ..undo(first.id) });
+    let early = stage.claim(run, "undo", with(undo(first.id), |spec| spec.command = deploy("b").command));
     assert!(matches!(early, Err(Refusal::InvalidTransition(_))), "{early:?}");
     stage.approve(stage.approver, &first).unwrap();
     stage.start(run, first.id).unwrap();
     stage.complete(run, first.id, Ending::Succeeded).unwrap();
     let back =
-        stage.claim(run, "undo", CreateOperation { command: deploy("b").command, ..undo(first.id) }).unwrap();
+        stage.claim(run, "undo", with(undo(first.id), |spec| spec.command = deploy("b").command)).unwrap();
     assert_eq!((back.undoes, back.state), (Some(first.id), OperationState::AwaitingApproval));
     let canceled =
         stage.ask(run, None, OperationRequest::Cancel { operation: back.id }).map(operation).unwrap();
@@ -202,7 +201,7 @@ fn rollback_is_a_separate_operation_with_its_own_approval() {
 fn rollback_requires_approval_unless_a_rule_exempts_it() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
-    let undo = |id| CreateOperation { undoes: Some(id), ..deploy("before") };
+    let undo = |id| with(deploy("before"), |spec| spec.undoes = Some(id));
     let done = stage.claim(run, "k", deploy("a")).unwrap();
     stage.start(run, done.id).unwrap();
     assert_eq!(stage.claim(run, "undo", undo(done.id)).unwrap().state, OperationState::AwaitingApproval);
@@ -368,7 +367,8 @@ fn allowance_cannot_be_used_by_another_principal() {
     assert_eq!(claimed.state, OperationState::Queued);
     // Their own allowance is exhausted. The other run's lease is visible to the whole tenant.
     let lease = Some(stage.lease);
-    let again = stage.claim(stage.other, "k", CreateOperation { lease, ..reviewed_version("2") }).unwrap();
+    let again =
+        stage.claim(stage.other, "k", with(reviewed_version("2"), |spec| spec.lease = lease)).unwrap();
     assert_eq!((again.id, again.state), (claimed.id, OperationState::AwaitingApproval));
     assert_eq!(stage.claim(run, "own", reviewed_version("1")).unwrap().state, OperationState::Queued);
 }

@@ -1,5 +1,5 @@
 //! Archived operations: requests have the same outcomes as before, and results come from the archive.
-use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, operation_spec};
+use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, operation_spec, with};
 use crate::{histories::fingerprint, world::key};
 use ringfence_core::{
     Actor, Archived, OperationFilter, OperationRefusal, OperationReply, OperationRequest, Refusal, Reply,
@@ -7,8 +7,9 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, Timestamp,
-    api::{self, ApprovalState, ClaimOutcome, CompleteOperation, Ending, Json, ResolveOperation},
-    body::CreateOperation,
+    api::{
+        self, ApprovalState, ClaimOutcome, CompleteOperation, CreateOperation, Ending, Json, ResolveOperation,
+    },
     id::Incarnation,
 };
 use serde_json::json;
@@ -23,12 +24,7 @@ pub(super) fn push_out(stage: &mut Stage) -> Vec<api::Operation> {
             &json!({"resource": "other/thing", "action": "create", "command": number}),
         ));
         let approval = ApprovalId::from_bits(id.bits());
-        let claim = OperationRequest::Claim {
-            id,
-            approval,
-            fingerprint: fingerprint(number),
-            spec: Box::new((*spec).into()),
-        };
+        let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(number), spec };
         let name = key(&format!("other-{id}"), 0);
         let cancel = OperationRequest::Cancel { operation: id };
         for (name, intent) in [(Some(name), claim), (None, cancel)] {
@@ -200,7 +196,7 @@ fn archived_operation_can_be_rolled_back_if_it_had_an_effect() {
     let canceled = stage.claim(stage.planner, "canceled", deploy("a")).unwrap().id;
     stage.ask(stage.planner, None, OperationRequest::Cancel { operation: canceled }).unwrap();
     push_out(&mut stage);
-    let undo = |undoes| CreateOperation { undoes: Some(undoes), ..deploy("before") };
+    let undo = |undoes| with(deploy("before"), |spec| spec.undoes = Some(undoes));
     assert_eq!(stage.claim(stage.planner, "undo", undo(done)).unwrap().undoes, Some(done));
     let refused = stage.claim(stage.planner, "undo-nothing", undo(canceled));
     assert!(matches!(refused, Err(Refusal::InvalidTransition(_))), "{refused:?}");
@@ -333,7 +329,7 @@ fn evicting_an_operation_keeps_approvals_of_other_operations() {
 #[test]
 fn business_key_deduplicates_after_its_operation_is_evicted() {
     let mut stage = Stage::new();
-    let pay = || CreateOperation { business_key: "invoice-7".parse().ok(), ..deploy("a") };
+    let pay = || with(deploy("a"), |spec| spec.business_key = "invoice-7".parse().ok());
     let run = Actor::Run(stage.run);
     let done = stage.claim(run, "k1", pay()).unwrap();
     stage.start(run, done.id).unwrap();

@@ -3,7 +3,7 @@ use super::*;
 use ringfence_core::{PolicyEvaluator, Request, level};
 use ringfence_protocol::api::ApprovalRule;
 
-fn request(extent: &Value) -> api::CreateOperation {
+fn request(extent: &Value) -> CreateOperation {
     let mut body = json!({"resource": "order/1", "action": "refund", "command": {"cents": 200}});
     body.as_object_mut().unwrap().extend(extent.as_object().unwrap().clone());
     serde_json::from_value(body).unwrap()

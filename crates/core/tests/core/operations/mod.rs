@@ -21,8 +21,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, Mode, OperationId, RunId,
-    api::{self, Approval, Json, Policies, WriteSetEntry},
-    body::CreateOperation,
+    api::{self, Approval, CreateOperation, Json, Policies, WriteSetEntry},
 };
 use serde_json::{Value, json};
 
@@ -81,7 +80,7 @@ impl Stage {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(meaning),
-            spec: Box::new(spec.into()),
+            spec: Box::new(spec),
         }
     }
 
@@ -171,6 +170,12 @@ pub(super) fn deploy(artifact: &str) -> CreateOperation {
 
 pub(super) fn operation_spec(body: &Value) -> CreateOperation {
     serde_json::from_value(body.clone()).unwrap()
+}
+
+/// Returns a request after a change to its fields.
+fn with(mut spec: CreateOperation, change: impl FnOnce(&mut CreateOperation)) -> CreateOperation {
+    change(&mut spec);
+    spec
 }
 
 pub(super) fn intent_refusal<T: std::fmt::Debug>(result: Result<T, Refusal>) -> OperationRefusal {

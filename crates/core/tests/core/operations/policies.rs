@@ -1,5 +1,5 @@
 //! Policy enforcement for leases and operations.
-use super::{Stage, deploy, intent_refusal, operation_spec};
+use super::{Stage, deploy, intent_refusal, operation_spec, with};
 use crate::world::entry;
 use ringfence_core::{
     Actor, BreakGlassRequest, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, Terms,
@@ -7,7 +7,6 @@ use ringfence_core::{
 use ringfence_protocol::{
     LeaseId, Mode, OperationState, RunId, Timestamp,
     api::{Actions, Ending, WriteSetEntry},
-    body::CreateOperation,
 };
 use serde_json::{Value, json};
 
@@ -173,7 +172,7 @@ fn one_at_a_time_blocks_until_the_first_outcome_is_known() {
     stage.world.tick(super::HOUR);
     expect_refused(&mut stage, OperationState::Unknown);
     // A rollback is allowed while the outcome is unknown, and no other operation can intervene.
-    let rollback = CreateOperation { undoes: Some(first), ..deploy("before") };
+    let rollback = with(deploy("before"), |spec| spec.undoes = Some(first));
     let rollback = stage.claim(stage.other, "rollback", rollback).unwrap();
     stage.complete(run, first, Ending::Succeeded).unwrap();
     intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));

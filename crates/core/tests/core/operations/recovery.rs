@@ -1,5 +1,5 @@
 //! Requeueing, resuming and preempting operations.
-use super::{HOUR, Stage, deploy, intent_refusal, operation, releases};
+use super::{HOUR, Stage, deploy, intent_refusal, operation, releases, with};
 use crate::world::World;
 use ringfence_core::{
     Actor, ApprovalRefusal, GatewayRequest, OperationRefusal, OperationRequest, Recovery, Refusal, Request,
@@ -10,7 +10,6 @@ use ringfence_protocol::{
     OperationState::{AwaitingApproval, Canceled, Queued, Running, Succeeded, Unknown},
     RunId,
     api::{ClaimOutcome, Ending, Operation},
-    body::CreateOperation,
 };
 use serde_json::json;
 
@@ -185,7 +184,7 @@ fn freeze_keeps_an_approval_from_being_used_again() {
 #[test]
 fn only_an_exclusive_holder_preempts_and_only_a_queued_business_key() {
     let mut stage = stage();
-    let spec = |key: &str| CreateOperation { business_key: key.parse().ok(), ..deploy("a") };
+    let spec = |key: &str| with(deploy("a"), |spec| spec.business_key = key.parse().ok());
     let [abandoned, started] = ["1", "2"].map(|key| stage.claim(stage.planner, key, spec(key)).unwrap().id);
     let plain = stage.claim(stage.planner, "plain", deploy("a")).unwrap().id;
     stage.start(Actor::Run(stage.run), started).unwrap();

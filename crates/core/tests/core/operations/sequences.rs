@@ -1,9 +1,9 @@
 //! Random approval sequences. In any order of events, an approval is valid for only one body, principal and
 //! version, can be used once, and expires.
-use super::{Stage, deploy};
+use super::{Stage, deploy, with};
 use proptest::prelude::*;
 use ringfence_core::{Actor, OperationRequest, RequestKind};
-use ringfence_protocol::{OperationId, TokenId, api::Ending, body::CreateOperation};
+use ringfence_protocol::{OperationId, TokenId, api::Ending};
 use serde_json::json;
 
 const BODIES: [&str; 2] = ["a", "b"];
@@ -86,10 +86,9 @@ impl World {
     }
 
     fn claim(&mut self, principal: usize, key: usize, body: usize, version: usize) {
-        let request = CreateOperation {
-            expected_version: Some(version.to_string().parse().unwrap()),
-            ..deploy(BODIES[body])
-        };
+        let request = with(deploy(BODIES[body]), |spec| {
+            spec.expected_version = Some(version.to_string().parse().unwrap());
+        });
         let (until, asked) = (self.stage.world.log_ms + PENDING, self.stage.world.wall_ms);
         let claimed = self.stage.claim(self.principal(principal), &format!("k{key}"), request);
         let revoked = self.revoked;

@@ -1,10 +1,9 @@
 //! Approvals for a resource version that has been replaced.
-use super::{Stage, deploy, intent_refusal, operation_spec};
+use super::{Stage, deploy, intent_refusal, operation_spec, with};
 use ringfence_core::{Actor, ApprovalRefusal, OperationRefusal, RequestKind, ReviewedVersion};
 use ringfence_protocol::{
     OperationId, OperationState,
-    api::{self, ApprovalState, Ending},
-    body::CreateOperation,
+    api::{self, ApprovalState, CreateOperation, Ending},
 };
 use serde_json::{Value, json};
 
@@ -15,7 +14,7 @@ fn stage() -> Stage {
 }
 
 fn seen(version: &str) -> CreateOperation {
-    CreateOperation { expected_version: version.parse().ok(), ..deploy("a") }
+    with(deploy("a"), |spec| spec.expected_version = version.parse().ok())
 }
 
 /// Builds a deployment to two resources with these expected versions.
@@ -124,7 +123,7 @@ fn step_whose_resource_changed_requires_a_new_approval() {
     let third = stage.claim(run, "k", seen_of_steps("42", "8")).unwrap();
     stage.approve(stage.approver, &third).unwrap();
     // Another operation changes a step's resource.
-    let other = CreateOperation { resource: "release/b".parse().unwrap(), ..deploy("b") };
+    let other = with(deploy("b"), |spec| spec.resource = "release/b".parse().unwrap());
     let other = stage.claim(run, "k2", other).unwrap();
     stage.approve(stage.approver, &other).unwrap();
     stage.start(run, other.id).unwrap();
@@ -172,4 +171,21 @@ fn completion_keeps_approvals_for_the_version_it_produced() {
         assert!(matches!(stage.in_the_way(overtaken.id), ApprovalRefusal::Overtaken(_)));
     }
     assert_eq!(stage.in_the_way(after.id), ApprovalRefusal::Pending);
+}
+
+#[test]
+fn a_saga_is_listed_until_it_ends() {
+    let mut stage = Stage::new();
+    let run = Actor::Run(stage.run);
+    stage.claim(run, "plain", deploy("a")).unwrap();
+    let saga = stage.claim(run, "saga", seen_of_steps("1", "2")).unwrap();
+    let stranger = stage.world.token("other", "orchestrator", "planner");
+    let foreign = stage.claim(stranger, "saga", seen_of_steps("1", "2")).unwrap();
+    let listed = [(saga.tenant, saga.id), (foreign.tenant, foreign.id)];
+    assert_eq!(stage.world.state.open_sagas(), listed);
+
+    stage.start(run, saga.id).unwrap();
+    assert_eq!(stage.world.state.open_sagas(), listed);
+    stage.complete(run, saga.id, Ending::Succeeded).unwrap();
+    assert_eq!(stage.world.state.open_sagas(), listed[1..]);
 }

@@ -1,5 +1,5 @@
 //! Operations that have left the cache: decisions use the lookup in the command, and never guess without one.
-use super::{HOUR, Stage, WEEK_MS, approval, deploy, intent_refusal, operation};
+use super::{HOUR, Stage, WEEK_MS, approval, deploy, intent_refusal, operation, with};
 use crate::world::key;
 use ringfence_core::{
     Actor, ArchiveEntry, ArchiveLookup, ClientRequest, ExpiredEntries, OperationRefusal, OperationReply,
@@ -7,8 +7,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     OperationId, Timestamp,
-    api::{ApprovalState, CompleteOperation, Ending, Operation},
-    body::CreateOperation,
+    api::{ApprovalState, CompleteOperation, CreateOperation, Ending, Operation},
     id::Incarnation,
 };
 use serde_json::json;
@@ -30,7 +29,7 @@ fn request(actor: Actor, name: &str, request: OperationRequest) -> ClientRequest
 }
 
 fn payment() -> CreateOperation {
-    CreateOperation { business_key: "invoice-7".parse().ok(), ..deploy("a") }
+    with(deploy("a"), |spec| spec.business_key = "invoice-7".parse().ok())
 }
 
 fn complete(operation: OperationId) -> OperationRequest {
@@ -163,7 +162,7 @@ fn keys_keep_their_meaning_and_the_state_stops_growing() {
         Err(Refusal::FingerprintConflict)
     );
     assert_eq!(node.claim("done", deploy("b")), Err(Refusal::FingerprintConflict));
-    node.claim("undo", CreateOperation { undoes: Some(paid.id), ..deploy("b") }).unwrap();
+    node.claim("undo", with(deploy("b"), |spec| spec.undoes = Some(paid.id))).unwrap();
     node.advance(24 * HOUR);
     node.claim("done", deploy("b")).unwrap();
 }

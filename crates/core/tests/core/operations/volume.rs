@@ -22,7 +22,7 @@ fn fill(stage: &mut Stage, count: u64) -> Vec<OperationId> {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(usize::try_from(number).unwrap()),
-            spec: Box::new(operation_spec(&body).into()),
+            spec: Box::new(operation_spec(&body)),
         };
         let name = key(&format!("key-{number}"), 0);
         let claimed = stage.world.ask(actor, Some(name), RequestKind::Intent(Box::new(claim))).reply;

@@ -178,3 +178,15 @@ fn assigning_again_continues_the_first_request() {
     let lease = stage.take(first.run).unwrap();
     assert_eq!((stage.assign(), stage.state(lease.id)), (first.run, LeaseState::Held));
 }
+
+#[test]
+fn an_assignment_without_a_history_is_listed_after_an_upgrade_until_it_is_finished() {
+    let mut stage = stage(1);
+    let job = stage.assign();
+    stage.world.apply(Request::RaiseLevel(ringfence_core::level::supported()));
+    assert_eq!(stage.world.state.open_non_strict_assignments(), [("default".parse().unwrap(), job)]);
+
+    let worker = stage.take(job).unwrap();
+    stage.finish(worker.run, job).unwrap();
+    assert_eq!(stage.world.state.open_non_strict_assignments(), []);
+}

@@ -9,12 +9,12 @@ use crate::{
 };
 #[cfg(feature = "json")]
 use {
-    super::cancel_text::{stored_detail, stored_reason, with_typed_reason},
     crate::{
         api::{CreateOperation, Operation, Policies, PolicyRule},
         gateway::{
             GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteRules,
         },
+        upgrade::cancel_text::{stored_detail, stored_reason, with_typed_reason},
     },
     alloc::string::String,
 };

@@ -210,7 +210,7 @@ impl State {
         changes: &mut Vec<ChangeRecord>,
     ) {
         let Some([own, setting]) = rules.objects.as_deref() else { return };
-        if self.level >= crate::level::HISTORY && own == object && is_setting(setting.as_str()) {
+        if self.features().tracks_settings() && own == object && is_setting(setting.as_str()) {
             let read = self.bases_of(owner.1, setting, rules).first().and_then(|basis| basis.read_version);
             let of_setting = self.changes_since(owner, setting, Extent::Object, 0);
             changes.retain(|it| {
@@ -224,7 +224,7 @@ impl State {
         self.changes_since(owner, resource, Extent::Object, 0).into_iter().next().map(|record| record.state)
     }
 
-    /// Finds a change from below feature level 10, or the possibility of one that was evicted or lost.
+    /// Finds a change that predates the change log, or the possibility of one that was evicted or lost.
     fn unrecorded_conflict(
         &self,
         (tenant, run): Owner<'_>,

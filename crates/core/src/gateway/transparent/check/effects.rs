@@ -173,7 +173,7 @@ impl State {
         for probe in &written.probes {
             self.observe(owner, version, probe);
         }
-        if self.level >= crate::level::HISTORY {
+        if self.features().tracks_origins() {
             self.record_origins(owner, operation, rules, written, creates);
             self.clear_settings(owner, &objects_of(rules, operation.resources()), operation);
         }

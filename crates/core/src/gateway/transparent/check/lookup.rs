@@ -6,7 +6,6 @@ use crate::state::{
         bases::{Basis, RunBases},
         change_log::ChangeRecord,
         object_state::StoredState,
-        run_history::LegacyBasis,
         versions::ancestors,
     },
 };
@@ -15,17 +14,6 @@ use ringfence_protocol::{
     ResourceId, RunId,
     gateway::{CheckRules, Extent},
 };
-
-/// Converts a read from below feature level 10. It has no state, so only changes of other runs conflict with it.
-pub(super) fn basis_of_legacy_read(basis: LegacyBasis) -> Option<Basis> {
-    let (LegacyBasis::Read(version) | LegacyBasis::Evicted(version)) = basis else { return None };
-    Some(Basis {
-        read_version: Some(version),
-        is_informed: true,
-        is_guess: matches!(basis, LegacyBasis::Evicted(_)),
-        ..Basis::at(version, StoredState::Unknown, 0)
-    })
-}
 
 /// Returns the latest read of an object of which this one may be a part. It could also be a listing, so it is a probe.
 fn basis_of_parent(bases: &RunBases, resource: &ResourceId) -> Option<Basis> {
@@ -44,9 +32,7 @@ impl State {
     /// Returns the bases against which a write is checked. Only MCP tools can have more than one.
     pub(super) fn bases_of(&self, run: RunId, resource: &ResourceId, rules: &CheckRules) -> Vec<Basis> {
         let Some(bases) = self.gateway.bases().of(run) else {
-            return basis_of_legacy_read(self.gateway.run_histories().basis(run, resource))
-                .into_iter()
-                .collect();
+            return self.gateway.run_histories().basis(run, resource).to_basis().into_iter().collect();
         };
 
         // The rules can name the MCP tools whose reads count.
@@ -110,7 +96,7 @@ impl State {
             });
         }
 
-        if let Some(legacy) = basis_of_legacy_read(self.gateway.run_histories().basis(run, resource)) {
+        if let Some(legacy) = self.gateway.run_histories().basis(run, resource).to_basis() {
             return Some(legacy);
         }
 

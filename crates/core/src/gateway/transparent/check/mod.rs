@@ -1,4 +1,4 @@
-//! The check for lost updates, from feature level 10: a write may replace only a state that its run has seen or made.
+//! The check for lost updates: a write may replace only a state that its run has seen or made.
 //!
 //! Reads and the run's own writes set its *basis* for an object. Before a write starts, the cluster compares the basis
 //! with the changes of other runs, and asks the gateway to inspect the object if that can add anything. The write
@@ -181,12 +181,10 @@ impl State {
         rules: &CheckRules,
     ) -> Vec<(u16, Basis)> {
         let Some(record) = self.check_record(id) else {
-            // The request arrived below feature level 10.
+            // The request arrived before the cluster checked objects.
             let legacy =
                 (0..).zip(self.write_record(id).into_iter().flat_map(|it| &it.basis)).take(objects.len());
-            return legacy
-                .filter_map(|(position, basis)| Some((position, lookup::basis_of_legacy_read(*basis)?)))
-                .collect();
+            return legacy.filter_map(|(position, basis)| Some((position, basis.to_basis()?))).collect();
         };
 
         let mut bases = Vec::new();

@@ -1,11 +1,8 @@
 //! The objects that a run may delete without losing the work of others: those that it has created, or has copied.
 use super::{Owner, Step, objects_of};
-use crate::{
-    level,
-    state::{
-        State,
-        gateway::{bases::Basis, object_state::StoredState},
-    },
+use crate::state::{
+    State,
+    gateway::{bases::Basis, object_state::StoredState},
 };
 use ringfence_protocol::{
     OperationState, ResourceId, Tenant,
@@ -19,7 +16,7 @@ impl State {
         let rules = self.policies(tenant).into_iter().flat_map(|policies| &policies.rules);
         let mut budgets =
             rules.filter(|rule| rule.approval_after.is_some() && rule.scope.includes(&object.scope()));
-        self.level >= level::HISTORY
+        self.features().tracks_origins()
             && budgets.any(|rule| {
                 rule.actions.list().is_none_or(|all| all.iter().any(|it| it.as_str() == "delete"))
             })

@@ -1,8 +1,10 @@
-//! Detection of stale writes below feature level 10, which old logs must replay identically. See `check` for today's.
-use super::{Step, undone::is_related};
+//! The check for lost updates below [`CAUSES`](super::level::CAUSES), which knows only a run's last read.
+//!
+//! Today's check is in `gateway/transparent/check/`. It still respects the reads and changes that this one has left.
 use crate::{
+    gateway::is_related,
     outcome::Refusal,
-    state::{ApplyContext, State, gateway::run_history::LegacyBasis},
+    state::{ApplyContext, State, gateway::upgrade::LegacyBasis},
 };
 use alloc::vec::Vec;
 use core::iter::once;
@@ -10,7 +12,8 @@ use ringfence_protocol::{
     ResourceId, RunId, Tenant,
     api::Operation,
     gateway::{
-        GatewayClaim, GatewayObservations, ObjectState, Observation, ReadCheck, ReadDelivery, ReadKind,
+        GatewayClaim, GatewayObservations, GatewayWrite, ObjectState, Observation, ReadCheck, ReadDelivery,
+        ReadKind,
     },
     planted::{self, WriteBug},
     refusal::{Change, WriteCause, WriteRefusal},
@@ -28,7 +31,7 @@ impl State {
 
     pub(crate) fn record_reads(&mut self, tenant: &Tenant, reads: Vec<ReadDelivery>) {
         for ReadDelivery { run, resource, version, is_partial } in reads {
-            if self.checks_objects() {
+            if self.features().checks_objects() {
                 let kind = if is_partial { ReadKind::Range } else { ReadKind::Read };
                 let items = Vec::from([Observation::new(resource, kind, ObjectState::Unknown)]);
                 self.record_observations(tenant, &GatewayObservations { run, version, items });
@@ -47,7 +50,7 @@ impl State {
     }
 
     /// Records that an operation has taken effect, or may have.
-    pub(super) fn record_legacy_change(
+    pub(crate) fn record_legacy_change(
         &mut self,
         operation: &Operation,
         creates: bool,
@@ -89,7 +92,7 @@ impl State {
     }
 
     /// Checks the reads that the run had made when the request arrived.
-    pub(super) fn check_reads(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
+    pub(crate) fn check_reads(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
         let Some(record) = self.write_record(operation.id) else { return Ok(()) };
         if planted::has_write_bug(WriteBug::StaleCheckOnArrivalOnly) && record.next_step > 0 {
             return Ok(());
@@ -103,13 +106,16 @@ impl State {
     }
 
     /// Rejects a new write that would ask an approver about a stale change.
-    pub(super) fn check_new_reads(&self, step: &Step<'_>, claim: &GatewayClaim) -> Result<(), Refusal> {
-        let tenant = step.context.subject.tenant()?;
+    pub(crate) fn check_new_reads(
+        &self,
+        (tenant, run): (&Tenant, RunId),
+        write: &GatewayWrite,
+        claim: &GatewayClaim,
+    ) -> Result<(), Refusal> {
         for resource in once(&claim.resource).chain(&claim.other_resources) {
-            let basis = self.gateway.run_histories().basis(step.run, resource);
-            if let Err(cause) =
-                self.check_basis((tenant, step.run), resource, basis, step.write.rules.read_check)
-                && self.needs_approval((tenant, step.run), claim)
+            let basis = self.gateway.run_histories().basis(run, resource);
+            if let Err(cause) = self.check_basis((tenant, run), resource, basis, write.rules.read_check)
+                && self.needs_approval((tenant, run), claim)
             {
                 return Err(WriteRefusal { operation: None, resource: resource.clone(), cause }.into());
             }

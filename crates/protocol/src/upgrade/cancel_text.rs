@@ -6,7 +6,6 @@ use crate::{
     OperationState, Reason,
     api::{CancelReason, Operation},
 };
-use serde::{Serialize, Serializer};
 
 /// A denial is followed by the approver's reason.
 const DENIED: &str = "its approval was denied";
@@ -51,13 +50,13 @@ pub fn stored_detail(operation: &Operation) -> Option<&str> {
 }
 
 /// Returns the reason if [`stored_detail`] does not imply it.
-pub(super) fn stored_reason(operation: &Operation) -> Option<CancelReason> {
+pub(crate) fn stored_reason(operation: &Operation) -> Option<CancelReason> {
     let is_implied = |reason| reason == CancelReason::ApprovalDenied || sentence_of(reason).is_some();
     operation.cancel_reason.filter(|reason| !is_implied(*reason))
 }
 
 /// Replaces a released sentence with its reason and that reason's description.
-pub(super) fn with_typed_reason(mut operation: Operation) -> Operation {
+pub(crate) fn with_typed_reason(mut operation: Operation) -> Operation {
     // In other states, and with a later reason, `detail` can be any text that a client sent.
     let is_canceled = operation.state == OperationState::Canceled && stored_reason(&operation).is_none();
     let Some(detail) = operation.detail.as_ref().filter(|_| is_canceled) else { return operation };
@@ -68,18 +67,4 @@ pub(super) fn with_typed_reason(mut operation: Operation) -> Operation {
         operation.cancel_reason = Some(CancelReason::ApprovalDenied);
     }
     operation
-}
-
-/// Writes an operation for a gateway. Release 0.1.1 of the gateway chooses its error code by the sentence.
-pub(crate) fn for_gateway<S: Serializer>(
-    operation: &Option<Operation>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    match operation {
-        Some(operation) if operation.cancel_reason.is_some() => {
-            let detail = stored_detail(operation).and_then(|detail| detail.parse().ok());
-            Some(Operation { detail, ..operation.clone() }).serialize(serializer)
-        }
-        Some(_) | None => operation.serialize(serializer),
-    }
 }

@@ -1,16 +1,35 @@
 //! The feature level that each request requires.
-use super::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
-use crate::level::{HISTORY, JOB_IDENTITY, POSITIONS, QUEUE};
-use crate::{
-    level::{ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
-    limits,
+use super::level::{
+    ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, CONTINUATION, FIDELITY, GATEWAY, HISTORY, JOB_IDENTITY,
+    JOBS, JOURNAL, OPERATIONS, POSITIONS, QUEUE, RECOVERY,
 };
-use ringfence_protocol::gateway::{ReadAccess, ReadKind, WriteKind};
+use crate::{
+    command::{
+        Request, RequestKind, assignment::AssignmentRequest, gateway::GatewayRequest,
+        operation::OperationRequest,
+    },
+    limits,
+    outcome::Refusal,
+    state::State,
+};
 use ringfence_protocol::{
     Mode,
-    api::{PolicyRule, StatementRule, TokenRole, WriteSetEntry},
+    api::{HistoryEvent, PolicyRule, StatementRule, TokenRole, WriteSetEntry},
     format::record::Record,
+    gateway::{ReadAccess, ReadKind, WriteKind},
+    refusal::Violation,
 };
+
+impl State {
+    /// Whether the active level is at least the one that a request needs.
+    pub(crate) fn supports(&self, request: &Request) -> bool {
+        request.level() <= self.level
+    }
+
+    pub(crate) fn level_too_low(&self, request: &Request) -> Refusal {
+        Refusal::InvalidTransition(Violation::LevelTooLow(request.level(), self.level).into())
+    }
+}
 
 impl Request {
     /// Returns the minimum feature level for this request.
@@ -146,5 +165,27 @@ impl GatewayRequest {
             }
             Self::Freeze(_) => 0,
         })
+    }
+}
+
+impl AssignmentRequest {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Create(_) | Self::Take(_) | Self::Finish(_) => CAUSES,
+            Self::CreateStrict { .. } | Self::TakeStrict(..) => HISTORY,
+            Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => JOBS,
+            Self::FinishAndWithdraw(_) | Self::PauseFor(..) | Self::Continue(_) => CONTINUATION,
+            Self::FinishUnapplied { .. } => POSITIONS,
+            Self::Update(_, update) => {
+                let of_event = match &update.event {
+                    HistoryEvent::Begin(begin) => begin.level(),
+                    HistoryEvent::Send(send) => send.level(),
+                    HistoryEvent::End(end) => end.level(),
+                    HistoryEvent::Report(_) | HistoryEvent::Resume(_) => 0,
+                    HistoryEvent::Repeat(_) | HistoryEvent::Adopt(_) | HistoryEvent::Mark(_) => JOBS,
+                };
+                HISTORY.max(of_event).max(update.begin.as_ref().map_or(0, Record::level))
+            }
+        }
     }
 }

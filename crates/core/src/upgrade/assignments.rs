@@ -1,39 +1,60 @@
-//! Retries without a key across the workers of one assignment.
+//! Assignments without a history, which old logs contain, and the labels that announce features to workers.
 //!
-//! A new worker starts its job from the beginning, so no response to an earlier worker has reached it. The writes that
-//! would do harm twice therefore count as undelivered for its run, and identical ones are replayed in their order.
-use super::Step;
+//! A new worker of such an assignment starts from the beginning, so no response to an earlier worker has reached it.
+//! The writes that would do harm twice therefore count as undelivered for its run, and identical ones are replayed in
+//! their order.
+use super::Features;
 use crate::{
-    limits,
     outcome::Refusal,
     state::{State, digest::Digest, gateway::run_history::Undelivered, jobs::assignments::JobWrite},
+    stored::text,
 };
 use alloc::format;
-use ringfence_protocol::{OperationId, RunId, api::Operation, gateway::WriteEffect};
+use ringfence_protocol::{
+    OperationId, RunId,
+    api::Operation,
+    gateway::{GatewayWrite, WriteEffect},
+};
+
+/// Maximum number of an assigned job's gateway writes that have no key and must not be repeated.
+const MAX_JOB_WRITES: usize = 5000;
+
+impl Features {
+    /// Returns the labels that announce features to a worker. An earlier SDK sends the fields of a feature only if its
+    /// run has that label.
+    pub(crate) fn worker_labels(self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let labels = [
+            (self.labels_histories(), text::HISTORY_VERSION_LABEL),
+            (self.approves_guarded_writes(), text::GUARD_APPROVALS_LABEL),
+            (self.continues_jobs(), text::JOB_READINESS_LABEL),
+            (self.takes_guard_demands(), text::SUMMARIES_LABEL),
+            (self.stores_step_positions(), text::STEP_POSITIONS_LABEL),
+        ];
+        labels.into_iter().filter_map(|(has_feature, label)| has_feature.then_some(label))
+    }
+}
 
 impl State {
-    pub(super) fn check_job_capacity(&self, step: &Step<'_>) -> Result<(), Refusal> {
-        let record = self.jobs.assignment_of(step.run).and_then(|id| self.jobs.assignment(id));
-        if step.write.has_key || record.is_none_or(|record| record.writes.len() < limits::MAX_JOB_WRITES) {
+    pub(crate) fn check_job_capacity(&self, run: RunId, write: &GatewayWrite) -> Result<(), Refusal> {
+        let record = self.jobs.assignment_of(run).and_then(|id| self.jobs.assignment(id));
+        if write.has_key || record.is_none_or(|record| record.writes.len() < MAX_JOB_WRITES) {
             return Ok(());
         }
-        let detail = format!(
-            "{} writes without a key per assigned job; split the job, or send keys",
-            limits::MAX_JOB_WRITES
-        );
+        let detail =
+            format!("{MAX_JOB_WRITES} writes without a key per assigned job; split the job, or send keys");
         Err(Refusal::LimitExceeded(detail.into()))
     }
 
     /// Records a write as its first copy is sent.
-    pub(super) fn record_job_write(&mut self, Step { run, write, .. }: &Step<'_>, operation: &Operation) {
+    pub(crate) fn record_job_write(&mut self, run: RunId, write: &GatewayWrite, operation: &Operation) {
         // Only the worker of a strict job decides whether a write is a repetition.
-        if self.jobs.assignment_of(*run).is_some_and(|id| self.jobs.history(id).is_some()) {
+        if self.jobs.assignment_of(run).is_some_and(|id| self.jobs.history(id).is_some()) {
             return;
         }
         if write.rules.effect == WriteEffect::Replace {
-            self.remove_undone_job_writes(*run, operation);
+            self.remove_undone_job_writes(run, operation);
         } else if !write.has_key
-            && let Some(writes) = self.jobs.writes_mut(*run)
+            && let Some(writes) = self.jobs.writes_mut(run)
             && writes.iter().all(|known| known.operation != operation.id)
         {
             writes.push(JobWrite {
@@ -42,8 +63,8 @@ impl State {
                 key: operation.key.clone(),
                 resource: operation.resource.clone(),
                 creates: write.rules.effect == WriteEffect::Create,
-                sender: *run,
-                worker: *run,
+                sender: run,
+                worker: run,
             });
         }
     }
@@ -76,7 +97,7 @@ impl State {
     }
 
     /// Lets the next worker send a write that had no effect.
-    pub(super) fn remove_job_write(&mut self, run: RunId, operation: OperationId) {
+    pub(crate) fn remove_job_write(&mut self, run: RunId, operation: OperationId) {
         if let Some(writes) = self.jobs.writes_mut(run) {
             writes.retain(|write| write.operation != operation);
         }

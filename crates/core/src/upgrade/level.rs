@@ -71,5 +71,5 @@ pub const CONTINUATION: u32 = 14;
 pub const POSITIONS: u32 = 15;
 
 /// Waits of up to 30 days, presence reports that name only changes, pools, the extension of runs, and a job's lifetime
-/// that starts with its reservation.
+/// that starts with its reservation. The level of release 0.1.9.
 pub const QUEUE: u32 = 16;

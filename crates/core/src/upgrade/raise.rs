@@ -1,0 +1,91 @@
+//! Raising the feature level, and the conversions of the state that a new level needs.
+use super::level;
+use crate::{
+    outcome::Success,
+    state::{State, empty_reply, operations::tables::OperationIndex},
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{OperationState, api::RunState};
+
+impl State {
+    /// Raises the feature level. It never decreases.
+    pub(crate) fn raise_level(&mut self, to: u32) -> Success {
+        if (self.level + 1..=to).contains(&level::CAUSES) {
+            self.schedule_earlier_retirements();
+        }
+        if (self.level + 1..=to).contains(&level::JOBS) {
+            self.index_open_jobs();
+        }
+        if (self.level + 1..=to).contains(&level::JOB_IDENTITY) {
+            self.jobs.renew_kept();
+            self.link_earlier_assignments();
+        }
+        if (self.level + 1..=to).contains(&level::CONTINUATION) {
+            self.operations.index_unapproved();
+        }
+        if (self.level + 1..=to).contains(&level::POSITIONS) {
+            self.exclude_runs_from_positions();
+        }
+        if (self.level + 1..=to).contains(&level::QUEUE) {
+            self.defer_lifetimes_of_waiting_jobs();
+        }
+        self.level = self.level.max(to);
+        self.pass_level_to_lessor();
+        empty_reply()
+    }
+
+    /// Selects the rules of the lessor that depend on the level. That is not stored, so decoding calls this too.
+    pub(crate) const fn pass_level_to_lessor(&mut self) {
+        self.lessor.set_strict_order(self.features().keeps_queue_order());
+    }
+
+    /// Raises the level to the first that can store a skip of the fence counter.
+    pub(crate) fn allow_fence_skips(&mut self) {
+        self.raise_level(level::RECOVERY);
+    }
+
+    /// Schedules the writes that settled below feature level 10.
+    fn schedule_earlier_retirements(&mut self) {
+        for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant.clone()).collect::<Vec<_>>() {
+            let unknown =
+                self.operations.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+            for id in unknown.filter(|it| it.is_settled).map(|it| it.id).collect::<Vec<_>>() {
+                self.schedule_retirement(&tenant, id);
+            }
+            self.limit_settled(&tenant);
+        }
+    }
+
+    /// Lists the jobs that are already open.
+    fn index_open_jobs(&mut self) {
+        let ids = self.jobs.assignments().iter().map(|(id, _)| *id);
+        let open: Vec<_> =
+            ids.filter(|id| self.lessor.run(*id).is_some_and(|run| run.state == RunState::Active)).collect();
+        for id in open {
+            self.jobs.list_as_open(id);
+        }
+    }
+
+    /// Links the assignments from below this level that are still in memory. Only a redo follows one that has not expired.
+    fn link_earlier_assignments(&mut self) {
+        for (earlier, _) in &self.jobs.assignments().clone() {
+            if let Some(latest) = self.jobs.assignment_of(*earlier).filter(|latest| latest != earlier) {
+                let is_redo = self.lessor.run(*earlier).is_none_or(|run| run.state != RunState::Expired);
+                self.continue_job(*earlier, latest, is_redo);
+            }
+        }
+    }
+
+    /// Notes the runs that may have read before this level. Their first recorded position would be too new.
+    fn exclude_runs_from_positions(&mut self) {
+        let active = self.lessor.runs().iter().filter(|(_, run)| run.state == RunState::Active);
+        self.gateway.exclude_from_positions(active.map(|(id, _)| *id));
+    }
+
+    /// Adds the wait to the lifetime of each job that is already waiting.
+    fn defer_lifetimes_of_waiting_jobs(&mut self) {
+        for id in self.lessor.waiters().values().map(|waiter| waiter.run).collect::<Vec<_>>() {
+            self.defer_job_lifetime(id);
+        }
+    }
+}
