@@ -71,9 +71,6 @@ def rows(file: str, names: list[str]) -> Iterator[list[str]]:
     scope = rust.constants(rust.read(f"{PROTOCOL}/api/*.rs")) | defined
     for name in names or own:
         summary = rust.summary(source, f"const {name}")
-        # Such a limit applies only until an upgrade is complete.
-        if "below feature level" in summary.lower():
-            continue
         ends = (quantity(name, rust.integer(end, scope)) for end in own[name].split("..="))
         yield [summary, " to ".join(ends), f"[`{name}`](../../{file})"]
 
