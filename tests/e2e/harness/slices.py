@@ -27,7 +27,7 @@ AREAS = {
     r"crates/gateway/src/protocols/s3/": r".*/test_s3",
     r"crates/gateway/src/protocols/stripe/": r".*/test_stripe",
     r"crates/gateway/src/protocols/terraform/": r".*/test_terraform",
-    r"crates/(gateway/src/tools|mcp)/": r"gateway/(tools/|.*test_mcp)",
+    r"crates/gateway/src/tools/": r"gateway/(tools/|.*test_mcp)",
     r"crates/.*/undo": r"gateway/undo/",
     r"crates/(gateway|connect)/": r"(gateway|operating/network)/",
     r"crates/(exec|process|platform)/": r"(leases/holders|gateway/(confine|developer|terminal|traffic))/",

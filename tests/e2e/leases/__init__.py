@@ -1,1 +1,1 @@
-"""Leases through their clients: the API's input and errors, the Python SDK, `lease exec` and MCP."""
+"""Leases through their clients: the API's input and errors, the Python SDK and `lease exec`."""

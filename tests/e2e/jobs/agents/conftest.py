@@ -65,14 +65,9 @@ def warnings(driver: Driver, node_driver: Process, caplog: pytest.LogCaptureFixt
 
 
 @pytest.fixture
-def allows_unapplied() -> bool:
-    return False
-
-
-@pytest.fixture
-def take(driver: Driver, order: Order, allows_unapplied: bool, cleanup: ExitStack) -> Callable[..., Worker]:
+def take(driver: Driver, order: Order, cleanup: ExitStack) -> Callable[..., Worker]:
     def take(order: Order = order) -> Worker:
-        worker = Worker(driver, order, allows_unapplied)
+        worker = Worker(driver, order)
         cleanup.callback(worker.send, "leave")
         return worker
 

@@ -17,9 +17,9 @@ import httpx
 import requests
 import ringfence
 from ringfence._common.dual import block
-from ringfence.agents import Refused, is_refusal
+from ringfence.agents import Refused
 from ringfence.agents._checks.decisions import Roles
-from ringfence.agents._common.calls import Call, Framework
+from ringfence.agents._common.calls import Call, Ending, Framework
 from ringfence.agents._execution.rule import Rule
 
 from harness.api import HTTP
@@ -48,7 +48,7 @@ class Python:
         lease = self._shop.client.take(command["assignment"], attempt=command["attempt"], ttl=120).acquire()
         self._workers[command["worker"]] = (
             lease,
-            Rule(lease._state.strict_job, Roles(**command["roles"]), Framework(), command["allows"]),
+            Rule(lease._state.strict_job, Roles(**command["roles"]), Framework()),
         )
         return {}
 
@@ -63,12 +63,11 @@ class Python:
                 error = "Error" if outcome.is_error else None
                 return {"text": str(outcome.value), "receipts": list(outcome.receipts), "error": error}
             case "finish":
-                names = command["dismiss"]
-                dismiss = is_refusal if "refusals" in names else lambda call: call.tool in names
-                held = block(rule.finish(True, dismiss))
+                held = block(rule.finish(Ending(), lambda call: call.tool in command["dismiss"], ()))
                 return {"calls": list(map(asdict, held)), "dismissed": list(map(asdict, rule.dismissed))}
             case "finishAsync":
-                block(rule.finish(True, lambda call: asyncio.sleep(0.001, call.tool in command["dismiss"])))
+                names = command["dismiss"]
+                block(rule.finish(Ending(), lambda call: asyncio.sleep(0.001, call.tool in names), ()))
             case "unwrapped":
                 self._do(lease, command["body"])
             case "check":
@@ -159,10 +158,10 @@ class Worker:
 
     _attempts = itertools.count(1)
 
-    def __init__(self, driver: Driver, order: Order, allows_unapplied: bool = False) -> None:
+    def __init__(self, driver: Driver, order: Order) -> None:
         self._driver, self._order, self._id = driver, order, uuid4().hex
         roles = {"reads": ["read"], "delegates": ["billing", "packing"], "guarded": ["add", "save"]}
-        options = {"attempt": next(self._attempts), "roles": roles, "allows": allows_unapplied}
+        options = {"attempt": next(self._attempts), "roles": roles}
         taken = self.send("take", assignment=order.assignment, **options)
         assert not taken.error, taken.text
 

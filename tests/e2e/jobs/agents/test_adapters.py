@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 import ringfence
 from ringfence._common.log import warn_once
-from ringfence.agents import ToolCall, Unfinished, is_refusal
+from ringfence.agents import ToolCall, Unfinished
 
 from .runs import Workers
 from .shop import OFFLINE, throttle
@@ -156,8 +156,7 @@ def test_pydantic_ai_waits_for_a_tool_that_has_timed_out(lease, shop, order):
 
     job = AgentJob(lease, guarded=True)
     agent = Agent(TestModel(), tools=[Tool(pay, timeout=0.5)], capabilities=[job.capability, Observer()])
-    assert [call.tool for call in job.finish(agent.run_sync("Pay."))] == ["pay"]
-    assert order.rows == ["pay"]
+    assert job.finish(agent.run_sync("Pay.")) == [] and order.rows == ["pay"]
 
 
 @pytest.mark.matrix_except("True")
@@ -321,8 +320,16 @@ def test_pydantic_ais_retry_is_a_refusal_only_before_a_write(lease, shop, order,
     job = AgentJob(lease, guarded=True)
     result = asyncio.run(agent.run("Pay.", capabilities=[job.capability]))
     with suppress(Unfinished):
-        job.finish(result, dismiss=is_refusal)
-    assert order.is_finished == (job.dismissed == [ToolCall("pay", "{}", "")]) == (cause == "arguments")
+        assert [call.state for call in job.finish(result)] == ["refused"]
+    assert order.is_finished == (cause == "arguments")
+
+
+def test_allow_unapplied_can_only_be_true(lease, order):
+    from ringfence.agents.langgraph import AgentJob
+
+    with pytest.raises(ringfence.InvalidRequest, match="handle the calls that `finish` returns"):
+        AgentJob(lease, allow_unapplied=False)
+    assert AgentJob(lease, allow_unapplied=True).finish({"messages": []}) == [] and order.is_finished
 
 
 def test_pydantic_ais_retry_for_an_mcp_error_is_no_refusal(lease):
@@ -339,7 +346,7 @@ def test_pydantic_ais_retry_for_an_mcp_error_is_no_refusal(lease):
     agent = Agent(FunctionModel(lambda *_: ModelResponse([next(replies)])), tools=[pay])
     job = AgentJob(lease, guarded=True)
     with pytest.raises(Unfinished):
-        job.finish(asyncio.run(agent.run("Pay.", capabilities=[job.capability])), dismiss=is_refusal)
+        job.finish(asyncio.run(agent.run("Pay.", capabilities=[job.capability])))
 
 
 @pytest.mark.parametrize("framework", ["langgraph", "openai"])
@@ -355,7 +362,7 @@ def test_a_model_is_told_only_if_it_replies_to_the_notice(shop, order, framework
     def attempt():
         with shop.client.take(order.assignment, ttl=60) as lease:
             module = importlib.import_module(f"ringfence.agents.{framework}")
-            job = module.AgentJob(lease, guarded=True, allow_unapplied=True)
+            job = module.AgentJob(lease, guarded=True)
             if framework == "openai":
                 behavior = "run_llm_again" if has_replied else "stop_on_first_tool"
                 model, tools = openai_model("pay", ""), [function_tool(pay)]

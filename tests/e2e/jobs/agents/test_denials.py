@@ -16,11 +16,6 @@ pytestmark = pytest.mark.parametrize("driver", ["python", "typescript"], indirec
 
 
 @pytest.fixture
-def allows_unapplied():
-    return True
-
-
-@pytest.fixture
 def order(shop):
     return Order(shop, "product/{}")
 

@@ -17,37 +17,41 @@ def test_a_write_that_only_a_lookup_confirms_is_reported_as_a_success(take, orde
     pay = worker.post("pay") | {"unchecked": True}
     body = [{"step": "pay", "effect": pay} if is_named else pay]
     first = worker.call("add", body, reply="a")
-    assert first.text.startswith("This call has succeeded") and "timed out" not in first.text
+    assert first.text == "row 1 pay"
 
     worker = take()
     assert worker.call("add", body, reply="a") == first
     hold = worker.call("add", body)
     assert hold.is_held and "timed out" not in hold.text and order.rows == ["pay"]
-    assert is_named or ("row 1 pay" in first.text and "row 1 pay" in hold.text)
+    assert "row 1 pay" in hold.text
 
 
-def test_a_definite_refusal_is_dismissed(take, order):
+def test_a_definite_refusal_is_returned(take, order):
     order.service_faults = [lambda _: Reply(422)]
     take().add("pay")
 
-    worker = take()
-    unfinished = worker.finish()
-    assert [call["status"] for call in unfinished.calls] == [422]
-    assert worker.finish("refusals").dismissed == unfinished.calls and order.is_finished
+    finished = take().finish()
+    assert [(call["state"], call["status"]) for call in finished.calls] == [("refused", 422)]
+    assert order.is_finished
 
 
-@pytest.mark.parametrize("cause", ["missing route", "exception", "unguarded", "throttled before a fallback"])
+@pytest.mark.parametrize("cause", ["exception", "unguarded", "throttled before a fallback"])
 def test_another_failure_is_no_refusal(take, order, cause):
     worker, missing = take(), lambda _: Reply(404)
     pay = worker.post("pay") | {"unchecked": True}
     tool, body, order.service_faults = {
-        "missing route": ("add", [worker.post("pay", "nowhere")], []),
         "exception": ("add", [{"raise": "bug"}], []),
         "unguarded": ("sql", [pay, {"raise": "NoEffect"}], [missing]),
         "throttled before a fallback": ("add", [pay, worker.post("pay", "keyless")], [throttle, missing]),
     }[cause]
     worker.call(tool, body)
-    assert worker.finish("refusals").error == "Unfinished"
+    assert worker.finish().error == "Unfinished"
+
+
+def test_a_route_that_the_gateway_lacks_is_a_refusal(take):
+    worker = take()
+    worker.call("add", [worker.post("pay", "nowhere")])
+    assert worker.finish().unapplied == [("refused", 0)]
 
 
 def test_a_half_done_call_continues_with_its_steps(take, order):
@@ -55,12 +59,12 @@ def test_a_half_done_call_continues_with_its_steps(take, order):
     assert worker.call("add", steps(worker, "close", "mail")).error
 
     worker = take()
-    assert [call["status"] for call in worker.finish("refusals").calls] == [422]
+    assert [call["status"] for call in worker.finish().calls] == [422]
     hold = worker.add("ship")
     assert "half done: only these steps have written: close" in hold.text and hold.text.endswith("* add {}")
 
     omitted = worker.call("add", steps(worker, "close"), hold)
-    assert "did not run: mail" in omitted.text and worker.finish("refusals").error == "Unfinished"
+    assert "did not run: mail" in omitted.text and worker.finish().error == "Unfinished"
 
     done = worker.call("add", steps(worker, "mail", "close"), worker.add("ship"))
     assert done.text == "row 1 close"
@@ -72,7 +76,7 @@ def test_a_half_done_call_continues_with_its_steps(take, order):
 def test_a_call_stays_open_if_its_tool_ignores_a_failed_step(take, order):
     worker, order.service_faults = take(), [throttle]
     assert "did not run: close" in worker.call("add", steps(worker, "close", "mail", caught=True)).text
-    assert worker.finish("refusals").error == "Unfinished"
+    assert worker.finish().error == "Unfinished"
 
 
 @pytest.mark.parametrize("remedy", ["lease.step(", "already used", "outside a step", "`guarded`"])
@@ -86,7 +90,7 @@ def test_a_mistake_in_a_tools_steps_names_its_remedy(take, order, remedy):
     }[remedy]
     result = worker.call(tool, body)
     assert result.error == "StepError" and remedy in result.text
-    assert take().finish("refusals").error and "mail" not in order.rows
+    assert take().finish().error and "mail" not in order.rows
 
 
 def test_a_job_does_not_finish_after_a_write_outside_a_step(take, order):

@@ -13,11 +13,6 @@ python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescri
 
 
 @pytest.fixture
-def allows_unapplied():
-    return True
-
-
-@pytest.fixture
 def order(shop):
     return Order(shop, "product/{}")
 
@@ -97,12 +92,11 @@ def test_a_lost_request_is_given_up_for_another_value(take, order, guarded):
 
 
 @python_in_ci
-@pytest.mark.parametrize("allows_unapplied", first_in_ci(True, False))
-def test_an_undeclared_route_is_a_refusal_only_with_the_option(take, order, product, allows_unapplied):
+def test_an_undeclared_route_is_a_refusal(take, order, product):
     worker = take()
     assert product.save(worker, 90, action="undeclared").error
-    finished = worker.finish("refusals")
-    assert finished.unapplied == [("refused", 0)] if allows_unapplied else finished.error == "Unfinished"
+    finished = worker.finish()
+    assert finished.unapplied == [("refused", 0)]
 
 
 @both_sdks
@@ -137,7 +131,6 @@ def test_a_tool_cannot_declare_an_outage_to_be_a_refusal(take, guarded, status, 
 
 
 @both_sdks
-@pytest.mark.parametrize("allows_unapplied", [False])
 @pytest.mark.parametrize("fault", in_ci([lose_response, lose_request, time_out], lose_response))
 def test_a_lost_write_is_sent_again_without_the_model(take, order, guarded, fault):
     worker = take()
@@ -186,8 +179,7 @@ def guard_rejects(_):
 
 
 @both_sdks
-@pytest.mark.parametrize("allows_unapplied", first_in_ci(True, False))
-def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded, allows_unapplied):
+def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded):
     worker = take()
     guarded.fail()
     read = guarded.read(worker)
@@ -195,9 +187,6 @@ def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded, al
     guarded.decide("approve")
     guarded.fail(guard_rejects, guard_rejects)
     saved = guarded.save(worker, 90, read, action="discount")
-    if not allows_unapplied:
-        assert worker.finish("refusals").error == "Unfinished"
-        return
 
     assert saved.error and saved.text.endswith("Do not repeat it. The reason: stock/1 is not covered")
     worker = take()

@@ -119,7 +119,7 @@ def test_failures(workers, shop):
 def test_a_tool_runs_again_for_the_result_of_a_lost_response(workers, order):
     order.network_faults = [lose_response, no_fault, time_out]
     seen = script(workers, [PAY], [{"name": "add", "args": {"action": "pack", "words": "return"}}])
-    assert workers.attempt(order, allow_unapplied=True) == "finished"
+    assert workers.attempt(order) == "finished"
     assert "row 1 pay" in seen[0] and "row 2 pack" in seen[1] and order.rows == ["pay", "pack"]
 
 

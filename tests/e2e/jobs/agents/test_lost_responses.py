@@ -15,11 +15,6 @@ LOST = "has succeeded, but its result is lost"
 
 
 @pytest.fixture
-def allows_unapplied():
-    return True
-
-
-@pytest.fixture
 def product(catalog, order):
     return Product(catalog, order, "guard")
 

@@ -1,4 +1,4 @@
-"""What a model is told under `allow_unapplied`, on a service without a guard."""
+"""What a model is told, on a service without a guard."""
 
 import json
 from contextlib import ExitStack, closing
@@ -15,11 +15,6 @@ from .drivers import Result
 from .shop import Order, no_fault, throttle, time_out
 
 python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescript"), indirect=True)
-
-
-@pytest.fixture
-def allows_unapplied():
-    return True
 
 
 def test_the_first_reply_gets_one_notice_of_every_call(take, order):
@@ -137,25 +132,24 @@ def test_an_mcp_upstream_declares_a_refusal(take, shop, notes):
     assert worker.finish().unapplied == [("refused", 1)]
 
 
-@pytest.mark.parametrize("allows_unapplied", [True, False])
 @pytest.mark.parametrize("upstream", ["notes", "down"])
 def test_another_mcp_failure_is_no_refusal(take, shop, notes, upstream):
     worker = take(order := Order(shop, f"{upstream}/{{}}"))
     if upstream == "notes":
         notes.server.script(returns("the disk is full", isError=True))
     assert notes.write(worker, order, "7", upstream=upstream).error
-    assert worker.finish("refusals").error == "Unfinished"
+    assert worker.finish().error == "Unfinished"
 
 
 def test_an_mcp_call_is_pending_according_to_the_cluster(take, shop, notes):
     worker = take(order := Order(shop, "signed/{}"))
     assert notes.write(worker, order, "7", upstream="signed").error
-    unfinished = worker.finish("refusals")
+    unfinished = worker.finish()
     [approval] = unfinished.approvals
     assert unfinished.calls[0]["approval"] == "pending"
 
     shop.cluster.role("approver").call("POST", f"/v1/approvals/{approval}/deny", {"reason": "no"})
-    assert not worker.finish("refusals").error
+    assert not worker.finish().error
 
 
 @python_in_ci

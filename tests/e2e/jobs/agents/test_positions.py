@@ -22,11 +22,6 @@ def stock(shop, postgres):
 
 
 @pytest.fixture
-def allows_unapplied():
-    return True
-
-
-@pytest.fixture
 def order(shop):
     return Order(shop, "product/{}", "offer/{}")
 
@@ -390,7 +385,6 @@ def test_a_position_outlives_its_job(take, order, product, price):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("allows_unapplied", [False])
 @pytest.mark.parametrize("is_reread", [False, True])
 def test_another_write_to_its_url_closes_a_conflict_only_after_a_read(take, shop, stock, is_reread):
     product, other = (Product(stock, Order(shop), "guard") for _ in range(2))

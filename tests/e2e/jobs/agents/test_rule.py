@@ -52,9 +52,8 @@ def test_a_new_conversation_gets_the_history(take, order):
     assert worker.add("ship").is_held
     worker.add("ship", hold)
 
-    assert worker.finish().calls == [
-        {"tool": "add", "arguments": '{"action":"pay again"}', "conversation": ""}
-    ]
+    [held] = worker.finish().calls
+    assert (held["arguments"], held["state"]) == ('{"action":"pay again"}', "held")
     assert order.rows == ["pay", "ship"] and order.is_finished
 
 
@@ -143,11 +142,11 @@ def test_a_call_is_checked_after_the_running_one(take, order, stall):
     assert second.result().is_held and order.rows == ["sql"]
 
 
-def test_a_lost_response_is_shown_as_a_write(take, order):
-    worker, order.network_faults = take(), [lose_response]
-    assert worker.add("pay", reply="a").error
-    assert worker.add("pay").text.endswith('returned "row 1 pay"')
-    assert worker.add("pay", reply="a").text == "row 1 pay"
+def test_a_write_whose_tool_has_then_failed_is_shown_as_a_write(take, order):
+    worker = take()
+    assert worker.call("add", [worker.post("pay"), {"raise": "crash"}]).error
+    hold = worker.add("pay")
+    assert hold.is_held and f"written order/{order.name}/rows" in hold.text
     worker.finish()
     assert order.rows == ["pay"] and order.is_finished
 
@@ -193,7 +192,7 @@ def test_a_recorded_write_does_not_settle_an_unguarded_tool(take, order, fault):
 
     order.resolve("--again")
     worker = take()
-    worker.call("sql", body)
+    worker.call("sql", body, worker.read())
     worker.finish()
     assert order.rows.count("sql") == 2 and order.is_finished
 
@@ -202,7 +201,8 @@ def test_a_tool_without_effect_runs_again(take, order):
     worker = take()
     worker.call("sql", [{"raise": "NoEffect"}])
     worker, order.service_faults = take(), [throttle]
-    worker.call("sql", [worker.post("pay") | {"unchecked": True}, {"raise": "NoEffect"}])
+    assert worker.read().is_held
+    assert worker.call("sql", [worker.post("pay") | {"unchecked": True}, {"raise": "NoEffect"}]).error
     assert worker.finish().error == "Unfinished"
     worker.call("sql", [worker.sql()])
     worker.finish()
@@ -214,7 +214,8 @@ def test_only_a_guarded_tool_runs_again_after_a_crash(take, stall, tool, error):
     first = take()
     stalled, release = stall(first, first.command(tool, {}, []))
     worker = take()
-    assert worker.call(tool, [worker.post("pay")]).error == error
+    result = worker.call(tool, [worker.post("pay")], worker.read())
+    assert result.error == error and not result.is_held
 
     release()
     assert stalled.result().error == first.send("check").error == "LeaseLost"
@@ -272,8 +273,8 @@ def test_a_tools_own_etag_does_not_override_the_conversations_read(take, order):
     assert order.note == "agent"
 
 
-@pytest.mark.parametrize("release", ["current", "0.1.5"])
-def test_a_read_of_another_job_holds_a_write_until_it_is_repeated(take, order, release):
+@pytest.mark.parametrize("receipt", ["named", "only a window"])
+def test_a_read_of_another_job_holds_a_write_until_it_is_repeated(take, order, receipt):
     worker = take()
     seen = [worker.read()]
     worker.finish()
@@ -281,7 +282,7 @@ def test_a_read_of_another_job_holds_a_write_until_it_is_repeated(take, order, r
     order.assign_next()
 
     worker = take()
-    if release == "0.1.5":
+    if receipt == "only a window":
         del seen[0].receipts[1:]
     else:
         other = {"method": "GET", "url": f"{Order(order.shop).url}/note"}
@@ -322,8 +323,9 @@ def test_sub_agents_need_their_own_receipts_and_the_parent_needs_all(take, order
 
 
 def test_a_parent_is_shown_a_write_that_its_sub_agent_has_missed(take, order):
-    worker, order.network_faults = take(), [lose_response]
-    assert worker.add("pay", worker.call("billing", [worker.adding("pay")])).is_held
+    worker = take()
+    crashing = worker.command("add", {}, [worker.post("pay"), {"raise": "crash"}])
+    assert worker.add("pay", worker.call("billing", [crashing])).is_held and order.rows == ["pay"]
 
 
 @pytest.mark.parametrize("mistake", ["undeclared delegation", "writing read", "second write"])

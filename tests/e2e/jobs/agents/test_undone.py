@@ -10,11 +10,6 @@ from .shop import Order
 pytestmark = pytest.mark.parametrize("driver", ["python", "typescript"], indirect=True)
 
 
-@pytest.fixture
-def allows_unapplied():
-    return True
-
-
 def stored(order):
     """Return the job's count and its calls, as its orchestrator reads them."""
     job = order.shop.client.get_job(order.assignment)
@@ -54,7 +49,6 @@ def test_a_job_stores_denied_replaced_and_held_calls(take, catalog, shop):
     )
 
 
-@pytest.mark.parametrize("allows_unapplied", first_in_ci(False, True))
 def test_a_dismissed_call_is_stored_and_a_held_repetition_of_a_write_is_not(take, order):
     worker = take()
     worker.add("invalid", worker.add("pay"))

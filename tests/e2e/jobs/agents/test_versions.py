@@ -24,8 +24,8 @@ def test_a_write_gets_the_oldest_read_of_its_resource(take, order, product):
     worker = take()
     seen = [price, product.read(worker, "stock")]
     stale = product.save(worker, 90, *seen)
-    assert stale.error and f"/products/{product.id}/price and " in stale.text and product.price == 200
-    assert worker.finish("refusals").calls[0]["status"] == 412
+    assert stale.error and "repeating each earlier read" in stale.text and product.price == 200
+    assert worker.finish().calls[0]["status"] == 412
 
     seen.append(product.read(worker))
     assert not product.save(worker, 170, *seen, product.save(worker, 180, *seen, action="reprice")).error
@@ -41,7 +41,9 @@ def test_only_a_versioned_route_needs_a_read_and_a_list_is_none(take, order, pro
     assert f"Read product/{product.id} itself" in product.save(worker, 90, *seen).text
 
     worker = take()
-    assert worker.finish("refusals").calls[0]["status"] == 428
+    assert worker.finish().calls[0]["status"] == 428
+    seen.append(product.read(worker, "price", *seen))
+    assert seen[-1].is_held
     product.save(worker, 80, *seen, product.read(worker))
     worker.finish()
     assert product.price == 80 and order.is_finished
@@ -116,6 +118,7 @@ def test_a_repeated_call_keeps_its_version(take, product):
     product.edit()
 
     worker = take()
+    assert product.read(worker).is_held
     read = product.read(worker)
     assert "412" in worker.call("save", [product.post(90)], read).text
     assert not worker.call("save", [product.post(90)], read).error
@@ -137,7 +140,7 @@ def test_reads_pass_between_agents_but_do_not_refresh_the_parents_own(take, prod
 def test_an_invalid_command_is_a_refusal(take, order, product):
     worker = take()
     product.save(worker, "cheap", product.read(worker))
-    assert len(take().finish("refusals").dismissed) == 1 and order.is_finished
+    assert take().finish().unapplied == [("refused", 0)] and order.is_finished
 
 
 @pytest.mark.parametrize(
@@ -147,25 +150,27 @@ def test_a_job_pauses_for_a_decision(take, order, product, verb, unchecked):
     worker, options = take(), {"action": "discount", "unchecked": unchecked}
     read = product.read(worker)
     assert "awaits a person's approval" in product.save(worker, 90, read, **options).text
-    unfinished = worker.finish("refusals")
+    unfinished = worker.finish()
     assert "lease.pause()" in unfinished.text and unfinished.calls[0]["approval"] == "pending"
     assert not worker.send("pause").error
 
     product.decide(verb)
     order.assign()
     worker = take()
-    result = product.save(worker, 90, read, **options)
-    approvals = [call["approval"] for call in worker.finish("refusals").dismissed]
-    assert (product.price, approvals) == ((90, []) if verb == "approve" else (100, ["denied"]))
+    notice = product.save(worker, 90, read, **options)
+    assert notice.is_held
+    result = product.save(worker, 90, read, notice, **options)
+    unapplied = worker.finish().unapplied
+    assert (product.price, unapplied) == ((90, []) if verb == "approve" else (100, [("denied", 0)]))
     assert order.is_finished and ("denied, and that is final" in result.text) == (verb == "deny")
 
 
 @pytest.mark.matrix_except("*-guard")
-def test_a_rules_denial_is_final_and_replaces_a_stale_call(take, order, product):
+def test_a_rules_denial_is_final(take, order, product):
     worker = take()
     assert "428" in product.save(worker, 2, action="dump").text
     assert "denied, and that is final" in product.save(worker, 1, product.read(worker), action="dump").text
-    assert [call["approval"] for call in take().finish("refusals").dismissed] == ["denied"]
+    assert worker.finish().unapplied == [("conflict", 0), ("denied", 0)]
 
 
 @pytest.mark.matrix
@@ -193,8 +198,10 @@ def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_a
 
     # A new conversation copies the open call from a hold.
     worker = take()
+    assert product.read(worker).is_held
     new = product.read(worker)
     assert "412" in product.save(worker, 90, new, action="discount").text
+    new = product.read(worker)
     assert "awaits" in product.save(worker, 180, new, action="discount").text and product.price == 200
     product.decide("approve")
     product.save(worker, 180, new, action="discount")

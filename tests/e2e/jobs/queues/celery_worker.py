@@ -9,7 +9,7 @@ import ringfence
 from celery.exceptions import Ignore
 from ringfence.celery import assigned_task
 
-from . import strict_job
+from . import varying_job
 from .approvals import deploy
 from .celery_app import connect
 from .job import TTL_S, Job, events, work
@@ -22,7 +22,7 @@ client = ringfence.Client()
     app, client, name="work", ttl=TTL_S, autoretry_for=[httpx.HTTPError], max_retries=9, default_retry_delay=1
 )
 def run_job(lease: ringfence.TakenLease, job: dict[str, Any]) -> None:
-    (strict_job.work if job["strict"] else work)(lease, Job(**job))
+    (varying_job.work if job["varies"] else work)(lease, Job(**job))
 
 
 def follow_script(lease: ringfence.TakenLease, *attempts: str) -> int:

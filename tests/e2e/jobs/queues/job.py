@@ -4,7 +4,9 @@ import os
 import signal
 import ssl
 import time
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -26,9 +28,10 @@ class Job:
     """`killed` after the last write, or `paused` with an authorized write that is not yet sent."""
     partner: str | None = None
     """An independent job that must start before this one continues."""
-    strict: bool = False
+    varies: bool = False
+    """Whether each attempt has another plan, as in `varying_job`."""
     resumes: bool = False
-    """Whether a strict job plans from its history instead of calling steps."""
+    """Whether such a job plans from its history instead of calling steps."""
 
     @property
     def write_set(self) -> list[str]:
@@ -49,16 +52,24 @@ def work(lease: ringfence.TakenLease, job: Job) -> None:
     ) as http:
         http.event_hooks["request"].append(lambda request: _pause_before_write(job, request))
         for ledger in job.ledgers:
-            jobs = http.get(f"/ledgers/{ledger}").raise_for_status().json()
-            _check(job, http.put(f"/ledgers/{ledger}", json={"jobs": [*jobs, job.name]}))
-        _check(job, http.post(f"/ledgers/{job.ledgers[0]}/tickets", json={"job": job.name}))
-    inject(job, "killed", signal.SIGKILL)
+            lease.step(f"append-{ledger}", partial(_append, http, job), ledger)
+        lease.step("report", partial(_report, http, job))
     events.add("done", job.name, started=started)
 
 
+def _append(http: httpx.Client, job: Job, ledger: str) -> None:
+    jobs = http.get(f"/ledgers/{ledger}").raise_for_status().json()
+    with suppress(ringfence.AlreadyWritten):
+        _check(job, http.put(f"/ledgers/{ledger}", json={"jobs": [*jobs, job.name]}))
+
+
+def _report(http: httpx.Client, job: Job) -> None:
+    _check(job, http.post(f"/ledgers/{job.ledgers[0]}/tickets", json={"job": job.name}))
+    inject(job, "killed", signal.SIGKILL)
+
+
 def _check(job: Job, response: httpx.Response) -> None:
-    is_reworded = response.status_code == 422 and response.json().get("state") == "succeeded"
-    if is_reworded or response.headers.get("Idempotency-Replayed") == "true":
+    if response.headers.get("Idempotency-Replayed") == "true":
         events.add("deduplicated", job.name)
     elif not response.is_success:
         events.add("rejected", job.name, response=response.text)
@@ -67,7 +78,7 @@ def _check(job: Job, response: httpx.Response) -> None:
 
 def _pause_before_write(job: Job, request: httpx.Request) -> None:
     if request.method == "PUT" and inject(job, "paused", signal.SIGSTOP):
-        # With the job's key, the stale write would be deduplicated and would not test the fencing.
+        # With the step's key, the stale write would be deduplicated and would not test the fencing.
         request.headers["Idempotency-Key"] = f'"stale-write-of-{job.name}"'
         # A signal stops the other threads of its process a moment later.
         events.wait_for("resumed", job.name)

@@ -22,9 +22,7 @@ async def on_celery(jobs: list[Job]) -> None:
     app = connect(ADDRESS, QUEUE)
 
     async def submit(job: Job) -> None:
-        assignment = await client.assign(
-            job.name, job.write_set, workers=["worker-*"], wait=900, strict=job.strict
-        )
+        assignment = await client.assign_job(job.name, job.write_set, workers=["worker-*"], wait=900)
         while True:
             result = app.send_task("work", [assignment, asdict(job)])
             for _ in range(RESEND_S * 4):
@@ -48,7 +46,7 @@ async def on_temporal(jobs: list[Job]) -> None:
     temporal = await Client.connect(ADDRESS)
 
     async def submit(job: Job) -> None:
-        request = Request(job.name, job.write_set, job, heartbeat_s=TTL_S, strict=job.strict)
+        request = Request(job.name, job.write_set, job, heartbeat_s=TTL_S)
         await temporal.execute_workflow(RunJob.run, request, id=f"{QUEUE}-{job.name}", task_queue=QUEUE)
 
     async with (

@@ -10,7 +10,7 @@ from temporalio import activity
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from . import strict_job
+from . import varying_job
 from .job import TTL_S, Job, work
 
 
@@ -18,7 +18,7 @@ from .job import TTL_S, Job, work
 @activity.defn(name="work", no_thread_cancel_exception=True)
 @assigned(ringfence.Client(), ttl=TTL_S)
 def run_job(lease: ringfence.TakenLease, job: Job) -> None:
-    (strict_job.work if job.strict else work)(lease, job)
+    (varying_job.work if job.varies else work)(lease, job)
 
 
 async def main() -> None:

@@ -47,13 +47,8 @@ def job():
 
 
 @pytest.fixture
-def strict():
-    return True
-
-
-@pytest.fixture
-def assignment(orchestrator, job, strict):
-    return orchestrator.assign(job, f"jobs/{job}", workers=["worker"], strict=strict)
+def assignment(orchestrator, job):
+    return orchestrator.assign_job(job, f"jobs/{job}", workers=["worker"])
 
 
 def wait_for_end(orchestrator, assignment, error=ringfence.AssignmentCanceled):
@@ -62,7 +57,6 @@ def wait_for_end(orchestrator, assignment, error=ringfence.AssignmentCanceled):
         pass
 
 
-@pytest.mark.parametrize("strict", [True, False])
 def test_retry_keeps_the_assignment(app, assignment):
     assert app.send_task("retrying", [assignment, "fail"]).get(90) == 2
 
@@ -71,7 +65,7 @@ def test_paused_job_is_neither_retried_nor_canceled(app, orchestrator, assignmen
     for _ in range(2):
         with pytest.raises(ringfence.AssignmentPaused):
             app.send_task("retrying", [assignment, "pause"]).get(90)
-    continued = orchestrator.assign(job, f"jobs/{job}", workers=["worker"], strict=True)
+    continued = orchestrator.assign_job(job, f"jobs/{job}", workers=["worker"])
     assert app.send_task("retrying", [continued, "pause", "finish"]).get(90) == 2
 
 
@@ -93,7 +87,7 @@ def test_task_waits_for_its_approver_and_continues_its_chain(
 def test_late_message_does_not_cancel_the_continuation(app, worker, orchestrator, assignment, job):
     with orchestrator.take(assignment) as lease:
         lease.pause()
-    continued = orchestrator.assign(job, f"jobs/{job}", workers=["worker"], strict=True)
+    continued = orchestrator.assign_job(job, f"jobs/{job}", workers=["worker"])
 
     # The worker's main process revokes expired messages in their order, before it starts the next task.
     app.send_task("plain", [assignment], expires=-1)
@@ -135,7 +129,7 @@ def test_task_that_raises_ignore_finishes_its_job(app, orchestrator, assignment)
 
 def test_canceled_and_foreign_assignments_are_not_retried(app, worker, orchestrator, assignment, job):
     orchestrator.cancel_assignment(assignment)
-    foreign = orchestrator.assign(f"{job}-foreign", f"jobs/{job}")
+    foreign = orchestrator.assign_job(f"{job}-foreign", f"jobs/{job}")
     cases = [(value, ringfence.ForeignAssignment) for value in (foreign, "nonsense", "", None)]
     for value, error in [*cases, (assignment, ringfence.AssignmentCanceled)]:
         result = app.send_task("retrying", [value])
@@ -165,7 +159,6 @@ def test_job_survives_its_pool_process(app, assignment):
 
 
 @pytest.mark.parametrize("copy", ["sent", pytest.param("visibility timeout", marks=pytest.mark.matrix)])
-@pytest.mark.parametrize("strict", [True, False])
 def test_copy_does_not_interrupt_a_live_worker(app, worker, assignment, events, job, copy):
     result = app.send_task("retrying", [assignment, "wait"])
     wait_until("the job starts", lambda: events.of("taken", job))
@@ -213,7 +206,6 @@ def test_redelivery_without_a_result_does_not_continue_again(app, worker, assign
     assert results() == [[1] if shape == "chord" else 1, "last"]
 
 
-@pytest.mark.parametrize("strict", [True, False])
 def test_failure_of_a_fenced_out_worker_spares_its_successor(
     app, worker, orchestrator, assignment, events, job
 ):

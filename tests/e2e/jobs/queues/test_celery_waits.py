@@ -14,7 +14,7 @@ from ringfence.celery import assigned_task
 
 from harness import reserve_port, wait_until
 
-from .approvals import Approver, deploy, gated_name
+from .approvals import deploy, gated_name
 
 
 class Queue:
@@ -227,16 +227,3 @@ def test_nothing_waits_without_the_option_or_without_a_request(orchestrator, app
         with pytest.raises(error):
             queue.deliver()
         assert (queue.job["state"], queue.sent) == (state, [])
-
-
-@pytest.mark.matrix
-def test_older_cluster_fails_the_task_instead_of_stranding_its_job(make_cluster):
-    cluster = make_cluster(1, config={"cluster.max_feature_level": 13})
-    with (
-        Approver(cluster).client,
-        ringfence.Client(cluster.urls, cluster.role("orchestrator").token) as client,
-    ):
-        queue = Queue(client)
-        with pytest.raises(ringfence.ApprovalPending):
-            queue.deliver()
-        assert (queue.job["state"], queue.sent) == ("reserved", [])

@@ -22,7 +22,7 @@ from .plans import Row, check_rows
 from .workers import CELERY, TEMPORAL, start_module
 
 QUEUES = {"celery": (CELERY, "redis_address"), "temporal": (TEMPORAL, "temporal_address")}
-STRICT_EVENTS = ("killed", "lost request", "lost response", "reworded", "undone", "left out")
+VARYING_EVENTS = ("killed", "lost request", "lost response", "reworded", "undone", "left out")
 
 
 def make_jobs(count):
@@ -36,14 +36,14 @@ def make_jobs(count):
     ]
 
 
-def make_strict_jobs(count):
+def make_varying_jobs(count):
     choices, ledgers = random.Random(2), [str(number) for number in range(max(count // 4, 8))]
     return [
         Job(
             f"job-{n}",
             choices.sample(ledgers, 2),
             None if n % 10 else "killed",
-            strict=True,
+            varies=True,
             resumes=n % 4 == 2,
         )
         for n in range(count)
@@ -112,7 +112,7 @@ def check_faults(jobs, events):
 
 
 def figures(events, count):
-    done, kinds = events.of("done"), (*STRICT_EVENTS, "paused", "deduplicated", "rejected", "resent")
+    done, kinds = events.of("done"), (*VARYING_EVENTS, "paused", "deduplicated", "rejected", "resent")
     return {
         **{kind: len(events.of(kind)) for kind in kinds if events.of(kind)},
         "takeovers": len(events.of("taken")) - count,
@@ -176,8 +176,8 @@ def test_no_update_is_lost_or_repeated(queue, count, run_jobs, events):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("queue", "count"), [("temporal", 8), long("celery", 40), long("temporal", 200)])
-def test_strict_retries_neither_skip_nor_repeat_a_write(queue, count, run_jobs, events):
-    jobs = make_strict_jobs(count)
+def test_varying_retries_neither_skip_nor_repeat_a_write(queue, count, run_jobs, events):
+    jobs = make_varying_jobs(count)
     sql, rows = run_jobs(queue, jobs), defaultdict(list)
     for line in sql("SELECT job, id, kind, text FROM effects ORDER BY id").splitlines():
         job, id, kind, text = line.split("|")
@@ -188,5 +188,5 @@ def test_strict_retries_neither_skip_nor_repeat_a_write(queue, count, run_jobs, 
         check_rows(job.name, rows[job.name])
 
     # An unplanned takeover changes a job's later faults, so only a long run is sure to have every kind.
-    assert all(map(events.of, STRICT_EVENTS if count >= 200 else ["killed"])), figures(events, count)
+    assert all(map(events.of, VARYING_EVENTS if count >= 200 else ["killed"])), figures(events, count)
     assert events.of("leader killed")[0]["at"] < events.of("done")[-1]["at"]

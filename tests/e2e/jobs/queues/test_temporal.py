@@ -1,4 +1,4 @@
-"""`execute_assigned` and `assigned`, with workers in the test's process."""
+"""`execute_job` and `assigned`, with workers in the test's process."""
 
 import asyncio
 import json
@@ -90,8 +90,8 @@ async def test_paused_job_is_neither_retried_nor_canceled(serve):
         return lease.attempt
 
     start = await serve(pause_once)
-    assert (await failure(await start(strict=True))).cause.type == "AssignmentPaused"
-    assert await (await start(strict=True)).result() == 2
+    assert (await failure(await start())).cause.type == "AssignmentPaused"
+    assert await (await start()).result() == 2
 
 
 async def deploy_async(lease, _):
@@ -100,7 +100,7 @@ async def deploy_async(lease, _):
 
 async def start_waiting(start, approver):
     job = gated_name()
-    handle = await start(job, job, strict=True, waits=True, max_attempts=1, heartbeat_s=60)
+    handle = await start(job, job, waits=True, max_attempts=1, heartbeat_s=60)
     await asyncio.to_thread(approver.paused, job)
     return job, handle
 
@@ -127,7 +127,7 @@ async def test_workflow_waits_for_its_approver_without_a_retry_or_a_longer_histo
 
 async def test_denial_is_not_retried(serve, approver, orchestrator):
     job = gated_name()
-    handle = await (await serve(deploy_async))(job, job, strict=True, waits=True, max_attempts=3)
+    handle = await (await serve(deploy_async))(job, job, waits=True, max_attempts=3)
     await asyncio.to_thread(approver.paused, job)
     approver.deny(job)
 
@@ -146,7 +146,7 @@ async def test_canceling_a_waiting_workflow_cancels_its_job(serve, approver, orc
 
 async def test_workflow_without_the_option_does_not_wait_and_replays_with_it(serve, approver):
     job = gated_name()
-    handle = await (await serve(deploy_async))(job, job, strict=True, max_attempts=1, heartbeat_s=60)
+    handle = await (await serve(deploy_async))(job, job, max_attempts=1, heartbeat_s=60)
     assert (await failure(handle)).cause.type == "ApprovalPending"
 
     history = await handle.fetch_history()
@@ -164,7 +164,7 @@ async def test_job_that_cannot_be_awaited_stays_paused(serve, approver, orchestr
     if cause == "full history":
         monkeypatch.setattr("ringfence.temporal._workflow.MAX_HISTORY_EVENTS", 1)
     start, job = await serve(pause if cause == "no request" else deploy_async), gated_name()
-    assert (await failure(await start(job, job, strict=True, waits=True))).cause.type == "AssignmentPaused"
+    assert (await failure(await start(job, job, waits=True))).cause.type == "AssignmentPaused"
     assert [each["job"] for each in orchestrator.jobs(job=job, state="paused")] == [job]
 
 
@@ -172,7 +172,7 @@ async def test_retry_takes_over_and_a_finished_job_does_not_run_again(serve):
     attempts = []
 
     async def fail_once(lease, _):
-        attempts.append((lease.fence, lease.key("step")))
+        attempts.append(lease.fence)
         assert len(attempts) > 1
         return activity.info().heartbeat_timeout.seconds
 
@@ -180,8 +180,8 @@ async def test_retry_takes_over_and_a_finished_job_does_not_run_again(serve):
     handle = await start()
     assert await handle.result() == 10
     assert await (await start()).result() is None
-    (first_fence, first_key), (second_fence, second_key) = attempts
-    assert first_fence < second_fence and first_key == second_key
+    first_fence, second_fence = attempts
+    assert first_fence < second_fence
     await Replayer(workflows=[RunJob]).replay_workflow(await handle.fetch_history())
 
 
@@ -202,12 +202,12 @@ async def test_hopeless_requests_are_not_retried(serve):
 
 async def test_redelivery_of_an_ended_assignment(client, name):
     run, work = ActivityEnvironment().run, assigned(client)(succeed)
-    await client.cancel_assignment(canceled := await client.assign(name, name))
+    await client.cancel_assignment(canceled := await client.assign_job(name, name))
     with pytest.raises(ApplicationError) as raised:
         await run(work, canceled, None)
-    assert (raised.value.type, raised.value.non_retryable) == ("AssignmentExpired", True)
+    assert (raised.value.type, raised.value.non_retryable) == ("AssignmentCanceled", True)
     assert isinstance(raised.value.__cause__, ringfence.AssignmentCanceled)
-    assignment = await client.assign(name, name)
+    assignment = await client.assign_job(name, name, redo=True)
     assert [await run(work, assignment, None) for _ in range(2)] == [name, None]
 
 
@@ -224,7 +224,7 @@ async def test_hung_worker_is_replaced_and_its_steps_replay(serve):
         return [first, lease.attempt > 1]
 
     start = await serve(hang_once, slots=2)
-    assert await (await start(strict=True, timeout_s=2, max_attempts=5)).result() == [1, True]
+    assert await (await start(timeout_s=2, max_attempts=5)).result() == [1, True]
 
 
 async def test_duplicate_waits_for_the_holder(client, name):
@@ -244,11 +244,11 @@ async def test_duplicate_waits_for_the_holder(client, name):
     assert len((await client.get_job(assignment))["attempts"]) == 1
 
 
-async def test_failed_strict_job_runs_again_only_with_redo(serve, orchestrator):
+async def test_failed_job_runs_again_only_with_redo(serve, orchestrator):
     def call_steps(lease, steps):
         return [lease.attempt, *(lease.step(step, lambda: lease.attempt) for step in steps)]
 
-    start = partial(await serve(call_steps, orchestrator), strict=True, argument="ab", max_attempts=3)
+    start = partial(await serve(call_steps, orchestrator), argument="ab", max_attempts=3)
     assert (await failure(await start(argument="aa"))).cause.type == "StepError"
     assert (await failure(await start())).cause.type == "AssignmentCanceled"
     assert await (await start(redo=True)).result() == [2, 1, 2]
@@ -265,9 +265,9 @@ def test_lost_write_and_cancellation_are_final(orchestrator, name):
 
 
 @pytest.mark.matrix_except("*redo*")
-@pytest.mark.parametrize("fields", [{}, {"strict": True}, {"strict": True, "redo": True}], ids=str)
+@pytest.mark.parametrize("fields", [{}, {"redo": True}], ids=str)
 async def test_job_that_is_canceled_while_it_waits_is_not_revived(serve, orchestrator, name, fields):
-    blocker = orchestrator.assign(f"{name}-blocker", name)
+    blocker = orchestrator.assign_job(f"{name}-blocker", name)
     handle = await (await serve(succeed))(**fields)
 
     def waiters():
@@ -307,37 +307,19 @@ async def test_late_cancellation_spares_the_continuation(temporal_address, clien
             assert (await client.get_job(second))["state"] == state
 
 
-async def test_older_assigner_leaves_strict_jobs_to_a_newer_one(temporal_address, client, name):
-    @activity.defn(name="ringfence.assign")
-    async def older(job: str, write_set: list[dict]) -> str:
-        return await client.assign(job, job)
-
-    async def is_strict(lease, _):
-        return lease.attempt is not None
-
-    def start(job, **fields):
-        return temporal.start_workflow(RunJob.run, Request(job, [job], **fields), id=job, task_queue=name)
-
-    temporal = await Client.connect(temporal_address)
-    work = activity.defn(name="work")(assigned(client)(is_strict))
-    async with Worker(temporal, task_queue=name, workflows=[RunJob], activities=[work]):
-        async with Worker(temporal, task_queue=f"{name}-ringfence", activities=[older]):
-            strict, plain = await start(f"{name}-strict", strict=True), await start(name)
-            assert await plain.result() is False
-        async with assigner(temporal, client, task_queue=name):
-            assert await strict.result() is True
-
-    # A running workflow also replays after its code has switched to `strict`.
-    history = await plain.fetch_history()
-    [request] = history.events[0].workflow_execution_started_event_attributes.input.payloads
-    request.data = json.dumps(json.loads(request.data) | {"strict": True}).encode()
-    await Replayer(workflows=[RunJob]).replay_workflow(history)
+async def test_recorded_request_without_strict_fails_and_creates_no_job(temporal_address, client, name):
+    async with assigner(await Client.connect(temporal_address), client, task_queue=name) as worker:
+        assign = partial(ActivityEnvironment().run, worker.config()["activities"][0], name, [{"scope": name}])
+        with pytest.raises(ApplicationError, match="execute_job") as raised:
+            await assign()
+        assert raised.value.non_retryable and [each async for each in client.jobs(job=name)] == []
+        assert (await client.get_job(await assign(True, False)))["state"] == "reserved"
 
 
 # A Temporal worker has 100 slots by default.
 @pytest.mark.parametrize("count", [2, pytest.param(110, marks=pytest.mark.long)])
 async def test_waiting_jobs_do_not_hold_up_an_independent_one(serve, orchestrator, name, count):
-    start, blocker = await serve(succeed), orchestrator.assign(name, name)
+    start, blocker = await serve(succeed), orchestrator.assign_job(name, name)
     waiting = [await start(f"{name}-{number}") for number in range(count)]
     await until("all wait", lambda: len(list(orchestrator.leases(scope=name, state="waiting"))) == count)
     assert await (await start(f"{name}-free", f"{name}-free")).result()
@@ -350,7 +332,7 @@ async def test_activity_gets_its_member_of_a_pool(serve, orchestrator, name):
         return lease.chosen
 
     orchestrator.assign_job(f"{name}-blocker", f"{name}-a")
-    handle = await (await serve(chosen))(strict=True, pool=[f"{name}-a", f"{name}-b"])
+    handle = await (await serve(chosen))(pool=[f"{name}-a", f"{name}-b"])
     assert await handle.result() == f"{name}-b"
 
 
@@ -373,7 +355,7 @@ async def test_job_keeps_its_position_through_the_attempts_of_the_assigner(tempo
 async def test_history_with_the_earlier_timeout_of_the_assigner_replays(serve, monkeypatch):
     with monkeypatch.context() as earlier:
         earlier.setattr("ringfence.temporal._workflow.ATTEMPT_TIMEOUT", timedelta(hours=2))
-        handle = await (await serve(succeed))(strict=True)
+        handle = await (await serve(succeed))()
         await handle.result()
     await Replayer(workflows=[RunJob]).replay_workflow(await handle.fetch_history())
 
@@ -394,7 +376,7 @@ async def test_cancellation_fences_out_the_worker(serve, orchestrator, name):
 
 @pytest.mark.parametrize("freed", ["during", pytest.param("after", marks=pytest.mark.matrix)])
 async def test_canceled_wait_leaves_no_assignment(serve, orchestrator, name, freed):
-    blocker = orchestrator.assign(f"{name}-blocker", name)
+    blocker = orchestrator.assign_job(f"{name}-blocker", name)
     handle = await (await serve(succeed))()
     await until("the job waits", lambda: orchestrator.get_resource(name)["waiting"])
     await handle.cancel()
@@ -402,13 +384,13 @@ async def test_canceled_wait_leaves_no_assignment(serve, orchestrator, name, fre
         orchestrator.cancel_assignment(blocker)
     assert isinstance(await failure(handle), CancelledError)
     orchestrator.cancel_assignment(blocker)
-    orchestrator.assign(f"{name}-next", name, wait=30)
+    orchestrator.assign_job(f"{name}-next", name, wait=30)
 
 
 @pytest.fixture
 def granted(monkeypatch):
     """Keep the response to the assigner's first request from arriving. Return an event for its grant."""
-    event, assign = asyncio.Event(), ringfence.AsyncClient.assign
+    event, assign = asyncio.Event(), ringfence.AsyncClient.assign_job
 
     async def delay_response(*args, **options):
         assignment = await assign(*args, **options)
@@ -417,15 +399,12 @@ def granted(monkeypatch):
             await asyncio.Event().wait()
         return assignment
 
-    monkeypatch.setattr(ringfence.AsyncClient, "assign", delay_response)
+    monkeypatch.setattr(ringfence.AsyncClient, "assign_job", delay_response)
     return event
 
 
-@pytest.mark.parametrize("strict", [True, pytest.param(False, marks=pytest.mark.matrix)])
-async def test_cancellation_frees_a_write_set_whose_grant_is_on_its_way(
-    serve, orchestrator, name, granted, strict
-):
-    handle = await (await serve(succeed))(strict=strict)
+async def test_cancellation_frees_a_write_set_whose_grant_is_on_its_way(serve, orchestrator, name, granted):
+    handle = await (await serve(succeed))()
     await granted.wait()
     await handle.cancel()
     assert isinstance(await failure(handle), CancelledError)
@@ -435,18 +414,18 @@ async def test_cancellation_frees_a_write_set_whose_grant_is_on_its_way(
 @pytest.mark.matrix
 async def test_job_can_be_assigned_again_after_a_canceled_wait(serve, orchestrator, name):
     blocker, start = orchestrator.assign_job(f"{name}-blocker", name), await serve(succeed)
-    handle = await start(strict=True)
+    handle = await start()
     await until("the job waits", lambda: orchestrator.get_resource(name)["waiting"])
     await handle.cancel()
     assert isinstance(await failure(handle), CancelledError)
 
     orchestrator.cancel_assignment(blocker)
-    assert await (await start(strict=True)).result() == name
+    assert await (await start()).result() == name
 
 
 @pytest.mark.matrix
 async def test_shutdown_of_an_assigner_keeps_the_reservation(client, temporal_address, name, granted):
-    temporal, request = await Client.connect(temporal_address), Request(name, [name], strict=True)
+    temporal, request = await Client.connect(temporal_address), Request(name, [name])
     work = activity.defn(name="work")(assigned(client)(succeed))
     async with Worker(temporal, task_queue=name, workflows=[RunJob], activities=[work]):
         async with assigner(temporal, client, task_queue=name):
@@ -490,5 +469,5 @@ async def test_a_coroutine_behind_a_plain_wrapper_does_not_finish_the_job(cluste
 
     with ringfence.Client(cluster.urls, cluster.role("orchestrator", "worker").token) as client:
         start = await serve(wrapper, client)
-        error = await failure(await start(strict=True, max_attempts=1))
+        error = await failure(await start(max_attempts=1))
     assert "returned a coroutine" in str(error.cause)

@@ -9,7 +9,7 @@ from temporalio.common import RetryPolicy
 
 with workflow.unsafe.imports_passed_through():
     from ringfence import OneOf
-    from ringfence.temporal import execute_assigned, execute_job
+    from ringfence.temporal import execute_job
 
 
 @dataclass
@@ -20,7 +20,6 @@ class Request:
     max_attempts: int = 0
     heartbeat_s: int | None = None
     timeout_s: int = 3600
-    strict: bool = False
     redo: bool = False
     waits: bool = False
     pool: list[str] | None = None
@@ -30,16 +29,17 @@ class Request:
 class RunJob:
     @workflow.run
     async def run(self, request: Request) -> Any:
-        beats = {"heartbeat_timeout": timedelta(seconds=request.heartbeat_s)} if request.heartbeat_s else {}
-        execute: Any = execute_job if request.strict else execute_assigned
-        return await execute(
+        beats: dict[str, Any] = {}
+        if request.heartbeat_s:
+            beats["heartbeat_timeout"] = timedelta(seconds=request.heartbeat_s)
+        return await execute_job(
             "work",
             request.argument,
+            name=request.job,
             write_set=[*request.write_set, OneOf(request.pool)] if request.pool else request.write_set,
             redo=request.redo,
+            wait_for_approval=request.waits,
             start_to_close_timeout=timedelta(seconds=request.timeout_s),
             retry_policy=RetryPolicy(timedelta(seconds=0.1), maximum_attempts=request.max_attempts),
-            **{"name" if request.strict else "job": request.job},
             **beats,
-            **({"wait_for_approval": True} if request.waits else {}),
         )

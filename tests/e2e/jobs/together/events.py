@@ -102,7 +102,7 @@ def approval(discount: Discount) -> None:
 
 
 def denial(discount: Discount) -> None:
-    # An agent dismisses the denied call, and finishes. `exec` would need `--resume` to try again.
+    # An agent finishes without the denied call. `exec` would need `--resume` to try again.
     assert _decide(discount, "deny") == (discount.writer == "agent")
     if discount.writer not in ("agent", "exec"):
         assert not discount.start().wait()

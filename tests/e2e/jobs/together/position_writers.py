@@ -79,7 +79,7 @@ def answer(task: Task, lease: ringfence.TakenLease, history: list[ModelMessage])
         print(result)
         return ModelResponse([next_part(result, unread)])
 
-    job = AgentJob(lease, reads=["get_price"], guarded=True, allow_unapplied=True)
+    job = AgentJob(lease, reads=["get_price"], guarded=True)
     pricing = Agent(FunctionModel(reply), tools=[get_price, set_price], capabilities=[job.capability])
     result = pricing.run_sync("Lower the price.", message_history=history)
     job.finish(result)

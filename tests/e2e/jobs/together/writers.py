@@ -10,7 +10,6 @@ import ringfence
 from pydantic_ai import Agent
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart, ToolCallPart, ToolReturnPart
 from pydantic_ai.models.function import FunctionModel
-from ringfence.agents import is_refusal
 from ringfence.agents.pydantic_ai import AgentJob
 
 from . import position_writers
@@ -71,7 +70,7 @@ def agent(task: Task) -> None:
     with ringfence.Client().take(task.job, attempt=task.attempt, ttl=TIMEOUT_S) as lease:
         shop, job = connect(task, lease), AgentJob(lease, reads=["get_price"], guarded=True)
         pricing = Agent(FunctionModel(reply), tools=[get_price, set_price], capabilities=[job.capability])
-        job.finish(pricing.run_sync("Lower the price."), dismiss=is_refusal)
+        job.finish(pricing.run_sync("Lower the price."))
 
 
 def once(task: Task) -> None:

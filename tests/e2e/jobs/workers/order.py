@@ -21,7 +21,6 @@ class BaseOrder:
         self,
         shop: Shop,
         client: ringfence.Client,
-        strict: bool = True,
         scope: Callable[[str], Any] = str,
         **options: Any,
     ) -> None:
@@ -29,11 +28,10 @@ class BaseOrder:
         self.shop, self.client, self.name = shop, client, uuid4().hex
         self.resource, self.url = f"order/{self.name}", f"{shop.front.url}/orders/{self.name}"
         self._write_set = scope(self.resource)
-        self.assign(strict=strict, **options)
+        self.assign(**options)
 
-    def assign(self, strict: bool = True, redo: bool = False, **options: Any) -> None:
-        assign = self.client.assign_job if strict else self.client.assign
-        self.assignment = assign(self.name, self._write_set, redo=redo, **options)
+    def assign(self, redo: bool = False, **options: Any) -> None:
+        self.assignment = self.client.assign_job(self.name, self._write_set, redo=redo, **options)
 
     def write(self, lease: Any, action: str, text: str = "", method: str = "POST", **options: Any) -> int:
         """Make a write as the guide says, and return the ID of its row."""
@@ -73,10 +71,9 @@ class Order(BaseOrder):
         tenant: Tenant,
         client: ringfence.Client,
         shop: Shop,
-        strict: bool = True,
         **options: Any,
     ) -> None:
-        super().__init__(shop, client, strict, **options)
+        super().__init__(shop, client, **options)
         self._driver, self._tenant = driver, tenant
 
     def take(self, driver: Driver | None = None, **options: Any) -> Lease:

@@ -21,7 +21,7 @@ class Sdk:
     """The features that the SDK does not have, and the mistakes that its types rule out."""
 
 
-MISTAKES = ("nested step", "unnamed write", "second write", "own key", "result", "not strict")
+MISTAKES = ("nested step", "unnamed write", "second write", "own key", "result")
 SDKS = {
     "python": Sdk(
         lambda _: [sys.executable, DRIVERS / "python.py"], codes=dict.fromkeys(MISTAKES, "invalid_step")
@@ -34,7 +34,6 @@ SDKS = {
             "second write": "forbidden",
             "own key": "forbidden",
             "result": "invalid_field",
-            "not strict": "invalid_transition",
         },
         # A resumed write whose key has another request's success gets the 422 response instead.
         lacks=("AlreadyWritten after resume",),
@@ -46,7 +45,6 @@ SDKS = {
             "once",
             "nested step",
             "unnamed write",
-            "not strict",
             "deferred begin",
             "reads",
             "resumed keys",

@@ -111,7 +111,7 @@ def test_restore_stops_a_job_until_it_is_redone(
     with pytest.raises(ringfence.WriteLost), running.take() as lease:
         running.step(lease, "reserve")
     with pytest.raises(ringfence.AssignmentFinished):
-        client.assign(finished.name, finished.resource, strict=True)
+        client.assign_job(finished.name, finished.resource)
 
     with client.run() as run, run.lease("order/reseed") as lease:
         shop.guard.reseed(lease.grant)

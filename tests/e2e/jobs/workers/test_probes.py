@@ -233,7 +233,7 @@ def test_single_use_tokens_reach_their_writes_although_the_workers_client_passes
     assert order.effects == ["ship", "bill"]
 
 
-def test_replicas_of_an_older_guard_are_not_taken_for_several_databases(order, router):
+def test_replicas_with_their_own_ids_are_not_taken_for_several_databases(order, router):
     replicas = itertools.cycle(range(9))
     router.rename_guard = lambda _: f"replica-{next(replicas)}"
     router.fail_to_ship("lost request", "", bearer("first"))
@@ -246,7 +246,7 @@ def test_replicas_of_an_older_guard_are_not_taken_for_several_databases(order, r
     assert router.shipments == (2, 0)
 
 
-@pytest.mark.parametrize("kind_of_id", in_ci(["older guard", "physical copy"], "physical copy"))
+@pytest.mark.parametrize("kind_of_id", in_ci(["random", "physical copy"], "physical copy"))
 def test_databases_are_told_apart_by_ids_that_stay_different(order, router, kind_of_id):
     prefix = "db.original." if kind_of_id == "physical copy" else ""
     router.rename_guard = lambda guard: prefix + guard.replace(".", "")

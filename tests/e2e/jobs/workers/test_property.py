@@ -11,7 +11,6 @@ import ringfence
 
 from .driver import Crash
 from .faults import FAULTS, Network
-from .sdks import needs
 
 PEOPLE = ("ann", "bob", "cem", "dan")
 FAULTY_ATTEMPTS = 3
@@ -88,15 +87,6 @@ class Resuming(Worker):
         return self.done[effect]
 
 
-class Counted(Worker):
-    """A job that is not strict, which has to take a conflict for a success."""
-
-    def write(self, effect):
-        response = self.perhaps_twice(partial(self.order.send, self.lease, *self.worded(effect)))
-        if response.status_code != 422:
-            response.raise_for_status()
-
-
 def violations(rows, people):
     """Compare the service's rows with what the finishing attempt meant to do."""
     effects = [text.split()[1] for text in rows.values()]
@@ -117,7 +107,7 @@ def run_job(has, new_order, relay, shop):
     def run(style, seed, faults=None):
         """Return the violations and the faults of one job. `faults` has those of its first attempts."""
         random, network = Random(seed), Network(Random(f"network {seed}"))
-        order = new_order(shop, strict=style is not Counted)
+        order = new_order(shop)
         relay.default, shop.front.default = (partial(network.carry, to) for to in (to_cluster, shop.forward))
         kinds = itertools.cycle(FAULTS[seed % len(FAULTS) :] + FAULTS)
         faults = faults or [
@@ -136,7 +126,7 @@ def run_job(has, new_order, relay, shop):
             except ringfence.AssignmentFinished:
                 break
             except Exception as error:
-                if not (network.has_crashed or isinstance(error, EXPECTED) or style is Counted):
+                if not (network.has_crashed or isinstance(error, EXPECTED)):
                     error.add_note(f"seed {seed}, faults {faults}")
                     raise
 
@@ -144,11 +134,8 @@ def run_job(has, new_order, relay, shop):
         if order.job["state"] != "finished":
             return {"unfinished"}, network.injected
         rows = order.rows
-        if style is not Counted:
-            ids = {
-                effect: number for effect, number in worker.ids.items() if number or has("resumed responses")
-            }
-            assert all(rows[number].split()[1] == effect for effect, number in ids.items()), seed
+        ids = {effect: number for effect, number in worker.ids.items() if number or has("resumed responses")}
+        assert all(rows[number].split()[1] == effect for effect, number in ids.items()), seed
         return violations(rows, worker.people), network.injected
 
     return run
@@ -178,12 +165,14 @@ def test_fault_at_every_point(run_job, style, fault):
     assert point > 10
 
 
-@pytest.mark.matrix_except("python-*")
-@pytest.mark.parametrize("kind", ["guard", pytest.param("explicit", marks=pytest.mark.long)])
-@needs("not strict")
-def test_job_without_strict_skips_and_repeats_effects(run_job):
-    missing = {"skipped", "repeated", "wrong reservation"}
-    for seed in range(40):
-        if not (missing := missing - run_job(Counted, seed)[0]):
-            break
-    assert not missing
+@pytest.mark.parametrize(
+    ("effects", "found"),
+    [
+        ("reserve ann ship", set()),
+        ("reserve ship", {"skipped"}),
+        ("reserve ann ann ship", {"repeated"}),
+        ("reserve release ann ship", {"wrong reservation"}),
+    ],
+)
+def test_check_finds_each_violation(effects, found):
+    assert violations(dict(enumerate(f"stock {each}" for each in effects.split())), ["ann"]) == found

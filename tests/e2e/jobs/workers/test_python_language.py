@@ -99,7 +99,6 @@ def test_writes_that_the_history_would_miss_are_refused(order, upstream):
     with order.take() as lease:
         for call in (
             lease.headers,
-            lambda: lease.key("a"),
             lambda: HTTP.post(upstream.url, auth=ringfence.GuardAuth()),
         ):
             with pytest.raises(StepError):

@@ -1,23 +1,19 @@
-"""The worker that gets a strict job, and the errors and the warning of a job without `strict`."""
+"""The worker that gets a job."""
 
-import re
-from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
-import httpx
 import pytest
 import ringfence
-from ringfence import LeaseLost, StepError
+from ringfence import LeaseLost
 
 from approvals.rules.tenant import Tenant
 from harness import wait_until
-from harness.gateway import DROP, Reply
+from harness.gateway import DROP
 
-from .driver import Driver
 from .marks import guard_only
 from .order import Order
-from .sdks import SDKS, needs
+from .sdks import needs
 from .shop import GuardedShop
 
 pytestmark = guard_only
@@ -25,7 +21,7 @@ pytestmark = guard_only
 
 @pytest.fixture
 def assign(driver, tenant, relay, order):
-    defaults = {"job": order.name, "scope": order.resource, "strict": True, "redo": False, "wait_ms": 0}
+    defaults = {"job": order.name, "scope": order.resource, "redo": False, "wait_ms": 0}
     return partial(driver.call, "assign", url=relay.url, token=tenant.orchestrator.token, **defaults)
 
 
@@ -90,8 +86,6 @@ def test_canceled_job_is_reopened_only_by_redo(client, order, assign):
     client.cancel_assignment(order.assignment)
     with pytest.raises(ringfence.AssignmentCanceled):
         assign()
-    with pytest.raises(ringfence.InvalidRequest):
-        assign(strict=False, redo=True)
     assert client.get_job(assign(redo=True))["state"] == "reserved"
 
 
@@ -116,7 +110,7 @@ def test_waiting_job_can_be_canceled(client, order, assign, relay, pool, redo, l
 @needs("assign")
 def test_redo_waits_for_its_write_set(client, order, assign, relay, pool):
     client.cancel_assignment(order.assignment)
-    blocker = client.assign(f"before-{order.name}", order.resource, strict=True)
+    blocker = client.assign_job(f"before-{order.name}", order.resource)
     waiting = pool.submit(assign, redo=True, wait_ms=60_000)
     wait_until("the job is reopened", lambda: len(relay.requests) > 1)
     client.cancel_assignment(blocker)
@@ -132,49 +126,13 @@ def test_redo_of_a_job_that_is_not_retained_warns(order, driver):
     assert "may lack" in driver.log
 
 
-@needs("assign", "not strict")
-def test_job_without_strict_runs_on_an_old_node_and_has_no_steps(order, assign, relay, mistake):
-    unknown = Reply(400, {"error": "unknown_field", "category": "invalid", "status": 400})
-    fields = (b'"strict"', b'"redo"', b'"queue_attempt"')
-    relay.before = lambda request: unknown if any(each in request.body for each in fields) else None
-    with pytest.raises(ringfence.InvalidRequest):
-        assign()
-
-    order.assignment = assign(job=f"old-{order.name}", scope="order/old", strict=False)
-    with order.take(url=relay.url, attempt=1) as lease:
-        assert lease.attempt is None
-        for call in (lease.resume, lease.env, lambda: lease.step("a", pytest.fail)):
-            with mistake("not strict", "assign it with `assign(_j|J)ob`"):
-                call()
-
-
-def test_cluster_below_level_12_gets_no_new_field(has, shop, order, relay):
+def test_worker_gives_back_an_assignment_without_a_history(order, relay):
     def without_label(request):
         reply = forward(request)
-        return replace(reply, body=reply.body.replace(b"history_version", b"other"))
+        return replace(reply, body=reply.body.replace(b'"strict_attempt"', b'"other"'))
 
     forward, relay.default = relay.default, without_label
-    with pytest.raises(StepError, match="upgrade"), order.take(url=relay.url) as lease:
-        lease.step("draft", lambda: 1, rerunnable=True)
-        with pytest.raises(StepError, match="already called"):
-            lease.step("draft", pytest.fail)
-        shop.front.script(Reply(412))
-        with pytest.raises(httpx.HTTPStatusError):
-            order.step(lease, "ship?shard=1")
-        if has("env"):
-            with pytest.raises(StepError, match="upgrade"):
-                lease.env()
-        lease.pause()
-    assert not re.findall(
-        b"rerunnable|repeat|route|stale|adopt", b"".join(each.body for each in relay.requests)
-    )
-
-
-@needs("not strict")
-def test_only_a_job_without_strict_causes_a_warning_and_only_one(
-    sdk, binaries, tmp_path, tenant, client, shop
-):
-    with closing(Driver(SDKS[sdk].command(binaries), tmp_path / "driver.log")) as driver:
-        for strict in (True, False, False):
-            Order(driver, tenant, client, shop, strict).take().finish()
-            assert driver.log.count("not strict") == (0 if strict else 1)
+    with pytest.raises(ringfence.Error, match="no history"):
+        order.take(url=relay.url)
+    assert order.job["state"] == "reserved"
+    order.take().finish()

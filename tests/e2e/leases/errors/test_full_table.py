@@ -16,7 +16,6 @@ def test_a_full_table_is_named_with_the_way_to_free_it(tenant, tmp_path):
         if not response.is_success:
             break
     problem = response.json()
-    # Clients of 0.1.0 cannot decode another error code.
     assert (response.status_code, problem.get("error")) == (503, "overloaded")
     assert "is full" in problem["title"]
     assert "finish or cancel open operations" in problem["detail"]

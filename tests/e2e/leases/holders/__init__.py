@@ -1,1 +1,1 @@
-"""Lease holders: `lease exec` and the MCP server."""
+"""Lease holders, such as `lease exec`."""

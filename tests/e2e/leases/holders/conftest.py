@@ -1,5 +1,5 @@
 """Each module shares a cluster, and each test has its own tenant."""
 
-from leases.holders.fixtures import cluster, mcp, tenant
+from leases.holders.fixtures import cluster, tenant
 
-__all__ = ["cluster", "mcp", "tenant"]
+__all__ = ["cluster", "tenant"]

@@ -2,13 +2,11 @@
 
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from harness import Binaries, Cluster
 
-from .mcp_host import McpHost
 from .tenant import Tenant
 
 
@@ -21,10 +19,3 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Ite
 @pytest.fixture
 def tenant(cluster: Cluster) -> Tenant:
     return Tenant(cluster)
-
-
-@pytest.fixture
-def mcp(binaries: Binaries, tenant: Tenant, tmp_path: Path) -> Iterator[McpHost]:
-    host = McpHost(binaries, tenant.env, tmp_path / "notebook")
-    yield host
-    host.kill()

@@ -49,7 +49,7 @@ def kill_survivors(pids):
 @pytest.fixture
 def execute(binaries, spawn, cleanup, tmp_path):
     def start(env, script=WITH_CHILD):
-        args = ["lease", "exec", "--scope", SCOPE, "--ttl-ms", TTL_MS, "--", "sh", "-c", script]
+        args = ["lease", "exec", "--scope", SCOPE, "--ttl", f"{TTL_MS}ms", "--", "sh", "-c", script]
         wrapper = spawn(binaries.ringfence, *args, env=env | {"TMPDIR": str(tmp_path)})
         wait_until("the command runs", lambda: "\n" in wrapper.stdout or not wrapper.running)
         assert wrapper.running, wrapper.stderr

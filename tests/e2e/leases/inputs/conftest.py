@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from harness import Binaries, Cluster
-from leases.holders.fixtures import mcp, tenant
+from leases.holders.fixtures import tenant
 
-__all__ = ["mcp", "tenant"]
+__all__ = ["tenant"]
 
 
 @pytest.fixture(scope="package")

@@ -1,6 +1,5 @@
 """Limits on file size and nesting depth."""
 
-import json
 import re
 import subprocess
 
@@ -79,9 +78,3 @@ class TestDepth:
         response = tenant.run.send("POST", "/v1/operations", nested(depth).encode())
         assert (response.status_code, response.json()["error"]) == (400, "malformed_json")
         assert TOO_DEEP.search(response.json()["detail"])
-
-
-def test_deeply_nested_mcp_arguments_are_rejected(mcp):
-    arguments = {"slot": "one", "resource": "a/b", "action": "charge"}
-    for command in (json.loads(nested(65)), nested(5000)):
-        assert TOO_DEEP.search(mcp.rejection("claim_operation", command=command, **arguments))

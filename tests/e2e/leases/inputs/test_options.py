@@ -1,21 +1,8 @@
 """Durations, enum values and environment variables of the CLI."""
 
-import re
-
 import pytest
 
-from reference.cli import help_texts
-
 ACQUIRE = ("lease", "acquire", "--scope", "app/eu")
-
-
-def test_every_millisecond_option_has_a_form_with_units(binaries):
-    found = set()
-    for command, page in help_texts(binaries):
-        for option in re.findall(r"(--[a-z-]+)-ms <", page):
-            assert re.search(rf"{option}\b(?!-)", page), command
-            found.add(option)
-    assert {"--ttl", "--lifetime", "--valid-for"} <= found
 
 
 @pytest.mark.parametrize(
@@ -25,7 +12,7 @@ def test_a_duration_has_a_unit(text, ms, tenant):
     assert tenant.cli_json(*ACQUIRE, "--ttl", text)["ttl_ms"] == ms
 
 
-@pytest.mark.parametrize("options", ["--ttl 3000", "--ttl=-5s", "--ttl soon", "--ttl 5s --ttl-ms 9000"])
+@pytest.mark.parametrize("options", ["--ttl 3000", "--ttl=-5s", "--ttl soon", "--ttl-ms 9000"])
 def test_an_unclear_duration_is_rejected(options, tenant):
     result = tenant.cli(*ACQUIRE, *options.split())
     assert result.returncode == 2

@@ -55,21 +55,19 @@ def test_a_partition_name_is_rejected_with_both_readings(tenant):
     assert "table/day:exclusive=2030-01-31" in result.stderr
 
 
-def test_the_cli_and_mcp_convert_a_name_to_the_same_id(binaries, tenant, mcp):
+def test_the_cli_converts_a_name_to_a_valid_id(binaries, tenant):
     for name, resource in IDS.items():
         assert binaries.cli("resource", "id", name).stdout.strip() == resource
-        assert resource in mcp.call("resource_id", name=name).values()
     for resource in set(IDS.values()):
         assert tenant.run.acquire(resource)["state"] == "held"
 
 
 @pytest.mark.parametrize(("name", "suggestion"), [*IDS.items(), ("site/lib/**/*.js", "`site/lib/**`")])
-def test_a_rejected_name_comes_with_the_scope_to_send(name, suggestion, tenant, mcp):
+def test_a_rejected_name_comes_with_the_scope_to_send(name, suggestion, tenant):
     write_set = [{"scope": name, "mode": "exclusive"}]
     response = tenant.run.send("POST", "/v1/leases", {"write_set": write_set})
     assert (response.status_code, response.json()["error"]) == (400, "invalid_resource")
     assert suggestion in response.text
-    assert suggestion in mcp.rejection("acquire_lease", write_set=write_set)
     result = tenant.cli("lease", "acquire", "--scope", name)
     assert result.returncode == 2
     assert suggestion in result.stderr

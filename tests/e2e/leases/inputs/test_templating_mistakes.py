@@ -32,9 +32,3 @@ def test_a_repeated_label_is_rejected(tenant):
 def test_two_nodes_in_one_option_are_rejected(binaries, tmp_path):
     args = ["cluster", "certs", "--dir", tmp_path, "--name", "test", "--node", "1=a.example,2=b.example"]
     assert binaries.cli(*args, check=False).returncode == 2
-
-
-def test_null_as_text_is_not_a_business_key(mcp, tenant):
-    arguments = {"slot": "one", "resource": "invoice/a", "action": "charge", "command": {}}
-    mcp.response(mcp.begin("claim_operation", business_key="null", **arguments))
-    assert not any(operation["business_key"] for operation in tenant.operations())

@@ -139,19 +139,6 @@ async def test_once_replays_and_is_unknown_after_a_cancel(aclient, tmp_path):
         await add(600)
 
 
-async def test_jobs_run_in_parallel_and_are_canceled_together(client, aclient):
-    started = asyncio.Queue()
-
-    async def work(lease):
-        started.put_nowait(lease)
-        await asyncio.sleep(600)
-
-    task = asyncio.create_task(aclient.run_jobs(ringfence.Job(n, f"item/{n}", work) for n in "ab"))
-    leases = [await started.get(), await started.get()]
-    await cancel(task)
-    assert [client.get_lease(lease.id)["reason"] for lease in leases] == ["released"] * 2
-
-
 def test_client_outlives_an_event_loop(client):
     aclient = ringfence.AsyncClient(client.urls)
     assert asyncio.run(aclient.jwks()) == asyncio.run(aclient.jwks())

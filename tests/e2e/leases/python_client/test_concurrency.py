@@ -28,9 +28,11 @@ BLOCKING = """
         scope = f"item/{name}"
         with client.run() as run, client.watch(scope) as events:
             with run.lease(scope, ttl=4) as lease:
-                job = ringfence.Job("next", scope, lambda lease: lease.fence)
                 results = {}
-                waiter = threading.Thread(target=lambda: results.update(client.run_jobs([job])))
+                def work():
+                    with client.take(client.assign_job(f"next-{name}", scope, wait=60)) as job:
+                        results["next"] = job.fence
+                waiter = threading.Thread(target=work)
                 waiter.start()
                 grant = lease.grant
                 while lease.grant == grant:

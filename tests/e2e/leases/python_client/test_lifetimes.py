@@ -5,7 +5,7 @@ import ringfence
 
 from harness import holds_for
 
-from .support import SCOPE, rejection, waiter
+from .support import SCOPE, waiter
 
 
 def left_s(client, run_id):
@@ -58,9 +58,6 @@ def test_lease_goes_on_after_another_client_extends_its_run(client, connect):
         holds_for("the lease is held", lambda: not lease.lost.is_set(), 10)
 
 
-def test_older_node_is_told_from_an_unknown_run(client, connect, run, relay):
+def test_unknown_run_cannot_be_extended(client):
     with pytest.raises(ringfence.NotFound):
         client.extend_run("run_" + "0" * 26, 60)
-    relay.before = lambda request: rejection(404, "not_found", "not_found") if request.body else None
-    with pytest.raises(ringfence.Conflict, match="feature level 16"):
-        connect(url=relay.url).extend_run(run.id, 60)

@@ -338,18 +338,3 @@ def test_operation_of_a_live_owner_is_not_preempted(client, other, run, define, 
         wait_until("the rival waits", lambda: len(client.get_resource(SCOPE)["waiting"]) == 2)
     assert owner.result() == rival.result() == "added" and states(client) == ["succeeded"]
     effect.assert_called_once_with("bob")
-
-
-def test_cluster_without_the_recovery_routes_behaves_as_before(make_cluster, define, effect):
-    cluster = make_cluster(1, config={"cluster.max_feature_level": 8})
-    effect.side_effect = [ringfence.NoEffect(), "added"]
-    with ringfence.Client(cluster.urls, cluster.role("orchestrator").token) as client:
-        with pytest.raises(ringfence.NoEffect):
-            define(client, "intents")("T-1")
-        with pytest.raises(ringfence.OutcomeUnknown):
-            define(client, "intents")("T-1")
-        assert define(client, "intents", idempotent=True)("T-1") == "added"
-        client.create_operation(SCOPE, "add", {}, key="key-of-another-request", business_key="T-2")
-        with pytest.raises(ringfence.Busy):
-            define(client, business_key="{ticket}", ttl=1, wait=1.5)("T-2")
-        assert states(client) == ["succeeded", "queued"]

@@ -5,8 +5,6 @@ import ringfence
 
 from harness import wait_until
 
-from .support import rejection
-
 STAGING = ringfence.OneOf("staging/a", "staging/b")
 
 
@@ -48,12 +46,3 @@ def test_misused_pool_is_rejected(client, run):
     ]:
         with pytest.raises(ringfence.InvalidRequest, match=advice):
             misuse()
-
-
-def test_older_node_is_reported(connect, relay):
-    own = connect(url=relay.url)
-    with own.run() as run:
-        relay.before = lambda request: rejection(400, "unknown_field", "invalid", "pool")
-        for use in (run.lease(STAGING).acquire, lambda: own.assign_job("deploy", STAGING)):
-            with pytest.raises(ringfence.Conflict, match="feature level 16"):
-                use()

@@ -30,12 +30,6 @@ HOLDERS = {
                         await asyncio.sleep(0.05)
         asyncio.run(main())
     """,
-    "jobs": """
-        def work(lease):
-            print("held")
-            lease.lost.wait()
-        client.run_jobs([ringfence.Job(name, "group/on-call", work) for name in "ab"], ttl=600, wait=600)
-    """,
 }
 IN_A_THREAD = """
         import threading
@@ -59,7 +53,7 @@ def test_ctrl_c_releases_the_lease(client, script, holder):
     assert [run["state"] for run in client.runs()] == ["ended"]
 
 
-@pytest.mark.parametrize("holder", ["sync", "asyncio", pytest.param("jobs", marks=pytest.mark.matrix)])
+@pytest.mark.parametrize("holder", HOLDERS)
 def test_ctrl_c_leaves_the_queue(client, run, script, holder):
     with run.lease(SCOPE):
         process = script(HOLDERS[holder])
@@ -182,11 +176,12 @@ def test_client_works_after_the_main_thread_has_ended(script):
         import atexit, threading
         def work(name):
             threading.main_thread().join()
-            print(client.run_jobs([ringfence.Job(name, "group/on-call", lambda lease: "done")]))
+            with client.run(name) as run, run.lease("group/on-call"):
+                print("done")
         threading.Thread(target=work, args=["thread"]).start()
         atexit.register(lambda: print(len(list(client.runs()))))
     """)
-    assert (process.wait(), process.stdout) == (0, "{'thread': 'done'}\n1\n"), process.stderr
+    assert (process.wait(), process.stdout) == (0, "done\n1\n"), process.stderr
 
 
 def test_forked_child_is_terminated_at_once_and_releases_nothing(script):

@@ -10,9 +10,7 @@ import ringfence
 
 from harness import wait_until
 from harness.gateway import DROP, Gateway, MockUpstream
-from harness.selection import in_ci
 
-from .senders import SENDERS
 from .support import SCOPE
 
 
@@ -103,24 +101,3 @@ def test_a_settled_write_stays_unknown_and_lets_the_next_holder_work(client, run
     operation = replace()
     assert (operation["state"], operation["is_settled"], "settles_at" in operation) == ("unknown", True, True)
     assert len(upstream.writes) == 1
-
-
-@pytest.mark.parametrize("library", in_ci(["httpx", "httpx-async", "requests"], "httpx"))
-def test_a_job_corrects_a_stale_write_once(client, run, url, upstream, library):
-    assignment = client.assign("job-1", "item/1")
-    first = ringfence.GatewayAuth(client.take(assignment).acquire())
-    requests.get(url, auth=first)
-    requests.put(url, json=["ann"], auth=ringfence.GatewayAuth(run))
-    assert requests.put(url, json=["bob"], auth=first).status_code == 412
-
-    def write(auth, members):
-        requests.get(url, auth=auth)
-        return SENDERS[library]("PUT", url, json=members, auth=auth, timeout=60)
-
-    def redeliver(members):
-        return write(ringfence.GatewayAuth(client.take(assignment).acquire()), members)
-
-    assert write(first, ["ann", "bob"]).status_code == redeliver(["ann", "bob"]).status_code == 200
-    assert redeliver(["ann", "bob", "bob"]).json()["state"] == "succeeded"
-    assert redeliver(["bob"]).status_code >= 400
-    assert len(upstream.writes) == 2

@@ -1,7 +1,6 @@
 """Long waits, which share their polls and keep their positions."""
 
 import asyncio
-import json
 import math
 import os
 import signal
@@ -208,18 +207,11 @@ def test_wait_outlasts_the_token_that_created_its_run(client, tenant, run, relay
 
 
 @both_kinds
-def test_older_cluster_is_asked_for_five_minutes_and_polled_singly(client, connect, run, relay, pool, hold):
-    def as_older_node(request):
-        if request.path == POLL:
-            return rejection(405, "method_not_allowed", "invalid")
-        if request.body and json.loads(request.body).get("wait_ms", 0) > 300_000:
-            return rejection(400, "invalid_field", "invalid", "wait_ms")
-        return None
-
-    relay.before = as_older_node
+def test_wait_goes_on_alone_if_the_shared_poll_is_rejected(client, connect, run, relay, pool, hold):
+    relay.before = lambda request: rejection(403, "forbidden", "forbidden") if request.path == POLL else None
     with run.lease(SCOPE):
         held = pool.submit(hold, connect(url=relay.url))
-        assert client.get_lease(queued := waiter(client))["expires_in_ms"] <= 300_000
+        queued = waiter(client)
         wait_until("it has tried the route", lambda: relay.to(POLL))
     assert held.result() >= client.get_lease(queued)["fence"]
     assert len(relay.to(POLL)) == 1

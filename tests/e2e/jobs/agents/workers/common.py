@@ -7,7 +7,7 @@ from typing import Any
 
 import httpx
 import ringfence
-from ringfence.agents import Unfinished, is_refusal
+from ringfence.agents import Unfinished
 
 HTTP = httpx.Client(trust_env=False, timeout=60)
 
@@ -23,9 +23,8 @@ class Task:
     checkpoints: bool = False
     approved: bool = False
     unwrapped: bool = False
-    allow_unapplied: bool = False
     chat: bool = False
-    """Whether to add a message to the stored conversation, and to dismiss refusals."""
+    """Whether to add a message to the stored conversation."""
     lease: ringfence.TakenLease | None = None
     auth: httpx.Auth | None = None
 
@@ -94,17 +93,17 @@ def work(task: Task, agent_job: Any, run: Callable[[Task, Any], Any]) -> str:
         else:
             task.lease = lease
             roles = {"reads": ["read", "echo"], "delegates": ["helper"], "guarded": True}
-            job = agent_job(lease, **roles, allow_unapplied=task.allow_unapplied)
-            is_waiting = not _finish(job, run(task, job), task.chat)
+            job = agent_job(lease, **roles)
+            is_waiting = not _finish(job, run(task, job))
 
         if is_waiting:
             lease.pause()
     return "paused" if is_waiting else "finished"
 
 
-def _finish(job: Any, result: Any, dismisses: bool) -> bool:
+def _finish(job: Any, result: Any) -> bool:
     try:
-        job.finish(result, dismiss=is_refusal if dismisses else None)
+        job.finish(result)
     except Unfinished as error:
         if error.calls:
             raise

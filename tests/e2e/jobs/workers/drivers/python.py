@@ -77,8 +77,7 @@ class Driver:
         if command["do"] == "cancel":
             return client.cancel_assignment(command["assignment"], **_given(command, "only_this_id"))
         if command["do"] == "assign":
-            assign = client.assign_job if command["strict"] else client.assign
-            return assign(command["job"], command["scope"], redo=command["redo"], wait=wait)
+            return client.assign_job(command["job"], command["scope"], redo=command["redo"], wait=wait)
 
         http = new_http(command["headers"]) if "headers" in command else None
         lease = client.take(

@@ -55,13 +55,11 @@ _VERDICT_DETAILS = {
     "approval_required": "this action requires an approval; send the statement in `Ringfence-Approval`",
     "fingerprint_conflict": "the idempotency key was used for a different command; use a new key",
     "grant_expired": "the grant has expired; renew the lease or acquire a new one, and send the new grant",
-    "invalid_transition": "nothing to compensate: the step did not change this resource",
     "key_retired": "the write was processed, but its response is no longer retained; read the resource",
     "operation_in_progress": "an operation on this resource is in progress; retry with the same key",
     "out_of_scope": "no scope of the grant covers this resource; acquire a lease that includes it",
     "outcome_unknown": "an operation on this resource has an unknown outcome; resolve it first",
     "stale_fence": "fence {fence} is stale; acquire a new lease and reread the resource",
-    "stale_version": "compensating the step would undo later changes; review them and start a new operation",
 }
 
 

@@ -1,4 +1,4 @@
-"""The job of the strict fault tests. Each attempt has another plan, other words and another fault."""
+"""A job of the fault tests. Each attempt has another plan, other words and another fault."""
 
 import os
 import random
@@ -49,7 +49,7 @@ class FaultyTransport(httpx.HTTPTransport):
 class Writer:
     def __init__(self, lease: ringfence.TakenLease, job: Job, http: httpx.Client) -> None:
         self.lease, self.job, self._http = lease, job, http
-        self.attempt = lease.attempt or 0
+        self.attempt = lease.attempt
 
     def post(self, kind: str, text: str | None = None, name: str | None = None) -> Any:
         body = {"job": self.job.name, "kind": kind, "text": text or f"wording {self.attempt}"}
@@ -75,7 +75,6 @@ class Writer:
 def work(lease: ringfence.TakenLease, job: Job) -> None:
     started = time.monotonic()
     events.add("taken", job.name, fence=lease.fence)
-    assert lease.attempt
     url, transport = f"{os.environ['SERVICE_URL']}/ledgers", FaultyTransport(job, lease.attempt)
     with httpx.Client(base_url=url, transport=transport, timeout=60, trust_env=False) as http:
         (_by_resuming if job.resumes else _in_steps)(Writer(lease, job, http))
