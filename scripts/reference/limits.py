@@ -36,7 +36,6 @@ SECTIONS: dict[str, dict[str, list[str]]] = {
         f"{PROTOCOL}/api/lease.rs": ["MAX_WRITE_SET", "MAX_POOL", "MAX_ACTIONS"],
         f"{PROTOCOL}/api/poll.rs": ["MAX_POLLED_LEASES"],
         f"{PROTOCOL}/api/run.rs": ["MAX_LABELS"],
-        f"{PROTOCOL}/api/operation.rs": ["MAX_STEPS"],
         f"{PROTOCOL}/api/policy.rs": ["MAX_RULES", "MAX_REGISTERED", "MAX_POINTERS"],
         f"{PROTOCOL}/api/audit.rs": ["MAX_CHANGED_FIELDS"],
         f"{PROTOCOL}/api/plan.rs": ["MAX_JOBS", "MAX_PLAN_ENTRIES"],

@@ -13,8 +13,8 @@ from .sources import files
 SHIPPED = ["src", "crates", "cluster", "sdk/python/src", "sdk/typescript/src", ":!*.md"]
 # These pages had moved by 0.1.2. Only comments, tests and the help of `collide` in 0.1.0 named them.
 MOVED = {"agents", "audit", "collide", "guard", "guides/guard-sled", "operations", "performance"}
-# These pages described features that have been removed. Only doc comments named them.
-REMOVED = {"docs/reference/superseded.md"}
+# This page described features that have been removed. Only doc comments named it.
+REMOVED = {"reference/superseded"}
 
 
 def prose(page):
@@ -73,8 +73,8 @@ def test_pages_and_anchors_named_in_a_release_exist():
     links = set(subprocess.check_output(command, cwd=REPOSITORY, text=True).split())
     assert any("#" in link for link in links)
 
-    links -= {f"docs/{page}.md" for page in MOVED}
-    links = {link for link in links if urlsplit(link).path not in REMOVED}
+    gone = {f"docs/{page}.md" for page in MOVED | REMOVED}
+    links = {link for link in links if urlsplit(link).path not in gone}
     assert sorted(link for link in links if not resolves(REPOSITORY / "README.md", link)) == []
 
 

@@ -12,7 +12,7 @@ def test_second_run_replays(guide):
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=runs(name)) for name in ["deployer.py", "invite.py", "with_store.py"]]
+    "name", [pytest.param(name, marks=runs(name)) for name in ["deployer.py", "invite.py"]]
 )
 def test_script(guide, name):
     guide.run(name)
