@@ -5,7 +5,7 @@ use crate::{
 };
 use ringfence_client::{Client, Follow};
 use ringfence_guard::{Attempt, Command, Expiry, Guard, Keys, MemoryStore, Verifier, WriteResponse};
-use ringfence_protocol::{ErrorCode, body::FenceEvent, idempotency::IdempotencyKey, jws::Jwks};
+use ringfence_protocol::{ErrorCode, api::FenceEvent, idempotency::IdempotencyKey, jws::Jwks};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use ringfence::http::Limits;
 use ringfence_client::{Call, Client, Error, LeaseFilter, PageOf};
 use ringfence_protocol::{
-    body::LeaseState,
+    api::{AcquireLease, Lease, LeaseState},
     frames::{Head, PREFACE},
 };
 use serde_json::{from_value, json};
@@ -31,8 +31,15 @@ async fn with_one_connection() -> (Api, Client) {
     (api, client.unwrap())
 }
 
+/// Waits for a lease in one request, which the client library does not do by itself.
+async fn acquire_blocking(client: &Client, request: &AcquireLease) -> Lease {
+    let wait = Duration::from_millis(request.wait_ms.unwrap());
+    client.ask(Call::post("/v1/leases", request).waiting(wait)).await.unwrap().body
+}
+
 async fn run(client: &Client) -> Client {
-    let run = client.create_run(&from_value(json!({"name": "test"})).unwrap(), None).await.unwrap().body;
+    let run =
+        client.api().create_run(&from_value(json!({"name": "test"})).unwrap(), None).await.unwrap().body;
     client.with_token(&run.token.unwrap()).unwrap()
 }
 
@@ -43,10 +50,10 @@ async fn waiting_calls_do_not_block_others_on_the_connection() {
     let spec = |scope: &str| {
         from_value(json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "wait_ms": 20_000})).unwrap()
     };
-    let held = holder.acquire(&spec("svc/queues/**"), None).await.unwrap().body;
+    let held = holder.api().acquire(&spec("svc/queues/**"), None).await.unwrap().body;
     let waits = (0..WAITS).map(|number| {
         let (waiter, spec) = (&waiter, spec(&format!("svc/queues/{number}")));
-        async move { waiter.acquire(&spec, None).await.unwrap().body }
+        async move { acquire_blocking(waiter, &spec).await }
     });
     let (granted, ()) = tokio::join!(join_all(waits), async {
         let waiting = LeaseFilter {
@@ -55,11 +62,11 @@ async fn waiting_calls_do_not_block_others_on_the_connection() {
             ..LeaseFilter::default()
         };
         eventually("all wait", async || {
-            let waiting = client.leases(&waiting).await.unwrap().body.items;
+            let waiting = client.api().leases(&waiting).await.unwrap().body.items;
             (waiting.len() == WAITS).then_some(())
         })
         .await;
-        holder.release(held.id).await.unwrap();
+        holder.api().release(held.id).await.unwrap();
     });
     assert!(granted.iter().all(|lease| lease.state == LeaseState::Held && lease.grant.is_some()));
 }
@@ -126,14 +133,14 @@ async fn waiting_call_receives_keepalives_and_can_be_cancelled() {
     let (api, client) = with_one_connection().await;
     let (holder, waiter) = (run(&client).await, run(&client).await);
     let request = from_value(json!({"write_set": [{"scope": "svc/a", "mode": "exclusive"}]})).unwrap();
-    holder.acquire(&request, None).await.unwrap();
+    holder.api().acquire(&request, None).await.unwrap();
     let filter = LeaseFilter { state: Some(LeaseState::Waiting), ..LeaseFilter::default() };
-    let waiting = async || client.leases(&filter).await.unwrap().body.items.len();
+    let waiting = async || client.api().leases(&filter).await.unwrap().body.items.len();
     let mut request = request;
     request.wait_ms = Some(30_000);
     // Dropping the call sends a cancellation, and the node removes the waiter well before its timeout.
     tokio::select! {
-        _ = waiter.acquire(&request, None) => panic!("it is held"),
+        _ = acquire_blocking(&waiter, &request) => panic!("it is held"),
         () = eventually("it waits", async || (waiting().await == 1).then_some(())) => {}
     }
     eventually("nobody waits", async || (waiting().await == 0).then_some(())).await;

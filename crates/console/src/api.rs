@@ -12,7 +12,7 @@ use http::{
 };
 use ringfence_protocol::{
     ErrorCode, Problem,
-    body::{CreateSession, SESSION_PREFIX, Session},
+    api::{CreateSession, SESSION_PREFIX, Session},
 };
 
 /// A function that sends a request to the public API of a node.

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
-use ringfence_protocol::{ErrorCode, body::CreateSession, json};
+use ringfence_protocol::{ErrorCode, api::CreateSession, json};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::timeout;

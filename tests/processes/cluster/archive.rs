@@ -10,7 +10,7 @@ use ringfence_client::{Client, OperationFilter, fresh_key};
 use ringfence_core::limits::MAX_RECENT_OPERATIONS;
 use ringfence_protocol::{
     ErrorCode, OperationId, OperationState, RunId,
-    body::{ClaimOutcome, CompleteOperation, CreateOperation, Ending, Operation},
+    api::{ClaimOutcome, CompleteOperation, CreateOperation, Ending, Operation},
     idempotency::IdempotencyKey,
 };
 use serde_json::json;
@@ -33,8 +33,8 @@ async fn end_many(client: &Client) {
         workers.spawn(async move {
             for number in 0..=MAX_RECENT_OPERATIONS / WORKERS {
                 let spec = operation_spec(&format!("other/{worker}-{number}"), None, "nothing");
-                let claimed = client.create_operation(&spec, fresh_key()).await.unwrap().body;
-                client.cancel_operation(claimed.id).await.unwrap();
+                let claimed = client.api().create_operation(&spec, fresh_key()).await.unwrap().body;
+                client.api().cancel_operation(claimed.id).await.unwrap();
             }
         });
     }
@@ -59,12 +59,12 @@ impl Known {
         let (run, client) = cluster.run().await;
         let lease = acquire(&client, "ticket/1", 600_000).await;
         let (spec, key) = (operation_spec("ticket/1", Some("event-1"), "first"), fresh_key());
-        let claim = async || client.create_operation(&spec, key.clone()).await.ok();
+        let claim = async || client.api().create_operation(&spec, key.clone()).await.ok();
         let id = until(claim).await.body.id;
-        client.start_operation(id, Some(lease.id), None).await.unwrap();
+        client.api().start_operation(id, Some(lease.id), None).await.unwrap();
         let result = serde_json::from_value(json!({"status": 201, "reference": "T-1"})).unwrap();
         let ending = CompleteOperation { state: Ending::Succeeded, result: Some(result) };
-        let operation = client.complete_operation(id, &ending).await.unwrap().body;
+        let operation = client.api().complete_operation(id, &ending).await.unwrap().body;
         Self { key, run: run.id, operation }
     }
 
@@ -83,10 +83,10 @@ impl Known {
     async fn is_found_on(&self, cluster: &Cluster, node: u64) {
         until(async || archived(cluster, node).await.filter(|archived| *archived > 0)).await;
         let client = cluster.client_of(node, &cluster.orchestrator);
-        let ready = async || client.operation(self.operation.id).await.ok();
+        let ready = async || client.api().operation(self.operation.id).await.ok();
         assert_eq!(until(ready).await.body, self.operation, "node {node}");
         for filter in self.filters() {
-            let found = client.operations(&filter).await.unwrap().body;
+            let found = client.api().operations(&filter).await.unwrap().body;
             assert_eq!(found.items, std::slice::from_ref(&self.operation), "node {node}, by {filter:?}");
         }
         self.key_is_recognized(&client).await;
@@ -94,14 +94,20 @@ impl Known {
 
     async fn key_is_recognized(&self, client: &Client) {
         let claim = async |business_key, command, key| {
-            client.create_operation(&operation_spec("ticket/1", business_key, command), key).await
+            client.api().create_operation(&operation_spec("ticket/1", business_key, command), key).await
         };
         let again = claim(Some("event-1"), "first", self.key.clone()).await.unwrap().body;
-        assert_eq!(again, Operation { outcome: Some(ClaimOutcome::Replayed), ..self.operation.clone() });
+        assert_eq!(again, self.with_outcome(ClaimOutcome::Replayed));
         let other = claim(Some("event-1"), "second", self.key.clone()).await;
         assert_eq!(code(other), Some(ErrorCode::FingerprintConflict));
         let reused = claim(Some("event-1"), "second", fresh_key()).await.unwrap().body;
-        assert_eq!(reused, Operation { outcome: Some(ClaimOutcome::Reused), ..self.operation.clone() });
+        assert_eq!(reused, self.with_outcome(ClaimOutcome::Reused));
+    }
+
+    fn with_outcome(&self, outcome: ClaimOutcome) -> Operation {
+        let mut operation = self.operation.clone();
+        operation.outcome = Some(outcome);
+        operation
     }
 }
 
@@ -109,7 +115,7 @@ impl Known {
 async fn all(client: &Client) -> Vec<OperationId> {
     let (mut filter, mut ids) = (OperationFilter::default(), Vec::new());
     loop {
-        let page = client.operations(&filter).await.unwrap().body;
+        let page = client.api().operations(&filter).await.unwrap().body;
         ids.extend(page.items.iter().map(|operation| operation.id));
         filter.page.cursor = page.next_cursor;
         if filter.page.cursor.is_none() {

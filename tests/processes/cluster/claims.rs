@@ -6,7 +6,7 @@ use crate::harness::{
 use ringfence_client::{Client, OperationFilter, fresh_key};
 use ringfence_protocol::{
     ErrorCode, OperationState,
-    body::{ClaimOutcome, CompleteOperation, CreateOperation, Ending},
+    api::{ClaimOutcome, CompleteOperation, CreateOperation, Ending},
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -35,8 +35,7 @@ fn clients(cluster: &Cluster, token: &str) -> Vec<Client> {
 async fn hundred_claims_of_one_key_create_one_operation_across_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     let (run, client) = cluster.run().await;
-    // Wait until the feature level supports operations.
-    until(async || client.create_operation(&deploy("first"), fresh_key()).await.ok()).await;
+    until(async || client.api().create_operation(&deploy("first"), fresh_key()).await.ok()).await;
     let clients = clients(&cluster, run.token.as_deref().unwrap());
     let leader = cluster.leader().await;
     let key = fresh_key();
@@ -45,7 +44,7 @@ async fn hundred_claims_of_one_key_create_one_operation_across_a_leader_kill() {
     let mut claim = |at: usize| {
         let (client, key, responded) = (clients[at % clients.len()].clone(), key.clone(), responded.clone());
         claims.spawn(async move {
-            let operation = client.create_operation(&deploy("a"), key).await.unwrap().body;
+            let operation = client.api().create_operation(&deploy("a"), key).await.unwrap().body;
             responded.send(()).await.unwrap();
             operation
         });
@@ -65,7 +64,7 @@ async fn hundred_claims_of_one_key_create_one_operation_across_a_leader_kill() {
     assert!(created <= 1 && created + replayed == CLAIMS);
     assert!(operations.iter().all(|operation| operation.id == operations[0].id));
     let filter = OperationFilter { run: Some(run.id), ..OperationFilter::default() };
-    let all = until(async || client.operations(&filter).await.ok()).await.body;
+    let all = until(async || client.api().operations(&filter).await.ok()).await.body;
     assert_eq!(all.items.len(), 2, "the first one, and one for a hundred claims");
 }
 
@@ -74,10 +73,11 @@ async fn operation_has_one_executor_across_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     let (run, client) = cluster.run().await;
     let lease = acquire(&client, "release/prod-eu", 60_000).await;
-    let claimed = until(async || client.create_operation(&deploy("a"), fresh_key()).await.ok()).await.body;
+    let claimed =
+        until(async || client.api().create_operation(&deploy("a"), fresh_key()).await.ok()).await.body;
     let mut starts = JoinSet::new();
     for client in clients(&cluster, run.token.as_deref().unwrap()).into_iter().cycle().take(12) {
-        starts.spawn(async move { client.start_operation(claimed.id, Some(lease.id), None).await });
+        starts.spawn(async move { client.api().start_operation(claimed.id, Some(lease.id), None).await });
     }
     let started = starts.join_all().await;
     let refused = started.iter().filter(|response| response.is_err()).count();
@@ -85,12 +85,12 @@ async fn operation_has_one_executor_across_a_leader_kill() {
     let leader = cluster.leader().await;
     cluster.kill(leader);
     let again = until(async || {
-        let refused = code(client.start_operation(claimed.id, Some(lease.id), None).await);
+        let refused = code(client.api().start_operation(claimed.id, Some(lease.id), None).await);
         refused.filter(|code| *code != ErrorCode::NoLeader)
     });
     assert_eq!(again.await, ErrorCode::OperationInProgress);
-    client.release(lease.id).await.unwrap();
-    assert_eq!(client.operation(claimed.id).await.unwrap().body.state, OperationState::Unknown);
+    client.api().release(lease.id).await.unwrap();
+    assert_eq!(client.api().operation(claimed.id).await.unwrap().body.state, OperationState::Unknown);
     let ending = CompleteOperation { state: Ending::Succeeded, result: None };
-    client.complete_operation(claimed.id, &ending).await.unwrap();
+    client.api().complete_operation(claimed.id, &ending).await.unwrap();
 }

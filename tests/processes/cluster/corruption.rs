@@ -47,7 +47,7 @@ async fn lagging_node_installs_a_snapshot_and_restarts_from_it() {
     for _ in 0..2 {
         cluster.spawn(late, false);
         let itself = cluster.client_of(late, &cluster.orchestrator).with_stale_reads();
-        let seen = until(async || itself.lease(last.id).await.ok()).await.body;
+        let seen = until(async || itself.api().lease(last.id).await.ok()).await.body;
         assert_eq!(seen.fence, last.fence);
         ends(&mut cluster, late, "wrote a snapshot").await;
         cluster.kill(late);

@@ -9,7 +9,7 @@ use crate::harness::{
 use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, LeaseId,
-    body::{CreateRun, Lease, LeaseState, RenewLease},
+    api::{CreateRun, Lease, LeaseState, RenewLease},
 };
 
 /// Enough space for all of these tests.
@@ -38,7 +38,7 @@ fn bulky() -> CreateRun {
 async fn write_until_stalled(cluster: &mut Cluster, id: u64) {
     let orchestrator = cluster.client(&cluster.orchestrator);
     let bulky = bulky();
-    let one = async || until(async || orchestrator.create_run(&bulky, None).await.ok()).await;
+    let one = async || until(async || orchestrator.api().create_run(&bulky, None).await.ok()).await;
     for _ in 0..150 {
         if cluster.log(id).contains("log writes are stalled") {
             return;
@@ -51,7 +51,7 @@ async fn write_until_stalled(cluster: &mut Cluster, id: u64) {
 /// Asserts that all granted leases are still held with the same fences.
 async fn all_held(client: &Client, granted: &[Lease]) {
     for lease in granted {
-        let seen = until(async || client.lease(lease.id).await.ok()).await.body;
+        let seen = until(async || client.api().lease(lease.id).await.ok()).await.body;
         assert_eq!((seen.state, seen.fence), (LeaseState::Held, lease.fence), "{}", lease.id);
     }
 }
@@ -59,7 +59,7 @@ async fn all_held(client: &Client, granted: &[Lease]) {
 /// Waits until node `id` has applied a lease granted through the other nodes.
 async fn catches_up(cluster: &Cluster, id: u64, lease: LeaseId) {
     let itself = cluster.client_of(id, &cluster.orchestrator).with_stale_reads();
-    until(async || itself.lease(lease).await.ok()).await;
+    until(async || itself.api().lease(lease).await.ok()).await;
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn leader_with_full_disk_transfers_leadership_and_recovers_as_root() {
     .await;
     // Clients see no disk-full error, because the other nodes have space.
     let scope = format!("svc/{}", granted.len());
-    granted.push(client.acquire(&exclusive(&scope, 3_600_000), None).await.unwrap().body);
+    granted.push(client.api().acquire(&exclusive(&scope, 3_600_000), None).await.unwrap().body);
     assert!(cluster.log(full).contains("transferring leadership"));
     Mount::resize(&cluster.data_dir(full), AMPLE);
     says(&mut cluster, full, "the disk has enough space again").await;
@@ -127,22 +127,22 @@ async fn full_cluster_rejects_new_work_but_renews_and_releases_as_root() {
         Mount::resize(&cluster.data_dir(id), NEARLY_FULL);
     }
     let refused = until(async || {
-        let asked = client.acquire(&exclusive("svc/new", 1000), None).await;
+        let asked = client.api().acquire(&exclusive("svc/new", 1000), None).await;
         // Retry while not all disks are known to be full or leadership is being transferred.
         code(asked).filter(|code| *code == ErrorCode::StorageFull)
     });
     refused.await;
     assert_eq!(
-        code(cluster.client(&cluster.orchestrator).create_run(&bulky(), None).await),
+        code(cluster.client(&cluster.orchestrator).api().create_run(&bulky(), None).await),
         Some(ErrorCode::StorageFull)
     );
-    until(async || client.renew(kept.id, &RenewLease::default()).await.ok()).await;
-    let ended = until(async || client.release(given_back.id).await.ok()).await.body;
+    until(async || client.api().renew(kept.id, &RenewLease::new(None)).await.ok()).await;
+    let ended = until(async || client.api().release(given_back.id).await.ok()).await.body;
     assert_eq!(ended.state, LeaseState::Ended);
     // Nodes with full disks can still elect a leader.
     let leader = cluster.leader().await;
     cluster.kill(leader);
-    until(async || client.renew(kept.id, &RenewLease::default()).await.ok()).await;
+    until(async || client.api().renew(kept.id, &RenewLease::new(None)).await.ok()).await;
     for id in 1..=3 {
         Mount::resize(&cluster.data_dir(id), AMPLE);
     }
@@ -161,7 +161,7 @@ async fn leader_with_hung_disk_keeps_serving_and_transfers_leadership_as_root() 
     // Leases granted before the transfer are persisted by the two followers.
     until(async || {
         let scope = format!("svc/{}", granted.len());
-        granted.push(client.acquire(&exclusive(&scope, 3_600_000), None).await.ok()?.body);
+        granted.push(client.api().acquire(&exclusive(&scope, 3_600_000), None).await.ok()?.body);
         cluster.log(hanging).contains("transferring leadership").then_some(())
     })
     .await;

@@ -3,10 +3,10 @@ use crate::harness::{
     cluster::{Cluster, acquire},
     until,
 };
-use ringfence_client::Client;
+use ringfence_client::{Call, Client};
 use ringfence_protocol::{
     ResourceId, RunId,
-    body::{AcquireLease, Lease},
+    api::{AcquireLease, Lease},
 };
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -52,7 +52,7 @@ async fn assert_fifo_across_leader_change(cluster: &mut Cluster) {
         let (run, client) = cluster.run().await;
         let asks = client.clone();
         let mut asked = JoinSet::new();
-        asked.spawn(async move { asks.acquire(&lease_spec(SCOPE), None).await });
+        asked.spawn(async move { asks.api().acquire(&lease_spec(SCOPE), None).await });
         waiting.push((run.id, client, asked));
         until(async || queue(&holder).await.filter(|waiting| waiting.len() == number)).await;
     }
@@ -66,7 +66,7 @@ async fn assert_fifo_across_leader_change(cluster: &mut Cluster) {
             cluster.spawn(leader, false);
         }
         let lease = held.id;
-        until(async || holder.release(lease).await.ok()).await;
+        until(async || holder.api().release(lease).await.ok()).await;
         let granted: Lease = asked.join_next().await.unwrap().unwrap().unwrap().body;
         assert_eq!(granted.run, run, "waiter {number}");
         // No fence was consumed between the release and this grant.
@@ -85,7 +85,9 @@ async fn waiter_keeps_its_position_when_failing_over_to_another_node() {
     for number in 1..=6 {
         let (run, client) = cluster.run().await;
         let mut asked = JoinSet::new();
-        asked.spawn(async move { client.acquire(&lease_spec(SCOPE), None).await });
+        // The other tests wait with the client library's polls, and this one with a blocking request.
+        let call = Call::post("/v1/leases", &lease_spec(SCOPE)).waiting(Duration::from_secs(120));
+        asked.spawn(async move { client.ask::<Lease>(call).await });
         waiting.push((run.id, asked));
         until(async || queue(&holder).await.filter(|waiting| waiting.len() == number)).await;
     }
@@ -97,7 +99,7 @@ async fn waiter_keeps_its_position_when_failing_over_to_another_node() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     let left = until(async || queue(&holder).await).await;
     assert_eq!(left, arrived);
-    holder.release(held.id).await.unwrap();
+    holder.api().release(held.id).await.unwrap();
     let (first, mut asked) = waiting.remove(0);
     assert_eq!(asked.join_next().await.unwrap().unwrap().unwrap().body.run, first);
 }

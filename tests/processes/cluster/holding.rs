@@ -6,7 +6,7 @@ use crate::harness::{
 };
 use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals};
 use ringfence_protocol::{
-    body::{AcquireLease, LeaseState},
+    api::{AcquireLease, LeaseState},
     problem::EndReason,
 };
 use std::{pin::pin, time::Duration};
@@ -14,11 +14,17 @@ use tokio::{task::JoinSet, time::timeout};
 
 const TTL_MS: u64 = 9000;
 
+fn waiting(scope: &str, ttl_ms: u64) -> AcquireLease {
+    let mut request = exclusive(scope, ttl_ms);
+    request.wait_ms = Some(120_000);
+    request
+}
+
 async fn many(keeper: &Keeper, count: usize) -> Vec<HeldLease> {
     let mut holds = JoinSet::new();
     for number in 0..count {
         let keeper = keeper.clone();
-        let hold = Hold::new(exclusive(&format!("svc/{number}"), TTL_MS), KeepAlive::default()).unwrap();
+        let hold = Hold::of(exclusive(&format!("svc/{number}"), TTL_MS), KeepAlive::default()).unwrap();
         holds.spawn(async move { keeper.hold(hold).await.unwrap() });
     }
     holds.join_all().await
@@ -52,14 +58,14 @@ async fn batch_renewed_leases_outlive_their_ttl_and_the_leader() {
         let orchestrator = cluster.client(&cluster.orchestrator);
         let revoked = leases.swap_remove(7);
         let reason = "needed elsewhere".parse().unwrap();
-        orchestrator.revoke_lease(revoked.id(), revoked.fence(), reason).await.unwrap();
+        orchestrator.api().revoke_lease(revoked.id(), revoked.fence(), reason).await.unwrap();
         timeout(WAIT_LIMIT, revoked.cancelled()).await.unwrap();
         assert_eq!(revoked.lost(), Some(Lost::Ended(Some(EndReason::Revoked))), "{way:?}");
         assert!(leases.iter().all(|lease| lease.check().is_ok()));
 
         drop((leases, revoked));
         holder.settled().await;
-        let run = orchestrator.run(run.id).await.unwrap().body;
+        let run = orchestrator.api().run(run.id).await.unwrap().body;
         assert_eq!(run.leases.unwrap().len(), 0, "all are given back");
     }
 }
@@ -68,9 +74,9 @@ async fn batch_renewed_leases_outlive_their_ttl_and_the_leader() {
 async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
     let cluster = Cluster::start().await;
     let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
-    let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
-    let request = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 1000) };
-    let mut hold = pin!(waits.hold(Hold::new(request, KeepAlive::default()).unwrap()));
+    let held = holder.api().acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
+    let request = waiting("svc/orders", 1000);
+    let mut hold = pin!(waits.hold(Hold::of(request, KeepAlive::default()).unwrap()));
     let orchestrator = cluster.client(&cluster.orchestrator);
     let waited = async {
         until(async || {
@@ -81,7 +87,7 @@ async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
         // Wait longer than the TTL. A client that ignored the wait time would consider the lease expired on
         // arrival.
         tokio::time::sleep(Duration::from_millis(2500)).await;
-        holder.release(held.id).await.unwrap();
+        holder.api().release(held.id).await.unwrap();
     };
     let lease = tokio::select! {
         lease = &mut hold => lease,
@@ -96,10 +102,11 @@ async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
 async fn waiting_lease_can_be_polled_until_granted() {
     let cluster = Cluster::start().await;
     let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
-    let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
-    let request = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 10_000) };
-    let asked = waits.request_lease(&request, None).await.unwrap();
+    let held = holder.api().acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
+    let request = waiting("svc/orders", 10_000);
+    let asked = waits.api().request_lease(&request, None).await.unwrap();
     assert_eq!((asked.status, asked.body.state), (202, LeaseState::Waiting));
+    let (waits, holder) = (waits.api(), holder.api());
     let follows = waits.lease_wait(asked.body.id, Duration::from_secs(60));
     let (granted, released) = tokio::join!(follows, holder.release(held.id));
     released.unwrap();

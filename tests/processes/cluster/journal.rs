@@ -3,7 +3,7 @@ use crate::harness::{
     cluster::{Cluster, acquire},
     until,
 };
-use ringfence_protocol::body::AddMember;
+use ringfence_protocol::api::AddMember;
 use std::{collections::BTreeMap, fs};
 
 /// The segments of a node's journal.
@@ -37,7 +37,7 @@ async fn journals_are_identical_after_kills_snapshots_and_catch_up() {
     for at in 0..1300 {
         let lease = acquire(&client, &format!("svc/{at}"), 60_000).await;
         if at % 2 == 0 {
-            client.release(lease.id).await.unwrap();
+            client.api().release(lease.id).await.unwrap();
         }
     }
     cluster.spawn(late, false);

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use ringfence_client::{Client, Error};
 use ringfence_protocol::{
     Fence, LeaseId,
-    body::{Lease, LeaseState, RenewLease},
+    api::{Lease, LeaseState, RenewLease},
     idempotency::IdempotencyKey,
 };
 use std::{
@@ -62,12 +62,12 @@ async fn work(worker: u64, client: Client, ledger: Arc<Mutex<Ledger>>, stop: Arc
             continue;
         };
         ledger.lock().unwrap().granted(&lease);
-        if number % 3 == 0 && client.renew(lease.id, &RenewLease::default()).await.is_ok() {
+        if number % 3 == 0 && client.api().renew(lease.id, &RenewLease::new(None)).await.is_ok() {
             ledger.lock().unwrap().acknowledged += 1;
         }
         if number % 2 == 0 {
             ledger.lock().unwrap().held.get_mut(&lease.id).unwrap().1 = true;
-            if client.release(lease.id).await.is_ok() {
+            if client.api().release(lease.id).await.is_ok() {
                 let mut ledger = ledger.lock().unwrap();
                 ledger.held.remove(&lease.id);
                 ledger.released.push(lease.id);
@@ -80,7 +80,7 @@ async fn work(worker: u64, client: Client, ledger: Arc<Mutex<Ledger>>, stop: Arc
 /// Retries a request with the same key until it gets a response. Every response must contain the same lease.
 async fn grant(client: &Client, scope: &str, key: IdempotencyKey, stop: &AtomicBool) -> Option<Lease> {
     loop {
-        match client.acquire(&exclusive(scope, TTL_MS), Some(key.clone())).await {
+        match client.api().acquire(&exclusive(scope, TTL_MS), Some(key.clone())).await {
             Ok(response) => return Some(response.body),
             Err(Error::Unknown { .. } | Error::Unreachable { .. }) if !stop.load(Ordering::Relaxed) => {}
             Err(Error::Refused { problem, .. }) if problem.status == 503 && !stop.load(Ordering::Relaxed) => {
@@ -100,7 +100,7 @@ async fn check(cluster: &Cluster, ledger: &Mutex<Ledger>) {
         (ledger.held.clone(), ledger.released.clone())
     };
     for (id, (fence, release_asked)) in held {
-        let lease = until(async || client.lease(id).await.ok()).await.body;
+        let lease = until(async || client.api().lease(id).await.ok()).await.body;
         assert_eq!(lease.fence, Some(fence));
         assert!(
             lease.state == LeaseState::Held || release_asked,
@@ -109,7 +109,7 @@ async fn check(cluster: &Cluster, ledger: &Mutex<Ledger>) {
         );
     }
     for id in released.iter().rev().take(200) {
-        let lease = until(async || client.lease(*id).await.ok()).await.body;
+        let lease = until(async || client.api().lease(*id).await.ok()).await.body;
         assert_eq!(lease.state, LeaseState::Ended, "{id} was released");
     }
 }
@@ -163,7 +163,8 @@ async fn graceful_shutdown_transfers_leadership_and_the_node_rejoins() {
         let leader = cluster.leader().await;
         cluster.terminate(leader);
         assert!(cluster.log(leader).contains("transferring leadership"));
-        let renewed = until(async || client.renew(held.id, &RenewLease::default()).await.ok()).await.body;
+        let renewed =
+            until(async || client.api().renew(held.id, &RenewLease::new(None)).await.ok()).await.body;
         assert_eq!(renewed.fence, held.fence);
         cluster.spawn(leader, false);
         cluster.leader().await;

@@ -9,7 +9,7 @@ use crate::{
 use ringfence_client::{Client, fresh_key};
 use ringfence_protocol::{
     ErrorCode,
-    body::{AddMember, ClusterStatus, Lease, LeaseState, NodeState},
+    api::{AddMember, ClusterStatus, Lease, LeaseState, NodeState, RenewLease},
 };
 use rustix::process::Signal;
 use std::sync::{
@@ -86,7 +86,7 @@ async fn work(worker: u64, client: Client, granted: Arc<Mutex<Vec<Lease>>>, stop
             return;
         }
         let scope = format!("load/{worker}-{number}");
-        let response = client.acquire(&exclusive(&scope, 3_600_000), Some(fresh_key())).await;
+        let response = client.api().acquire(&exclusive(&scope, 3_600_000), Some(fresh_key())).await;
         let lease = response.unwrap_or_else(|error| panic!("a request was lost: {error}")).body;
         granted.lock().unwrap().push(lease);
         // Leave CPU time for the nodes on a two-core machine.
@@ -97,7 +97,7 @@ async fn work(worker: u64, client: Client, granted: Arc<Mutex<Vec<Lease>>>, stop
 async fn expect_held(cluster: &Cluster, leases: &[Lease]) {
     let client = cluster.client(&cluster.orchestrator);
     for lease in leases {
-        let now = until(async || client.lease(lease.id).await.ok()).await.body;
+        let now = until(async || client.api().lease(lease.id).await.ok()).await.body;
         assert_eq!((now.state, now.fence), (LeaseState::Held, lease.fence));
     }
 }
@@ -161,7 +161,7 @@ async fn leadership_transfer_can_be_requested_through_any_node() {
             let status = operator.move_leader(target).await.unwrap().body;
             assert_eq!(status.leader, Some(target));
             assert_eq!(cluster.leader().await, target);
-            client.renew(held.id, &Default::default()).await.unwrap();
+            client.api().renew(held.id, &RenewLease::new(None)).await.unwrap();
         }
     }
     let operator = cluster.client(&cluster.operator);

@@ -5,7 +5,7 @@ use crate::harness::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ringfence::storage::snapshot::SnapshotStore;
-use ringfence_protocol::body::{CreateRun, CreateToken, Verify};
+use ringfence_protocol::api::{CreateRun, CreateToken, Verify};
 use std::{collections::BTreeSet, fs};
 
 /// Changes one letter in a record of the newest snapshot, keeping the checksums valid.
@@ -25,7 +25,7 @@ fn edit_snapshot(cluster: &Cluster, id: u64, from: &[u8], to: &[u8]) {
 async fn diverged_node_stops_and_cannot_restart_while_others_keep_serving() {
     let mut cluster = Cluster::start_with("raft.snapshot_every = 200\nraft.compare_every_ms = 300\n").await;
     let body: CreateRun = serde_json::from_value(serde_json::json!({"name": "the-right-name"})).unwrap();
-    cluster.client(&cluster.orchestrator).create_run(&body, None).await.unwrap();
+    cluster.client(&cluster.orchestrator).api().create_run(&body, None).await.unwrap();
     let (_, client) = cluster.run().await;
     for at in 0..450 {
         acquire(&client, &format!("svc/{at}"), 600_000).await;
@@ -60,7 +60,8 @@ async fn all_accept(cluster: &Cluster, round: usize) -> BTreeSet<String> {
     let body = serde_json::json!({"name": format!("target-{round}"), "role": "target", "tenant": "default"});
     let body: CreateToken = serde_json::from_value(body).unwrap();
     let operator = cluster.client(&cluster.operator);
-    let target = until(async || operator.create_token(&body, None).await.ok()).await.body.secret.unwrap();
+    let target =
+        until(async || operator.api().create_token(&body, None).await.ok()).await.body.secret.unwrap();
     let mut kids = BTreeSet::new();
     for signer in 1..=3 {
         let (run, _) = cluster.run().await;
@@ -70,7 +71,7 @@ async fn all_accept(cluster: &Cluster, round: usize) -> BTreeSet<String> {
         let question = serde_json::json!({"grant": grant, "resource": resource, "action": "deploy"});
         let question: Verify = serde_json::from_value(question).unwrap();
         for judge in 1..=3 {
-            let judged = cluster.client_of(judge, &target).verify(&question).await;
+            let judged = cluster.client_of(judge, &target).api().verify(&question).await;
             judged.unwrap_or_else(|error| panic!("node {judge} refuses what node {signer} signed: {error}"));
         }
         kids.insert(kid(&grant));

@@ -7,7 +7,7 @@ use ringfence::storage::backup;
 use ringfence_client::{Client, Error};
 use ringfence_protocol::{
     ErrorCode, Problem,
-    body::{AddMember, ClusterStatus, Lease, LeaseState, Verify},
+    api::{AddMember, ClusterStatus, Lease, LeaseState, Verify},
     problem::EndReason,
 };
 use std::{
@@ -50,7 +50,7 @@ async fn verify(cluster: &Cluster, grant: &str) -> Problem {
     let target = cluster.client(&token(cluster, "target").await);
     let question = serde_json::json!({"grant": grant, "resource": "svc/kept", "action": "deploy"});
     let question: Verify = serde_json::from_value(question).unwrap();
-    target.verify(&question).await.unwrap_err().problem().unwrap().clone()
+    target.api().verify(&question).await.unwrap_err().problem().unwrap().clone()
 }
 
 fn refusal<T>(response: Result<T, Error>) -> Problem {
@@ -119,13 +119,13 @@ async fn restore_issues_higher_fences_and_rejects_the_old_incarnation() {
     assert_ne!(after.incarnation, before.incarnation);
     assert!(after.term > before.term, "terms go on");
     assert_eq!(after.nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [1]);
-    let void = cluster.client(&cluster.orchestrator).run(run.id).await;
+    let void = cluster.client(&cluster.orchestrator).api().run(run.id).await;
     assert_eq!(code(void), Some(ErrorCode::CredentialRevoked));
     let (next, _) = next_grant(&mut cluster).await;
     assert!(next.fence > last.fence);
     assert!(next.fence.unwrap().get() >= 1_700_000_000 << 20, "the clock counts: {:?}", next.fence);
 
-    let seen = cluster.client(&cluster.orchestrator).lease(kept.id).await.unwrap().body;
+    let seen = cluster.client(&cluster.orchestrator).api().lease(kept.id).await.unwrap().body;
     assert_eq!((seen.state, seen.reason), (LeaseState::Ended, Some(EndReason::Restored)));
     assert!(seen.end_fence > last.fence && seen.end_fence < next.fence);
     for grant in [&kept.grant, &last.grant] {
@@ -133,7 +133,7 @@ async fn restore_issues_higher_fences_and_rejects_the_old_incarnation() {
         assert_eq!((judged.error, judged.reason), (ErrorCode::LeaseEnded, Some(EndReason::Restored)));
     }
     assert_eq!(
-        refusal(client.lease(kept.id).await).status,
+        refusal(client.api().lease(kept.id).await).status,
         401,
         "the run's credential is of the life before"
     );
@@ -174,8 +174,12 @@ async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
         assert!(restored.status.success(), "{}", text(&restored));
         cluster.spawn(1, false);
         let incarnation = status(&cluster, 1).await.incarnation;
-        let tokens_are_good =
-            cluster.client(&cluster.orchestrator).runs(&ringfence_client::RunFilter::default()).await.is_ok();
+        let tokens_are_good = cluster
+            .client(&cluster.orchestrator)
+            .api()
+            .runs(&ringfence_client::RunFilter::default())
+            .await
+            .is_ok();
         assert_eq!(tokens_are_good, !more.is_empty());
         let orchestrator = cluster.orchestrator.clone();
         let (next, _) = next_grant(&mut cluster).await;
@@ -224,7 +228,7 @@ async fn restore_from_the_last_disk_loses_nothing_and_leaves_it_unchanged() {
     let (next, client) = next_grant(&mut cluster).await;
     assert!(next.fence > leases.last().unwrap().fence);
     for lease in &leases {
-        let seen = client.lease(lease.id).await.unwrap().body;
+        let seen = client.api().lease(lease.id).await.unwrap().body;
         assert_eq!((seen.fence, seen.reason), (lease.fence, Some(EndReason::Restored)));
     }
     assert!(!cluster.data_dir(newcomer).with_extension("source").exists());

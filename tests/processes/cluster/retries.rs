@@ -4,7 +4,7 @@ use crate::harness::{
     until,
 };
 use ringfence_client::fresh_key;
-use ringfence_protocol::{ErrorCode, body::EndRun};
+use ringfence_protocol::{ErrorCode, api::EndRun};
 
 #[tokio::test]
 async fn acquire_retried_on_a_new_leader_returns_the_same_lease_and_fence() {
@@ -12,14 +12,15 @@ async fn acquire_retried_on_a_new_leader_returns_the_same_lease_and_fence() {
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
     let key = fresh_key();
-    let first = holder.acquire(&exclusive("svc/orders", 60_000), Some(key.clone())).await.unwrap();
+    let first = holder.api().acquire(&exclusive("svc/orders", 60_000), Some(key.clone())).await.unwrap();
     let leader = cluster.leader().await;
     cluster.kill(leader);
     let again =
-        until(async || holder.acquire(&exclusive("svc/orders", 60_000), Some(key.clone())).await.ok()).await;
+        until(async || holder.api().acquire(&exclusive("svc/orders", 60_000), Some(key.clone())).await.ok())
+            .await;
     assert!(again.replayed);
     assert_eq!((again.body.id, again.body.fence), (first.body.id, first.body.fence));
-    let refused = other.acquire(&exclusive("svc/orders", 1000), None).await;
+    let refused = other.api().acquire(&exclusive("svc/orders", 1000), None).await;
     assert_eq!(code(refused), Some(ErrorCode::WriteSetConflict));
     let next = acquire(&other, "svc/other", 1000).await;
     assert_eq!(
@@ -35,17 +36,20 @@ async fn acknowledged_write_is_visible_on_every_node() {
     let (run, _) = cluster.run().await;
     for (at, node) in (1..=3).cycle().take(12).enumerate() {
         let writer = cluster.client_of(node, run.token.as_deref().unwrap());
-        let lease = writer.acquire(&exclusive(&format!("svc/{at}"), 60_000), None).await.unwrap().body;
+        let lease = writer.api().acquire(&exclusive(&format!("svc/{at}"), 60_000), None).await.unwrap().body;
         for reader in 1..=3 {
             let reader = cluster.client_of(reader, &cluster.orchestrator);
-            assert_eq!(reader.lease(lease.id).await.unwrap().body.fence, lease.fence);
+            assert_eq!(reader.api().lease(lease.id).await.unwrap().body.fence, lease.fence);
         }
     }
     let orchestrator = cluster.client(&cluster.orchestrator);
     let EndRun { reason } = EndRun { reason: "done".parse().unwrap() };
-    orchestrator.end_run(run.id, reason, None).await.unwrap();
+    orchestrator.api().end_run(run.id, reason, None).await.unwrap();
     for node in 1..=3 {
         let client = cluster.client_of(node, run.token.as_deref().unwrap());
-        assert_eq!(code(client.acquire(&exclusive("svc/late", 1000), None).await), Some(ErrorCode::RunEnded));
+        assert_eq!(
+            code(client.api().acquire(&exclusive("svc/late", 1000), None).await),
+            Some(ErrorCode::RunEnded)
+        );
     }
 }

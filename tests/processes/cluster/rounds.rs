@@ -14,7 +14,7 @@ use crate::{
 use ringfence_client::Client;
 use ringfence_protocol::{
     Fence,
-    body::{Lease, LeaseState},
+    api::{Lease, LeaseState},
 };
 use std::time::Instant;
 
@@ -81,7 +81,7 @@ async fn restarts_replacements_and_restores_keep_data_and_fence_order() {
         let lease = operated.grant(&client, "svc/first").await;
         operated.restart_all().await;
         operated.exchange(round).await;
-        let kept = until(async || client.lease(lease.id).await.ok()).await.body;
+        let kept = until(async || client.api().lease(lease.id).await.ok()).await.body;
         assert_eq!((kept.state, kept.fence), (LeaseState::Held, lease.fence));
         operated.grant(&client, "svc/second").await;
         let exchanged = begun.elapsed();

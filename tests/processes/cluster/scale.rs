@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use ringfence_client::{Client, Follow};
 use ringfence_protocol::{
     LeaseId, RunId,
-    body::{Happening, Heartbeat, WatchEvent},
+    api::{Happening, Heartbeat, WatchEvent},
     problem::EndReason,
 };
 use std::{
@@ -49,14 +49,14 @@ struct Holder {
 impl Holder {
     async fn begin(base: &Client, name: u64, count: u64, ttl_ms: u64) -> Self {
         let body = serde_json::from_value(serde_json::json!({"name": "one of many"})).unwrap();
-        let run = base.create_run(&body, None).await.unwrap().body;
+        let run = base.api().create_run(&body, None).await.unwrap().body;
         let client = base.with_token(run.token.as_deref().unwrap()).unwrap();
         let mut leases = Vec::new();
         let mut alive_until = Instant::now();
         for number in 0..count {
             let sent = Instant::now();
             let request = exclusive(&format!("scale/{name}-{number}"), ttl_ms);
-            let lease = client.acquire(&request, None).await.unwrap().body;
+            let lease = client.api().acquire(&request, None).await.unwrap().body;
             alive_until = sent + Duration::from_millis(lease.expires_in_ms);
             leases.push(lease.id);
         }
@@ -99,9 +99,9 @@ async fn bystander(client: Client, lasts: Duration) -> Vec<Duration> {
     let (begun, mut times) = (Instant::now(), Vec::new());
     while begun.elapsed() < lasts {
         let sent = Instant::now();
-        let lease = client.acquire(&exclusive("svc/bystander", 10_000), None).await.unwrap().body;
+        let lease = client.api().acquire(&exclusive("svc/bystander", 10_000), None).await.unwrap().body;
         times.push(sent.elapsed());
-        client.release(lease.id).await.unwrap();
+        client.api().release(lease.id).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     times.sort_unstable();
@@ -198,7 +198,7 @@ async fn every_lease_survives_killing_all_nodes() {
     println!("all ready again after {:?}", begun.elapsed());
     println!("memory of the nodes, KiB: {:?}", [1, 2, 3].map(|id| cluster.memory_kib(id)));
     for holder in &holders {
-        let kept = until(async || holder.client.run(holder.run).await.ok()).await.body.leases.unwrap();
+        let kept = until(async || holder.client.api().run(holder.run).await.ok()).await.body.leases.unwrap();
         assert_eq!(kept.len(), holder.leases.len());
     }
     acquire(&holders[0].client, "svc/after", 1000).await;

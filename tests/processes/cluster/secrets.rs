@@ -6,7 +6,7 @@ use crate::harness::{
 use ringfence_client::{AuditFilter, Call, RunFilter, fresh_key};
 use ringfence_protocol::{
     ErrorCode,
-    body::{CompleteOperation, CreateOperation, Ending, Lease},
+    api::{CompleteOperation, CreateOperation, Ending, Lease},
     idempotency::IdempotencyKey,
 };
 use std::fs;
@@ -32,14 +32,15 @@ async fn secrets_never_appear_in_logs_metrics_journals_or_errors() {
     let (run, client) = cluster.run().await;
     let key = IdempotencyKey::from_text(KEY).unwrap();
     let request = exclusive("svc/orders", 60_000);
-    let lease = until(async || client.acquire(&request, Some(key.clone())).await.ok()).await.body;
-    let operation = until(async || client.create_operation(&deploy(PASSWORD), fresh_key()).await.ok()).await;
-    client.start_operation(operation.body.id, Some(lease.id), None).await.unwrap();
+    let lease = until(async || client.api().acquire(&request, Some(key.clone())).await.ok()).await.body;
+    let operation =
+        until(async || client.api().create_operation(&deploy(PASSWORD), fresh_key()).await.ok()).await;
+    client.api().start_operation(operation.body.id, Some(lease.id), None).await.unwrap();
     let done = CompleteOperation { state: Ending::Succeeded, result: None };
-    client.complete_operation(operation.body.id, &done).await.unwrap();
+    client.api().complete_operation(operation.body.id, &done).await.unwrap();
 
-    let other = client.acquire(&exclusive("svc/other", 60_000), Some(key)).await;
-    let stranger = cluster.client(STRANGER).runs(&RunFilter::default()).await;
+    let other = client.api().acquire(&exclusive("svc/other", 60_000), Some(key)).await;
+    let stranger = cluster.client(STRANGER).api().runs(&RunFilter::default()).await;
     let unknown = Call::post("/v1/leases", &serde_json::json!({"write_set": [], "password": PASSWORD}));
     let unknown = client.ask::<Lease>(unknown).await;
     let of_another_type = Call::post("/v1/leases", &serde_json::json!({"write_set": [], "ttl_ms": PASSWORD}));

@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use ringfence_client::{Client, Follow, LeaseFilter, PageOf};
 use ringfence_protocol::{
     ErrorCode, LeaseId,
-    body::{Happening, LeaseState, WatchEvent},
+    api::{Happening, LeaseState, WatchEvent},
 };
 use std::{
     collections::BTreeSet,
@@ -43,9 +43,9 @@ async fn work(worker: u64, client: Client, stop: Arc<AtomicBool>) {
         number += 1;
         let ttl_ms = if random.random_bool(0.3) { SHORT_MS } else { LONG_MS };
         let request = exclusive(&format!("stream/{worker}-{number}"), ttl_ms);
-        let Ok(lease) = client.acquire(&request, None).await else { continue };
+        let Ok(lease) = client.api().acquire(&request, None).await else { continue };
         if random.random_bool(0.6) {
-            drop(client.release(lease.body.id).await);
+            drop(client.api().release(lease.body.id).await);
         }
     }
 }
@@ -110,7 +110,7 @@ async fn held_in_state(client: &Client) -> Option<BTreeSet<LeaseId>> {
     let mut filter = LeaseFilter { state: Some(LeaseState::Held), ..LeaseFilter::default() };
     let mut held = BTreeSet::new();
     loop {
-        let page = client.leases(&filter).await.ok()?.body;
+        let page = client.api().leases(&filter).await.ok()?.body;
         held.extend(page.items.iter().filter(|lease| lease.ttl_ms == LONG_MS).map(|lease| lease.id));
         let all_long = page.items.iter().all(|lease| lease.ttl_ms == LONG_MS);
         // The state keeps changing until the short leases have expired.
@@ -176,7 +176,7 @@ async fn restart_from_snapshot_reports_compaction_and_streams_later_events() {
     let (_run, client) = cluster.run().await;
     for number in 0..300 {
         let lease = acquire(&client, &format!("stream/{number}"), LONG_MS).await;
-        until(async || client.release(lease.id).await.ok()).await;
+        until(async || client.api().release(lease.id).await.ok()).await;
     }
     until(async || cluster.log(other).contains("wrote a snapshot").then_some(())).await;
     cluster.kill(other);

@@ -5,7 +5,7 @@ use crate::harness::{
 };
 use ringfence_protocol::{
     ErrorCode,
-    body::{LeaseState, RenewLease},
+    api::{LeaseState, RenewLease},
     problem::EndReason,
 };
 use rustix::process::Signal;
@@ -22,23 +22,24 @@ async fn deposed_leader_does_not_expire_a_lease_renewed_by_its_successor() {
     // Keep the old leader paused for more than two TTLs while the holder renews with the new leader.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(9) {
-        until(async || holder.renew(held.id, &RenewLease::default()).await.ok()).await;
+        until(async || holder.api().renew(held.id, &RenewLease::new(None)).await.ok()).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     cluster.signal(deposed, Signal::CONT);
     // Once the resumed node serves a linearizable read, it has applied its successor's entries, and its own
     // earlier proposals can no longer commit.
     let woken = cluster.client_of(deposed, &cluster.orchestrator);
-    let seen = until(async || woken.lease(held.id).await.ok()).await.body;
+    let seen = until(async || woken.api().lease(held.id).await.ok()).await.body;
     assert_eq!((seen.state, seen.fence), (LeaseState::Held, held.fence));
     let refused = until(async || {
         other
+            .api()
             .acquire(&exclusive("svc/orders", 1000), None)
             .await
             .map_or_else(|error| error.code().map(Some), |_| Some(None))
     });
     assert_eq!(refused.await, Some(ErrorCode::WriteSetConflict), "nobody else gets what is still held");
-    let renewed = until(async || holder.renew(held.id, &RenewLease::default()).await.ok()).await.body;
+    let renewed = until(async || holder.api().renew(held.id, &RenewLease::new(None)).await.ok()).await.body;
     assert_eq!((renewed.state, renewed.fence), (LeaseState::Held, held.fence));
 }
 
@@ -60,7 +61,7 @@ async fn lease_overdue_during_quorum_loss_expires_soon_after_recovery() {
     }
     let next = acquire(&other, "svc/orders", 10_000).await;
     assert!(next.fence > held.fence);
-    let ended = other.lease(held.id).await.unwrap().body;
+    let ended = other.api().lease(held.id).await.unwrap().body;
     assert_eq!(ended.reason, Some(EndReason::Expired));
     assert!(ended.end_fence.is_some() && held.fence < ended.end_fence && ended.end_fence < next.fence);
 }

@@ -3,7 +3,7 @@ use super::{mount::Mount, ringfence, until};
 use ringfence_client::{Call, Client, Error};
 use ringfence_protocol::{
     ErrorCode,
-    body::{AcquireLease, CreateRun, CreateToken, Lease, Run},
+    api::{AcquireLease, CreateRun, CreateToken, Lease, Run},
     planted,
 };
 use ringfence_testkit::ports::ReservedPort;
@@ -344,7 +344,7 @@ impl Cluster {
             serde_json::from_value(serde_json::json!({"name": "test", "role": role, "tenant": "default"}))
                 .unwrap();
         let client = self.client(by);
-        let made = until(async || client.create_token(&body, None).await.ok()).await;
+        let made = until(async || client.api().create_token(&body, None).await.ok()).await;
         made.body.secret.unwrap()
     }
 
@@ -372,7 +372,7 @@ impl Cluster {
     pub(crate) async fn run(&self) -> (Run, Client) {
         let body: CreateRun = serde_json::from_value(serde_json::json!({"name": "test"})).unwrap();
         let orchestrator = self.client(&self.orchestrator);
-        let run = until(async || orchestrator.create_run(&body, None).await.ok()).await.body;
+        let run = until(async || orchestrator.api().create_run(&body, None).await.ok()).await.body;
         let client = self.client(run.token.as_deref().unwrap());
         (run, client)
     }
@@ -410,7 +410,7 @@ pub(crate) fn exclusive(scope: &str, ttl_ms: u64) -> AcquireLease {
 
 /// Acquires a lease, retrying on conflicts and while there is no leader.
 pub(crate) async fn acquire(client: &Client, scope: &str, ttl_ms: u64) -> Lease {
-    until(async || client.acquire(&exclusive(scope, ttl_ms), None).await.ok()).await.body
+    until(async || client.api().acquire(&exclusive(scope, ttl_ms), None).await.ok()).await.body
 }
 
 /// Returns the error code of a rejected request.

@@ -1,6 +1,6 @@
 //! The mapping from verified claims to a name, a tenant and roles.
 use super::{Members, OidcSettings, SignInError};
-use ringfence_protocol::{Name, body::Person};
+use ringfence_protocol::{Name, api::Person};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
