@@ -40,7 +40,7 @@ pub fn ulid_bits() -> u128 {
 /// Returns `prefix` followed by a new ID in 32 hexadecimal digits.
 #[must_use]
 pub fn hex_id(prefix: &str) -> String {
-    ringfence_audit::prefixed_hex(prefix, &ulid_bits().to_be_bytes())
+    format!("{prefix}{:032x}", ulid_bits())
 }
 
 /// Returns a random port in `range`, which must not be empty.

@@ -28,4 +28,5 @@ pub mod storage;
 pub mod tasks;
 mod telemetry;
 pub mod tls;
+mod upgrade;
 mod webhooks;

@@ -9,7 +9,7 @@
 //! · first segment (postcard)
 //! ```
 //!
-//! Earlier releases ignore the first segment and omit it when they save, so it is never outdated after a rollback.
+//! An old checkpoint lacks the first segment.
 use crate::storage::{
     durable,
     journal::{JournalError, JournalPosition},

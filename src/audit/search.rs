@@ -33,7 +33,7 @@ const MAX_LOOKBACK_SEGMENTS: usize = 256;
 /// Maximum number of segment indexes rebuilt while the caller waits.
 pub(super) const MAX_INLINE_REBUILDS: usize = 4;
 
-/// A key on the first record of every index that covers idempotency keys. An index from 0.1.0 lacks it, and is
+/// A key on the first record of every index that covers idempotency keys. An index without it is
 /// rebuilt by the first search for a key.
 const INDEXES_KEYS: u64 = u64::from_be_bytes(*b"has keys");
 
@@ -181,7 +181,7 @@ impl Search {
         let key = question.about.key.as_ref();
         // A guard's signed receipt has only the SHA-256 of its key, which it sends in the key's place.
         let forms = key.into_iter().flat_map(|key| {
-            [key.to_string(), ringfence_audit::prefixed_hex("sha256:", &Sha256::digest(key.as_bytes()))]
+            [key.to_string(), format!("sha256:{}", hex::encode(Sha256::digest(key.as_bytes())))]
         });
         let hashes: Vec<_> =
             forms.map(|form| self.view.cipher.key_hash(Some(&question.tenant), &form)).collect();

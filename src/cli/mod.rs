@@ -40,7 +40,7 @@ const HELP: &str = "Examples:
   ringfence job assign ship-7 --scope orders/7
   ringfence demo                            # see a stale holder rejected, a failover and an approval
 
-Each --NAME-ms option has an alias --NAME that takes a duration: 500ms, 30s, 5m, 1h.
+A duration needs its unit: 500ms, 30s, 5m, 1h.
 Exit codes: 0 success, 1 failure, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or unreachable.
 RINGFENCE_LOG sets the log filter, such as `debug`.";
 

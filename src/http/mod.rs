@@ -32,6 +32,7 @@ mod router;
 mod routes;
 mod signing;
 mod statements;
+mod upgrade;
 mod write_grant;
 
 pub use crate::config::limits::Limits;

@@ -86,6 +86,11 @@ impl Route {
         self.path.starts_with("/v1/")
     }
 
+    /// Returns whether the route is under `/v1/` and does not concern the cluster itself, as its members and backups do.
+    pub(crate) fn serves_clients(&self) -> bool {
+        self.is_versioned_api() && !self.path.starts_with("/v1/cluster")
+    }
+
     /// Returns the permitted kinds of caller, for the OpenAPI document.
     pub(crate) fn callers(&self) -> Vec<Caller> {
         match self.access {

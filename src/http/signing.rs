@@ -31,7 +31,7 @@ pub(crate) struct Issuer {
     pub(crate) app: Arc<App>,
     pub(crate) cluster: ClusterIncarnation,
     pub(crate) entry: Arc<RequestMetadata>,
-    /// Whether an oversized grant may use the compact form, which 0.1.0 guards reject.
+    /// Whether an oversized grant may use the compact form.
     pub(crate) compact: bool,
 }
 

@@ -34,7 +34,7 @@ pub(super) fn build(
         is_https: base_url.starts_with("https://"),
         base_url: base_url.to_owned(),
         is_url_configured: config.console.url.is_some(),
-        cookie_suffix: ringfence_audit::hex(&cluster.chain_update(&config.cluster.name).finalize()[..4]),
+        cookie_suffix: hex::encode(&cluster.chain_update(&config.cluster.name).finalize()[..4]),
         session_ttl_ms: u64::from(config.console.session_hours) * 3_600_000,
         #[cfg(feature = "oidc")]
         oidc: config.oidc.clone().map(|oidc| oidc_settings(oidc, config, operator_token)).transpose()?,

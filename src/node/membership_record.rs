@@ -64,14 +64,13 @@ impl MembershipRecord {
     fn write(&self, file: &Path, cluster: ClusterId, restored_to: Option<PathBuf>) -> io::Result<()> {
         let text =
             serde_json::to_string(&Record { format: V1, node: self.node, cluster, restored_to })? + "\n";
-        let unfinished = file.with_added_extension("tmp");
-        fs::remove_file(&unfinished).ok();
-        let mut new = fs::File::create_new(&unfinished)?;
+        let mut new = tempfile::NamedTempFile::new_in(file.with_file_name("."))?;
         io::Write::write_all(&mut new, text.as_bytes())?;
         // The service must be able to read what root wrote.
-        new.set_permissions(fs::Permissions::from_mode(0o644))?;
-        ringfence_platform::sync_all(&new)?;
-        fs::rename(unfinished, file)
+        new.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
+        ringfence_platform::sync_all(new.as_file())?;
+        new.persist(file)?;
+        Ok(())
     }
 
     pub(crate) fn note_restore(&self, cluster: ClusterId, directory: &Path) -> io::Result<()> {

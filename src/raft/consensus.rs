@@ -247,7 +247,7 @@ impl Consensus {
             let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);
             let journal = self.inner.journals.get(which).clone();
-            tasks.spawn("compression", ExitPolicy::StopsNode, disk::compression::run(shared(), journal));
+            tasks.spawn("compression", ExitPolicy::StopsNode, disk::compression::run(journal));
         }
         let index = self.data_dir().join(journal_transfer::ARCHIVE_INDEX);
         let replica = Arc::clone(&self.inner.shared.replica);
@@ -345,8 +345,7 @@ impl Consensus {
 
     /// Records a denied request in the audit journal. Best effort: without a leader, the request is denied
     /// but not recorded.
-    pub(crate) async fn record_denial(&self, mut denial: Denial) {
-        denial.approval.take_if(|_| self.read(|state, _| state.level() < ringfence_core::level::AUTHORITY));
+    pub(crate) async fn record_denial(&self, denial: Denial) {
         let request = Request::Denied(Box::new(denial));
         if let Err(error) = self.propose_once(request).await {
             tracing::warn!(%error, "a denied request may be missing from the audit journal");
@@ -359,13 +358,10 @@ impl Consensus {
         self.inner.shared.replica.feed().waits.register(lease)
     }
 
-    /// Reports that a client waits on this node for queued leases, until the result is dropped. Returns `None` below
-    /// feature level 16, where the keepalives of [`Self::register_waiter`] do that.
-    pub(crate) fn open_wait(&self, leases: Vec<LeaseId>, polling: super::Polling) -> Option<super::OpenWait> {
-        let (level, is_absent) =
-            self.read(|state, _| (state.level(), leases.iter().any(|lease| state.is_absent(*lease))));
-        let clients = &self.inner.shared.replica.feed().waits.clients;
-        (level >= ringfence_core::level::QUEUE).then(|| clients.open(leases, polling, is_absent))
+    /// Reports that a client waits on this node for queued leases, until the result is dropped.
+    pub(crate) fn open_wait(&self, leases: Vec<LeaseId>, polling: super::Polling) -> super::OpenWait {
+        let is_absent = self.read(|state, _| leases.iter().any(|lease| state.is_absent(*lease)));
+        self.inner.shared.replica.feed().waits.clients.open(leases, polling, is_absent)
     }
 
     pub(super) async fn propose_with_retry(
@@ -395,8 +391,7 @@ impl Consensus {
         let may_queue = request.client().is_some_and(
             |client| matches!(&client.operation, RequestKind::Acquire { terms, .. } if terms.wait_ms > 0),
         );
-        let wants_report = may_queue && self.read(|state, _| state.level() >= ringfence_core::level::CONSOLE);
-        let call = if wants_report { ForwardRequest::ProposeAndReport } else { ForwardRequest::Propose };
+        let call = if may_queue { ForwardRequest::ProposeAndReport } else { ForwardRequest::Propose };
         match Box::pin(self.forward(leader, call(Box::new(request)))).await? {
             ForwardResponse::Proposed(result) => match *result {
                 // The leader is shutting down, not this node.
@@ -507,7 +502,7 @@ impl Consensus {
     /// level once all members have reported the levels they support.
     pub async fn reaches_level(&self, level: u32) -> bool {
         let reached = || self.read(|state, _| state.level() >= level);
-        if level == 0 || reached() {
+        if reached() {
             return true;
         }
         let mut position = self.inner.shared.position.clone();

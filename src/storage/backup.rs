@@ -4,7 +4,7 @@
 //! produces the bytes and verifies all of them when reading. It owns no files and treats the state as opaque.
 //!
 //! If the metadata has `state_bytes`, archived operations follow the state, each preceded by its length (u32,
-//! little-endian). The format number is the same, so that the 0.1.0 CLI can still download and verify the file.
+//! little-endian).
 use super::snapshot::{BLOCK_BYTES, SnapshotCorruption, SnapshotError, SnapshotParts, SnapshotReader};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

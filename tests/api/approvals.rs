@@ -70,55 +70,18 @@ async fn approver_sees_the_command_and_target_gets_a_signed_statement() {
 }
 
 #[tokio::test]
-async fn each_step_and_compensation_has_a_statement_bound_to_its_key() {
-    let world = World::start().await;
-    world.put_policies(&json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).await;
-    let approver = world.token(&world.admin, "default", "approver", "alice").await;
-    let run = world.run().await;
-    let step = |resource| {
-        json!({"resource": resource, "action": "set", "command": {"to": 2}, "expected_version": "7",
-            "compensation": {"action": "restore", "command": {"to": 1}}})
-    };
-    let body =
-        json!({"resource": "release/all", "action": "move", "steps": [step("release/a"), step("release/b")]});
-    let operation = world.post("/v1/operations", &body).by(&run.token).key("move-1").send().await.done(201);
-    let path = format!("/v1/approvals/{}/approve", operation["approval"].as_str().unwrap());
-    let shown = json!({"fingerprint": operation["fingerprint"]});
-    let approved = world.post(&path, &shown).by(&approver).send().await.done(200);
-
-    let jwks = serde_json::from_value(world.get("/.well-known/jwks.json").send().await.done(200)).unwrap();
-    let keys = KeySet::new(&jwks);
-    let statements = approved["step_statements"].as_array().unwrap();
-    let claims = statements.iter().map(|one| {
-        let claims: ApprovalClaims = keys.verify(APPROVAL_TYPE, one["statement"].as_str().unwrap()).unwrap();
-        assert_eq!(one["key"], claims.key);
-        (json!(claims.key), claims.resource.to_string(), claims.action.to_string(), claims.expected_version)
-    });
-    let keys = operation["step_keys"].as_array().unwrap();
-    let expected = ["release/a", "release/b"].iter().zip(keys).flat_map(|(resource, step)| {
-        let part = |key: &str, action: &str, version: Option<&str>| {
-            (step[key].clone(), (*resource).to_owned(), action.to_owned(), version.map(str::to_owned))
-        };
-        [part("key", "set", Some("7")), part("compensation_key", "restore", None)]
-    });
-    assert_eq!(claims.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
-    assert_eq!(approved["statement"], json!(null), "there is nothing beside the steps to send it with");
-}
-
-#[tokio::test]
-async fn watch_and_lookup_by_step_resource_find_the_operation() {
+async fn watch_and_lookup_by_resource_find_the_operation() {
     let world = World::start().await;
     world.put_policies(&json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).await;
     let approver = world.token(&world.admin, "default", "approver", "alice").await;
     let mut stream = world.stream("/v1/watch?scope=release/a", &approver).await;
-    let step = json!({"resource": "release/a", "action": "set", "command": 2, "compensation": {"action": "set", "command": 1}});
-    let body = json!({"resource": "release/all", "action": "move", "steps": [step]});
+    let body = json!({"resource": "release/a", "action": "move", "command": 2});
     let run = world.run().await;
     let operation = world.post("/v1/operations", &body).by(&run.token).key("move-1").send().await.done(201);
     let (_, received) = stream.next_events().await;
     let pending = received.iter().find(|event| event["type"] == "approval").unwrap();
-    assert_eq!(pending["resources"], json!(["release/all", "release/a"]));
-    assert_eq!(pending["to_decide"]["steps"][0]["resource"], "release/a");
+    assert_eq!(pending["resources"], json!(["release/a"]));
+    assert_eq!(pending["to_decide"]["resource"], "release/a");
 
     let auditor = world.token(&world.admin, "default", "auditor", "eve").await;
     let journal = world.get("/v1/audit?resource=release/a").by(&auditor).send().await.done(200);

@@ -1,5 +1,8 @@
 //! A manually assembled API server with non-default settings.
-use crate::{http::Connection, node::eventually};
+use crate::{
+    http::Connection,
+    node::{Node, Nodes, OPERATOR, eventually},
+};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
@@ -7,6 +10,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use ringfence::{
     audit::JournalConfig,
     http::{App, Limits, SecretHash, Settings, serve},
+    node::NodeError,
     raft::{Consensus, ConsensusConfig, PeerTransport},
     tasks::Tasks,
 };
@@ -19,17 +23,35 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Api {
     pub(crate) address: SocketAddr,
     draining: CancellationToken,
-    serving: JoinSet<()>,
-    _directory: TempDir,
+    serving: JoinSet<Result<(), NodeError>>,
+    consensus: Consensus,
+    directory: TempDir,
 }
 
 impl Api {
     pub(crate) async fn start(metrics_need_token: bool, limits: Limits) -> Self {
+        Self::assemble("operator", None, metrics_need_token, limits).await
+    }
+
+    /// Starts a node for a test that reads its state or proposes to its log. Unlike a configuration file, this accepts
+    /// any feature level.
+    pub(crate) async fn single_node(max_feature_level: Option<u32>) -> (Nodes, Consensus) {
+        let api = Self::assemble(OPERATOR, max_feature_level, false, Limits::default()).await;
+        let node = Node { api: api.address, stop: api.draining, running: api.serving };
+        (Nodes::of(node, api.directory), api.consensus)
+    }
+
+    async fn assemble(
+        operator: &str,
+        max_feature_level: Option<u32>,
+        metrics_need_token: bool,
+        limits: Limits,
+    ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let tasks = Tasks::new(CancellationToken::new());
         let peers = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = ConsensusConfig {
-            max_feature_level: None,
+            max_feature_level,
             node: 1,
             data_dir: directory.path().join("node"),
             name: "test".to_owned(),
@@ -50,19 +72,22 @@ impl Api {
         let settings = Settings {
             console: None,
             signers: vec![Signer25519::from_seed(&[7; 32])],
-            operator_token: SecretHash::of("operator"),
+            operator_token: SecretHash::of(operator),
             metrics_need_token,
             unreachable_after: Duration::from_millis(350),
             limits,
         };
         let draining = CancellationToken::new();
         let metrics = PrometheusBuilder::new().build_recorder().handle();
-        let app = App::new(consensus, metrics, draining.clone(), settings).unwrap();
+        let app = App::new(consensus.clone(), metrics, draining.clone(), settings).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut serving = JoinSet::new();
-        serving.spawn(async move { serve(listener, None, app, &tasks).await });
-        Self { address, draining, serving, _directory: directory }
+        serving.spawn(async move {
+            serve(listener, None, app, &tasks).await;
+            Ok(())
+        });
+        Self { address, draining, serving, consensus, directory }
     }
 
     pub(crate) async fn get(&self, path: &str, token: &str) -> Response<Bytes> {
@@ -72,7 +97,7 @@ impl Api {
     /// Drains connections and stops the server.
     pub(crate) async fn stop(mut self) {
         self.draining.cancel();
-        self.serving.join_next().await.unwrap().unwrap();
+        self.serving.join_next().await.unwrap().unwrap().unwrap();
     }
 
     /// Waits until the cluster is bootstrapped.

@@ -36,5 +36,6 @@ mod shared;
 mod streams;
 mod tenants;
 mod tokens;
+mod upgrade;
 mod verify;
 mod world;

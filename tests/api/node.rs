@@ -37,7 +37,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
 pub(crate) struct Node {
     pub(crate) api: SocketAddr,
     pub(crate) stop: CancellationToken,
-    running: JoinSet<Result<(), NodeError>>,
+    pub(crate) running: JoinSet<Result<(), NodeError>>,
 }
 
 impl Node {
@@ -55,6 +55,10 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
+    pub(crate) fn of(node: Node, directory: TempDir) -> Self {
+        Self { nodes: vec![node], _directory: directory }
+    }
+
     /// Starts the nodes. If `begin` is set, the first one bootstraps the cluster.
     pub(crate) async fn start(count: u64, begin: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();

@@ -160,13 +160,11 @@ async fn claim_is_validated_strictly_and_requires_a_key() {
         body[field] = value;
         body
     };
-    let step = json!({"resource": "config/eu", "action": "set", "command": {}});
     let deep = json!({"lines": [{"amount": 9_007_199_254_740_993_u64}]});
     for (body, code, field) in [
         (with("comand", json!(1)), ErrorCode::UnknownField, "comand"),
         (json!({"resource": "a/b", "action": "deploy"}), ErrorCode::InvalidField, "command"),
         (with("command", deep), ErrorCode::InexactNumber, "command.lines[0].amount"),
-        (with("steps", json!([step])), ErrorCode::InvalidField, "steps[0].compensation"),
         (with("resource", json!("a//b")), ErrorCode::InvalidResource, "resource"),
         // An approval covers one specific action, never a wildcard.
         (with("action", json!("*")), ErrorCode::InvalidField, "action"),

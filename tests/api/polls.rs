@@ -104,7 +104,7 @@ async fn a_queued_job_returns_its_reservation_only_to_a_client_that_polls_in_bat
     let world = World::start().await;
     let holder = world.run().await;
     let lease = world.lease(&holder, "staging/a").await;
-    let body = json!({"job": "deploy", "write_set": entries(&["staging/a"]), "wait_ms": HALF_AN_HOUR_MS});
+    let body = json!({"job": "deploy", "strict": true, "write_set": entries(&["staging/a"]), "wait_ms": HALF_AN_HOUR_MS});
     let assign =
         |prefer| world.post("/v1/assignments", &body).by(&world.orchestrator).header("prefer", prefer).send();
     let queued = assign("batch-poll").await.done(202);

@@ -1,5 +1,6 @@
 //! Waiting for a lease, over HTTP.
 use crate::{
+    assembled::Api,
     http::Connection,
     node::eventually,
     world::{TestRun, World, path_of},
@@ -80,39 +81,38 @@ async fn disconnect_removes_the_waiter_and_advances_the_queue() {
     gone.await;
     let patient = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&runs[2].token);
     let (granted, ()) = tokio::join!(patient.send(), async {
-        waiting(&world, &runs[0], "svc/orders", 2).await;
-        let left = waiting(&world, &runs[0], "svc/orders", 1).await;
-        assert_eq!(left["waiting"][0]["run"], json!(runs[2].id));
+        eventually("only the patient request waits", async || {
+            let left = waiting(&world, &runs[0], "svc/orders", 1).await;
+            (left["waiting"][0]["run"] == runs[2].id).then_some(())
+        })
+        .await;
         release(&world, &lease, &runs[0]).await;
     });
     assert_eq!(granted.done(201)["run"], json!(runs[2].id));
 }
 
-/// Waits until the node reports no waiting requests.
-async fn no_request_waits(world: &World) {
-    eventually("no request waits", async || {
-        let metrics = world.get("/metrics").send().await;
-        metrics.text.contains("\nringfence_requests_waiting 0\n").then_some(())
-    })
-    .await;
-}
-
 /// The holder's lease ends shortly after the disconnect, within the waiter's grace period.
 #[tokio::test]
 async fn recently_disconnected_waiter_is_not_granted() {
-    let world = World::start().await;
+    let (nodes, consensus) = Api::single_node(None).await;
+    let world = World::of(nodes).await.with_tokens().await;
     let runs = [world.run().await, world.run().await, world.run().await];
     for round in 0..3 {
         let scope = format!("svc/{round}");
         let lease = world.lease(&runs[0], &scope).await;
         let mut connection = Connection::open(world.address(0)).await;
         let ask = world.post("/v1/leases", &lease_spec(&scope, 60_000)).by(&runs[1].token);
-        tokio::select! {
+        let shown = tokio::select! {
             reply = ask.send_over(&mut connection) => panic!("{reply:?}"),
-            _ = waiting(&world, &runs[0], &scope, 1) => {}
-        }
+            shown = waiting(&world, &runs[0], &scope, 1) => shown,
+        };
         drop(connection);
-        no_request_waits(&world).await;
+        let waiter = shown["waiting"][0]["lease"].as_str().unwrap().parse().unwrap();
+        eventually("the state has the waiter as absent", async || {
+            // On a busy machine, the grace period can pass between two looks.
+            consensus.read(|state, _| state.is_absent(waiter) || !state.is_waiting(waiter)).then_some(())
+        })
+        .await;
         release(&world, &lease, &runs[0]).await;
         let next =
             world.post("/v1/leases", &lease_spec(&scope, 60_000)).by(&runs[2].token).send().await.done(201);

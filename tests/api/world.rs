@@ -40,25 +40,33 @@ impl World {
 
     /// Starts a cluster of `nodes` nodes.
     pub(crate) async fn start_with(nodes: u64) -> Self {
-        let nodes = Nodes::start(nodes, true).await;
-        let mut world = Self {
+        Self::of(Nodes::start(nodes, true).await).await.with_tokens().await
+    }
+
+    /// Wraps nodes that need not be ready. The tokens are empty.
+    pub(crate) async fn of(nodes: Nodes) -> Self {
+        Self {
             document: Document::of(nodes.nodes[0].api).await,
             nodes,
             admin: String::new(),
             orchestrator: String::new(),
             target: String::new(),
-        };
-        for node in 0..world.nodes.nodes.len() {
+        }
+    }
+
+    /// Waits until all nodes are ready, and creates the tokens.
+    pub(crate) async fn with_tokens(mut self) -> Self {
+        for node in 0..self.nodes.nodes.len() {
             eventually("a node is ready", async || {
-                let ready = world.get("/readyz").at(node).send().await;
+                let ready = self.get("/readyz").at(node).send().await;
                 (ready.status == 200).then_some(())
             })
             .await;
         }
-        world.admin = world.token(OPERATOR, "default", "admin", "root").await;
-        world.orchestrator = world.token(&world.admin, "default", "orchestrator", "planner").await;
-        world.target = world.token(&world.admin, "default", "target", "releases").await;
-        world
+        self.admin = self.token(OPERATOR, "default", "admin", "root").await;
+        self.orchestrator = self.token(&self.admin, "default", "orchestrator", "planner").await;
+        self.target = self.token(&self.admin, "default", "target", "releases").await;
+        self
     }
 
     pub(crate) fn address(&self, node: usize) -> SocketAddr {
@@ -170,7 +178,7 @@ impl Ask<'_> {
         self.send_over(&mut connection).await
     }
 
-    async fn send_until_available(self) -> Reply {
+    pub(crate) async fn send_until_available(self) -> Reply {
         let mut connection = Connection::open(self.world.address(self.node)).await;
         self.send_until_available_over(&mut connection).await
     }

@@ -128,8 +128,8 @@ pub struct ClusterConfig {
     /// Needs at least two initial members. Default: `false`.
     #[serde(default)]
     pub auto_bootstrap: bool,
-    /// Maximum feature level of the cluster. Set it so that an upgrade can be rolled back. Minimum: 3
-    /// (release 0.1.0). Default: the highest level that all members support.
+    /// Maximum feature level of the cluster. Set it so that an upgrade can be rolled back. A level that this
+    /// release does not serve is rejected. Default: the highest level that all members support.
     #[serde(default)]
     pub max_feature_level: Option<u32>,
 }
@@ -270,6 +270,20 @@ pub enum ConfigError {
     },
 }
 
+/// Checks a value of `cluster.max_feature_level`.
+///
+/// # Errors
+/// Returns the reason and the next step if a cluster at that level would serve no clients.
+pub fn check_max_feature_level(held: u32) -> Result<(), String> {
+    let lowest = level::MIN_SERVED;
+    if held < lowest {
+        return Err(format!(
+            "this release serves only feature level {lowest} and above; remove the setting, or raise it"
+        ));
+    }
+    Ok(())
+}
+
 impl Config {
     /// Checks value ranges and constraints between keys.
     ///
@@ -285,8 +299,10 @@ impl Config {
         self.console.validate()?;
         self.oidc.as_ref().map_or(Ok(()), OidcConfig::validate)?;
         webhooks::validate(&self.webhooks)?;
-        if let Some(held) = self.cluster.max_feature_level.filter(|held| *held < level::JOURNAL) {
-            return invalid(format!("cluster.max_feature_level is {held}; use 3 (release 0.1.0) or higher"));
+        if let Some(held) = self.cluster.max_feature_level
+            && let Err(reason) = check_max_feature_level(held)
+        {
+            return invalid(format!("cluster.max_feature_level is {held}, but {reason}"));
         }
         self.operations.retention()?;
         self.audit.keep()?;

@@ -127,7 +127,7 @@ impl Config {
         })?;
         let figment = Figment::from(Named(file.display().to_string(), Toml::string(&text))).merge(overrides);
         for section in SECTIONS {
-            // An empty `data_dir` means the file's own directory, which stays valid if 0.1.0 stored data there.
+            // An empty `data_dir` means the file's own directory, which stays valid if a node has stored data there.
             let is_path = |key: &str| {
                 key.ends_with("_file") || (key == "data_dir" && !file.with_file_name("node.json").exists())
             };

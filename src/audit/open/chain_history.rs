@@ -1,5 +1,5 @@
 //! Recent chain history, used to sign tree heads and to check those signed by the leader.
-use ringfence_audit::{Body, Chain, Hash, Link, Origin, hex};
+use ringfence_audit::{Body, Chain, Hash, Link, Origin};
 use ringfence_protocol::claims::AuditHeadClaims;
 use std::{collections::VecDeque, sync::Arc};
 
@@ -44,6 +44,6 @@ impl ChainHistory {
             return Some(own.hash == head.hash);
         }
         let ago = usize::try_from(chain.size().saturating_sub(head.size)).ok()?;
-        self.hashes.iter().nth_back(ago).map(|own| hex(own) == head.hash)
+        self.hashes.iter().nth_back(ago).map(|own| hex::encode(own) == head.hash)
     }
 }

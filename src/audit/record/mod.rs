@@ -9,17 +9,17 @@ pub(super) mod keys;
 
 pub(crate) use command::QueuedCommand;
 
-use ringfence_audit::{RecordCipher, prefixed_hex};
+use crate::upgrade;
+use ringfence_audit::RecordCipher;
 use ringfence_core::{
-    Actor, ClientRequest, Command, Denial, Event, GrantedLease, Identity, JobChange, OperationReply,
-    OperationRequest, Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses,
-    SessionRequest, Success, WaitEnd, level,
+    Actor, ClientRequest, Command, Denial, Event, Features, GrantedLease, Identity, JobChange,
+    OperationReply, OperationRequest, Recovery, Refusal, Reply, Request, RequestKey, RequestKind,
+    RetentionClasses, SessionRequest, Success, WaitEnd,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Reason, ResourceId, RunId, Scope,
     Tenant, Timestamp,
     api::{AuditReceipt, AuditRecord, ClaimOutcome, OperationResult, Stage, WriteSetEntry},
-    format::level_9_text,
     refusal::Cause,
 };
 use ringfence_protocol::{
@@ -204,7 +204,7 @@ pub(super) fn records<'a>(
             let write_key =
                 if let AuditOutcome::Done { made, .. } = &mut came { made.write_key.take() } else { None };
             records.extend(client_records(at, client, who, came, cipher));
-            if level >= level::JOB_IDENTITY
+            if Features::at(level).audits_write_keys()
                 && let Some(key) = write_key
             {
                 records[0].key_hash = Some(cipher.key_hash(records[0].tenant.as_ref(), &key));
@@ -275,7 +275,7 @@ const fn is_recorded(event: &Event) -> bool {
     )
 }
 
-/// Returns the cause to store with the record of a rejected write. Below level 10, the record gets a sentence instead.
+/// Returns the cause to store with the record of a rejected write. An old entry's record gets a sentence instead.
 fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Option<Cause> {
     if let Refusal::Intent(of_operation) = &refusal
         && let OperationRefusal::Write(write) = &**of_operation
@@ -283,7 +283,7 @@ fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Op
     {
         record.from_state = Some("changed_outside".to_owned());
     }
-    record.reason = (level < level::CAUSES).then(|| level_9_text::of_refusal(&refusal));
+    record.reason = upgrade::rejection_sentence(&refusal, level);
     record.reason.is_none().then(|| Cause::of(refusal))
 }
 
@@ -304,7 +304,7 @@ fn client_records(
     if let Some(RequestKey { key, fingerprint }) = client.key {
         record.key_hash = Some(cipher.key_hash(record.tenant.as_ref(), &key));
         // Keep an operation's own fingerprint, which is the one that the approver saw.
-        record.fingerprint.get_or_insert_with(|| prefixed_hex("sha256:", &fingerprint));
+        record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex::encode(fingerprint)));
     }
     let receipt = receipt.map(|receipt| AuditRecord {
         tenant: record.tenant.clone(),

@@ -111,7 +111,7 @@ fn key_search_pages_backwards_over_segments_and_rebuilds_an_index_without_keys()
     wait(&journal, |progress| progress.log_index >= 16);
     let (view, saved) = (view(&journal), lookups(directory.path()));
     assert!(saved.len() > 1, "{saved:?}");
-    // Like an index of 0.1.0, this one is valid but has no entry for the key.
+    // This index is valid but has no entry for the key.
     let mut old = SegmentIndex::default();
     old.add(0, []);
     old.save(directory.path(), saved[0].trim_end_matches(".idx").parse().unwrap()).unwrap();

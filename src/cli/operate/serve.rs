@@ -118,9 +118,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
 #[cfg(feature = "planted")]
 fn inject_bug() -> Result<(), Failure> {
     use ringfence_protocol::planted;
-    planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
-    if let Some(bug) = planted::injected_name() {
-        tracing::warn!(bug, "injected bug enabled; this node deliberately violates a guarantee");
+    let injected = planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
+    if let Some(bug) = injected {
+        tracing::warn!(bug = bug.name(), "injected bug enabled; this node deliberately violates a guarantee");
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(crate) fn run(target: &ConnectionArgs) -> Result<ExitCode, Failure> {
         let stopped = pid_file::find(dir).map(pid_file::Running::stop).transpose().map_err(failed)?;
         if stopped.is_none() && matches!(DirectoryLock::acquire(dir), Err(LockError::InUse { .. })) {
             return Err(Failure::Local(format!(
-                "an earlier release of `ringfence up` runs in {}; stop it with Ctrl-C",
+                "`ringfence up` runs in {}, but has no PID file there; stop it with Ctrl-C",
                 dir.display()
             )));
         }

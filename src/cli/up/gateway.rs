@@ -7,46 +7,27 @@ use ringfence_cli::shared::{
 use ringfence_client::Client;
 use ringfence_gateway::Server;
 use ringfence_protocol::api::{CreateToken, TokenRole};
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) struct LocalGateway {
     pub(super) config: Option<PathBuf>,
     /// Replaces the `listen` of the configuration.
     pub(super) address: Option<String>,
-    is_supported: bool,
     stop: CancellationToken,
     task: TaskTracker,
 }
 
 impl LocalGateway {
-    pub(super) fn new(config: Option<PathBuf>, max_level: Option<u32>) -> Result<Self, Failure> {
-        let is_supported = max_level.is_none_or(|level| level >= ringfence_core::level::GATEWAY);
-        if config.is_some() && !is_supported {
-            return Err(Failure::Usage(
-                "--gateway requires feature level 6; remove --max-feature-level".to_owned(),
-            ));
-        }
+    pub(super) fn new(config: Option<PathBuf>) -> Result<Self, Failure> {
         config.as_deref().map(ringfence_gateway::check).transpose()?;
-        Ok(Self {
-            config,
-            address: None,
-            is_supported,
-            stop: CancellationToken::new(),
-            task: TaskTracker::new(),
-        })
+        Ok(Self { config, address: None, stop: CancellationToken::new(), task: TaskTracker::new() })
     }
 
     /// Creates the token if necessary, and binds the gateway if one was requested.
     pub(super) async fn bind(&self, dir: &Path, operator: &Client) -> Result<Option<Server>, Failure> {
         let url_file = dir.join(URL_FILE);
         std::fs::remove_file(&url_file).ok();
-        if !self.is_supported {
-            return Ok(None);
-        }
         match (client(&dir.join(TOKEN_FILE), operator).await, &self.config) {
             (client, Some(config)) => {
                 let server = Server::bind_at(config, client?, self.address.as_deref()).await?;
@@ -94,13 +75,8 @@ async fn client(file: &Path, operator: &Client) -> Result<Client, Failure> {
         TokenRole::Gateway,
         "default".parse().ok(),
     );
-    let mut created = operator.api().create_token(&request, None).await;
-    if created.is_err() {
-        // A cluster that has just been upgraded is still raising its feature level.
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        created = operator.api().create_token(&request, None).await;
-    }
-    let token = created?.body.secret.expect("a token created without a key has its secret");
+    let created = operator.api().create_token(&request, None).await?;
+    let token = created.body.secret.expect("a token created without a key has its secret");
     write_private(file, token.as_bytes())
         .map_err(|error| Failure::local(&file.display().to_string(), error))?;
     operator.with_token(&token).map_err(|error| Failure::local("failed to create the API client", error))

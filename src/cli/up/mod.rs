@@ -41,7 +41,7 @@ use std::{
     time::Duration,
 };
 
-/// Maximum time to wait for a leader.
+/// Maximum time to wait for a leader, and then for a node to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the remaining nodes may take to elect a leader before an exited node is reported.
 const EXIT_GRACE: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ pub(crate) struct UpArgs {
     port: Option<u16>,
     /// Keep the cluster's data at this level during an upgrade, so that the upgrade can be rolled back.
     /// Default: the newest level.
-    #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(3..))]
+    #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = parse_level)]
     max_feature_level: Option<u32>,
     /// Also run a gateway with this configuration file. `ringfence exec` then finds it in DIR. Default: without --dir,
     /// the nearest gateway.toml on which you have run `ringfence gateway add`.
@@ -84,6 +84,11 @@ pub(crate) struct UpArgs {
     /// Run the cluster of `gateway add --global`.
     #[arg(long, hide = true)]
     background: bool,
+}
+
+fn parse_level(text: &str) -> Result<u32, String> {
+    let level = text.parse().map_err(|_| "expected a whole number")?;
+    crate::config::check_max_feature_level(level).map(|()| level)
 }
 
 impl UpArgs {
@@ -126,7 +131,7 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<ExitCode, Failure> {
         (args.dir, args.gateway) = (dir, Some(config));
     }
     args.discover();
-    let mut gateway = gateway::LocalGateway::new(args.gateway.clone(), args.max_feature_level)?;
+    let mut gateway = gateway::LocalGateway::new(args.gateway.clone())?;
     check_count(args.nodes)?;
     let dir = open_directory(&args.dir)?;
     // `down` waits for the PID file, so the directory is unlocked first.
@@ -139,7 +144,7 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<ExitCode, Failure> {
     }
     let sample = if args.sample { Some(sample::start(&dir).await?) } else { None };
     if let Some((_, config)) = &sample {
-        gateway = gateway::LocalGateway::new(Some(config.clone()), args.max_feature_level)?;
+        gateway = gateway::LocalGateway::new(Some(config.clone()))?;
     }
     let layout = Layout::open(&dir, args.nodes, args.port, true)?;
     ignore_in_git(&dir)?;
@@ -213,6 +218,7 @@ async fn serve(
     let client = Client::new(urls, &operator)
         .map_err(|error| Failure::local("failed to create the API client", error))?;
     let status = members::until_complete(dir, &client, nodes).await?;
+    wait_until_ready(&client).await?;
     let urls: Vec<&str> = status.nodes.iter().map(|node| node.api.as_str()).collect();
     let tokens = match known {
         Some(known) if tokens_are_valid(&client, &known).await => known.tokens,
@@ -266,6 +272,18 @@ async fn wait_for_leader(client: &Client, nodes: &mut Nodes) -> Result<ClusterSt
                 ));
             }
             Ok(_) | Err(_) => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+/// Waits until a node serves clients. A cluster with old data first has to raise its feature level.
+async fn wait_until_ready(client: &Client) -> Result<(), Failure> {
+    let started = clock::monotonic();
+    loop {
+        match client.readyz().await {
+            Ok(_) => return Ok(()),
+            Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error.into()),
+            Err(_) => tokio::time::sleep(POLL).await,
         }
     }
 }

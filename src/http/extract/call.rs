@@ -197,7 +197,7 @@ impl Call {
     }
 
     /// Waits for the feature level that the request needs. Older members could not decode its log entry.
-    pub(crate) async fn wait_for_level(&self, operation: &RequestKind) -> Result<(), ApiError> {
+    async fn wait_for_level(&self, operation: &RequestKind) -> Result<(), ApiError> {
         if self.app.consensus.reaches_level(operation.level()).await {
             return Ok(());
         }

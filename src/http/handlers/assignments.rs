@@ -13,17 +13,17 @@ use crate::{
             path,
         },
         response::{ApiError, ApiResponse, large::EncodedResponse},
-        signing,
+        signing, upgrade,
     },
     ids,
     raft::WaiterHandle,
 };
 use ringfence_core::{
     AssignmentRequest, Continuation, JobQuery, NewAssignment, OperationRefusal, Reply, RequestKind, Takeover,
-    Terms, Unapplied, level,
+    Terms, Unapplied,
 };
 use ringfence_protocol::{
-    ApprovalId, LeaseId, Problem, Reason, RunId,
+    ApprovalId, LeaseId, Reason, RunId,
     api::{
         AssignedJob, Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, HistoryUpdate, Page,
         PauseAssignment, ResolveStep, Run, TakeAssignment, UpdateHistory,
@@ -46,9 +46,7 @@ pub(crate) async fn create(
     call: Call,
     Json(body): Json<CreateAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
-    if body.redo && !body.strict {
-        return Err(Problem::invalid_field("redo", "only a strict job can be redone; set `strict`").into());
-    }
+    upgrade::reject_non_strict_assignment(&body)?;
     let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
     let new = NewAssignment {
         id: RunId::from_bits(ids::ulid_bits()),
@@ -62,15 +60,11 @@ pub(crate) async fn create(
         wait_ms,
         lifetime_ms: body.lifetime_ms.unwrap_or(DEFAULT_LIFETIME_MS),
     };
-    let request = if body.strict {
-        AssignmentRequest::CreateStrict { new, redo: body.redo }
-    } else {
-        AssignmentRequest::Create(new)
-    };
+    let request = AssignmentRequest::CreateStrict { new, redo: body.redo };
     reserve(call, request, (wait_ms > 0).then_some(reservation), Some(body.job)).await
 }
 
-/// Continue a strict job with its stored write set and options.
+/// Continue a job with its stored write set and options.
 ///
 /// The job's assigner or a listed worker can call this with any of its IDs, and can repeat the call. It returns the ID
 /// of an open job, and assigns a paused or expired one again.
@@ -133,8 +127,8 @@ async fn reserve(
 /// credential in `token`, and the lease and its grant in `leases`. If the lease or the run ends before the job is
 /// finished, the write set is reserved for the next worker.
 ///
-/// A strict assignment returns `write_set_conflict` while another worker holds it, unless `queue_attempt` is higher than
-/// that worker's. The new run then has the number of its attempt in the label `strict_attempt`.
+/// The request returns `write_set_conflict` while another worker holds the job, unless `queue_attempt` is higher than
+/// that worker's. The new run has the number of its attempt in the label `strict_attempt`.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/take", operation_id = "take_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Assignment ID.")),
     request_body = Option<TakeAssignment>,
@@ -153,12 +147,7 @@ pub(crate) async fn take(
         terms: Terms { max_hold_ms, stall_ms, ..Terms::ttl(ttl_ms.unwrap_or(DEFAULT_TTL_MS)) },
     };
 
-    // A worker does not know whether its assignment is strict. Below this level, none is.
-    let has_level = |state: &ringfence_core::State| state.level() >= level::HISTORY;
-    let is_strict = strict
-        && (call.app.consensus.read(|state, _| has_level(state))
-            || call.read(Consistency::Linearizable, |state, _, _| Ok(has_level(state))).await?.0);
-    let request = if is_strict {
+    let request = if strict {
         AssignmentRequest::TakeStrict(takeover, queue_attempt)
     } else {
         AssignmentRequest::Take(takeover)
@@ -199,7 +188,7 @@ pub(crate) async fn finish(
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
 }
 
-/// Pause a strict job, and release its write set.
+/// Pause a job, and release its write set.
 ///
 /// Only the run of the current worker can call this, and it can repeat the call. The job keeps its history until it
 /// is continued or assigned again.
@@ -238,7 +227,7 @@ pub(crate) async fn resolve(
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index).replayed(replayed))
 }
 
-/// Record a step or a write in the history of a strict job.
+/// Record a step or a write in the history of a job.
 ///
 /// Only the run of the current worker can call this. The SDKs do so for each step, and before each write.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/history", operation_id = "update_history", tag = "leases",

@@ -23,14 +23,14 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 /// Timeout for the read that shows a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// [`ClusterDiagnosis`], with the members that its released type cannot take.
+/// [`ClusterDiagnosis`], with the problems that the node has found and the cluster's time.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct HealthResponse {
     #[serde(flatten)]
     pub(crate) diagnosis: ClusterDiagnosis,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) problems: Vec<HealthProblem>,
-    pub(crate) time: Option<Timestamp>,
+    pub(crate) time: Timestamp,
     #[serde(skip)]
     clock_offset_ms: i64,
 }
@@ -84,9 +84,8 @@ impl HealthCache {
     responses((status = 200, body = HealthResponse, description = "The health as seen by this node.")))]
 pub(crate) async fn show(call: Call) -> Result<ApiResponse<HealthResponse>, ApiError> {
     let mut response = call.app.health.current().get_or_init(|| query(&call.app)).await.clone();
-    response.time = Some(Timestamp::from_unix_ms(
-        clock::wall().unix_ms().saturating_add_signed(response.clock_offset_ms),
-    ));
+    response.time =
+        Timestamp::from_unix_ms(clock::wall().unix_ms().saturating_add_signed(response.clock_offset_ms));
     if call.actor() != Actor::Operator {
         let HealthResponse { diagnosis, problems, .. } = &mut response;
         // A run may not read about the rest of its tenant.
@@ -133,7 +132,7 @@ async fn query(app: &App) -> HealthResponse {
     HealthResponse {
         diagnosis,
         problems: members.problems,
-        time: None,
+        time: clock::wall(),
         clock_offset_ms: members.clock_offset_ms,
     }
 }

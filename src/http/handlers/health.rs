@@ -4,6 +4,7 @@
 use crate::http::{
     app::App,
     response::{ApiError, with_body},
+    upgrade,
 };
 use axum::{
     extract::State,
@@ -29,8 +30,8 @@ pub(crate) async fn live() -> Response {
 
 /// Check readiness.
 ///
-/// A node is ready if it knows a leader, has applied all acknowledged writes and has its audit journal and
-/// archive.
+/// A node is ready if it knows a leader, has applied all acknowledged writes, has its audit journal and
+/// archive, and serves the cluster's feature level.
 #[utoipa::path(get, path = "/readyz", operation_id = "get_readiness", tag = "node",
     responses((status = 200, body = String, content_type = "text/plain", description = "The node is ready to serve requests.")))]
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> Response {
@@ -48,7 +49,9 @@ pub(crate) async fn ready(State(app): State<Arc<App>>) -> Response {
         return ApiError::new(ErrorCode::NoLeader, detail).into_response();
     }
     match timeout(READINESS_TIMEOUT + app.consensus.round_trips(2), app.consensus.read_point()).await {
-        Ok(Ok(_)) if app.cluster_incarnation().is_some() => ok(),
+        Ok(Ok(_)) if app.cluster_incarnation().is_some() => {
+            upgrade::require_served_level(&app).map_or_else(IntoResponse::into_response, |()| ok())
+        }
         Ok(Ok(_)) => ApiError::refused(Refusal::NotReady).into_response(),
         Ok(Err(why)) => ApiError::from(why).into_response(),
         Err(_) => ApiError::new(

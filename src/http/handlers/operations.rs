@@ -8,6 +8,7 @@ use crate::{
             path,
         },
         response::{ApiError, ApiResponse, large::EncodedResponse},
+        upgrade,
     },
     ids,
 };
@@ -23,7 +24,7 @@ use ringfence_protocol::{
     fingerprint::inexact_number,
     problem::Applied,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::str::FromStr;
 
 /// Create an operation.
@@ -42,6 +43,7 @@ pub(crate) async fn create(
     let spec = CreateOperation::from_json(
         &crate::http::extract::body::read(request, call.app.limits.body_bytes).await?,
     )?;
+    upgrade::reject_new_saga(&spec)?;
     let (business_key, undoes) = (spec.business_key.clone(), spec.undoes);
     let key_warning = call.require_key()?.warning();
     let fingerprint = fingerprint(&call.tenant().await?, &spec)?;
@@ -68,13 +70,9 @@ pub(crate) async fn create(
     Ok(response)
 }
 
-/// Computes an operation's fingerprint, which includes its steps but not the expected versions.
+/// Computes an operation's fingerprint, which does not include the expected version.
 fn fingerprint(tenant: &Tenant, request: &CreateOperation) -> Result<Fingerprint, ApiError> {
-    let mut command = request.command.as_ref().map_or(Value::Null, api::Json::value);
-    if !request.steps.is_empty() {
-        let step = |step: &api::Step| json!({"resource": step.resource, "action": step.action, "command": step.command, "compensation": step.compensation});
-        command = json!({"command": command, "steps": request.steps.iter().map(step).collect::<Vec<_>>()});
-    }
+    let command = request.command.as_ref().map_or(Value::Null, api::Json::value);
     Fingerprint::of(tenant, &request.resource, &request.action, &command).ok_or_else(|| {
         let place = inexact_number(&command).unwrap_or_default();
         let mut problem = Problem::new(
@@ -171,6 +169,7 @@ pub(crate) async fn start(
     path::Id(operation): path::Id<OperationId>,
     OptionalJson(body): OptionalJson<StartOperation>,
 ) -> Result<ApiResponse<api::Operation>, ApiError> {
+    upgrade::reject_stored_saga(&call, operation).await?;
     match write(&call, OperationRequest::Start { operation, lease: body.lease }).await {
         Err(failure) => Err(approvals::with_current_version(&call, failure).await),
         begun => begun,
@@ -203,7 +202,7 @@ pub(crate) async fn cancel(
     path::Id(operation): path::Id<OperationId>,
     OptionalJson(body): OptionalJson<api::CancelOperation>,
 ) -> Result<ApiResponse<api::Operation>, ApiError> {
-    if body.replaced && call.app.consensus.read(|state, _| state.level()) >= ringfence_core::level::HISTORY {
+    if body.replaced {
         return write(&call, OperationRequest::Replace { operation }).await;
     }
     write(&call, OperationRequest::Cancel { operation }).await
@@ -265,6 +264,7 @@ pub(crate) async fn resume(
     path::Id(operation): path::Id<OperationId>,
     Json(body): Json<api::RecoverOperation>,
 ) -> Result<ApiResponse<api::Operation>, ApiError> {
+    upgrade::reject_stored_saga(&call, operation).await?;
     write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Resume }).await
 }
 

@@ -8,7 +8,7 @@ use crate::{
         },
         response::{ApiError, ApiResponse, explained},
     },
-    raft::{OpenWait, Polling, Unavailable, WaitOutcome, WaiterHandle},
+    raft::{Polling, Unavailable, WaitOutcome, WaiterHandle},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use ringfence_core::{State, Subject, WaitStatus, limits};
@@ -90,14 +90,10 @@ async fn wait_for_any(call: &Call, leases: Vec<LeaseId>, limit: Duration) -> Res
         }
     }
     handles.iter_mut().for_each(WaiterHandle::mark_responded);
-    open.iter_mut().for_each(OpenWait::mark_responded);
+    open.mark_responded();
 
     if outcome == Some(WaitOutcome::Lost) {
         return Err(Unavailable::NoLeader.into());
-    }
-    // Without reports, polls that all end before the node's next keepalive would keep nothing alive.
-    if open.is_none() && !leases.is_empty() {
-        consensus.keep_waiters_alive(leases).await?;
     }
     Ok(())
 }

@@ -47,7 +47,6 @@ pub(crate) async fn create(
             return Err(Problem::invalid_field("tokens", "send either `person` or `tokens`").into());
         }
         Some(person) => {
-            call.wait_for_level(&request(Vec::new())).await?;
             let tokens = person_tokens(&call, person).await?;
             (Actor::Token(tokens[0]), tokens)
         }

@@ -102,9 +102,7 @@ pub(crate) async fn follow(
 
 /// Keeps a lease that has just been queued in its position until its client's first batched poll.
 pub(super) fn expect_batched_poll(call: &Call, lease: LeaseId) {
-    if let Some(mut open) = call.app.consensus.open_wait(vec![lease], Polling::Batched) {
-        open.mark_responded();
-    }
+    call.app.consensus.open_wait(vec![lease], Polling::Batched).mark_responded();
 }
 
 pub(super) async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
@@ -123,7 +121,7 @@ pub(super) async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError
 async fn wait_for_outcome(
     call: &Call,
     attachment: &mut WaiterHandle,
-    mut open: Option<OpenWait>,
+    mut open: OpenWait,
     limit: Duration,
 ) -> Option<WaitOutcome> {
     let settled = tokio::select! {
@@ -132,7 +130,7 @@ async fn wait_for_outcome(
         () = call.app.draining.cancelled() => None,
     };
     attachment.mark_responded();
-    open.iter_mut().for_each(OpenWait::mark_responded);
+    open.mark_responded();
     settled
 }
 

@@ -14,6 +14,7 @@ use super::{
     response::{ApiError, ResponseIndex},
     router::Endpoint,
     routes::{Access, Route},
+    upgrade,
 };
 use crate::{clock, ids};
 use auth::{AuthRequest, Authentication, AuthorizedCaller};
@@ -205,6 +206,9 @@ async fn admit(
             slot.of_tenant = Some(app.working.try_acquire(&tenant).ok_or_else(|| overloaded_error(app))?);
         }
         entry.admitted.get_or_init(|| (route, authentication));
+    }
+    if route.serves_clients() {
+        upgrade::wait_for_served_level(app).await?;
     }
     query::check(route.query, request.uri().query())
 }

@@ -7,11 +7,10 @@ use crate::{
     audit::{AppliedEntry, Journal, JournalConfig},
     raft::pipeline::feed::EntryEffects,
 };
-use ringfence_audit::hex;
 use ringfence_core::State;
 use ringfence_protocol::{
-    format::level_9_text,
     refusal::{Cause, Refusal},
+    upgrade::sentences,
 };
 use ringfence_testkit::rejections;
 use sha2::{Digest, Sha256};
@@ -37,7 +36,7 @@ fn digests(level: u32) -> [String; 2] {
     files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
     files.sort();
     let segments = files.iter().fold(Sha256::new(), |hash, file| hash.chain_update(fs::read(file).unwrap()));
-    [states, segments].map(|hash| hex(&hash.finalize()[..16]))
+    [states, segments].map(|hash| hex::encode(&hash.finalize()[..16]))
 }
 
 #[test]
@@ -59,10 +58,10 @@ fn rejections_at_level_11_are_stored_as_release_0_1_4_stores_them() {
 fn rejections_that_a_short_log_cannot_cause_keep_their_code_sentence_and_bytes() {
     let mut digest = Sha256::new();
     for refusal in rejections::rare() {
-        let stored = (refusal.code().as_str(), refusal.operation(), level_9_text::of_refusal(&refusal));
+        let stored = (refusal.code().as_str(), refusal.operation(), sentences::of_refusal(&refusal));
         digest.update(postcard::to_allocvec(&(stored, Cause::of(refusal))).unwrap());
     }
-    assert_eq!(hex(&digest.finalize()[..16]), "4573c12e15018cbe89914febb02b465f");
+    assert_eq!(hex::encode(&digest.finalize()[..16]), "4573c12e15018cbe89914febb02b465f");
 }
 
 #[test]

@@ -28,8 +28,8 @@ use openraft::{
 };
 use ringfence_audit::Origin;
 use ringfence_core::{
-    Actor, ClientRequest, Command, OperationRequest, Outcome, Refusal, Reply, Request, RequestKind, State,
-    Success, level,
+    Actor, ClientRequest, Command, Features, OperationRequest, Outcome, Refusal, Reply, Request, RequestKind,
+    State, Success, level,
 };
 use std::{
     io::{self, Write as _},
@@ -230,7 +230,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
     // A reply that is forwarded to a peer carries its detail as a sentence.
     if let Err(refusal) = &mut reply
         && refusal.is_denial()
-        && level >= level::JOB_IDENTITY
+        && Features::at(level).forwards_denials()
     {
         *refusal = Refusal::Denied(ringfence_messages::text::of_refusal(refusal));
     }

@@ -4,12 +4,10 @@
 use crate::{
     audit::{CompressionCursor, Journal},
     clock,
-    raft::{background::in_background, shared::Shared},
+    raft::background::in_background,
 };
-use ringfence_core::level;
 use std::{
     io,
-    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
@@ -35,7 +33,7 @@ impl Sample {
     }
 }
 
-pub(crate) async fn run(shared: Arc<Shared>, journal: Journal) {
+pub(crate) async fn run(journal: Journal) {
     // Replacing a file bypasses the simulated disk.
     #[cfg(test)]
     if crate::simulated::is_active() {
@@ -47,9 +45,7 @@ pub(crate) async fn run(shared: Arc<Shared>, journal: Journal) {
         let now = Sample::of(&journal);
         let is_paused = now.0 < paused_until && last.was_busy_until(&now);
         last = now;
-        // Below that level, the node can be rolled back to a release that reads only plain segments.
-        let is_allowed = shared.replica.read(|state, _| state.level()) >= level::FIDELITY;
-        if is_paused || !is_allowed || !journal.has_segments_after(cursor) {
+        if is_paused || !journal.has_segments_after(cursor) {
             sleep(POLL).await;
             continue;
         }

@@ -119,7 +119,7 @@ async fn wins_pre_vote(shared: &Shared, vote: Vote, leader: u64, limit: Duration
     let others: BTreeSet<u64> =
         configs.iter().flatten().copied().filter(|node| ![me, leader].contains(node)).collect();
     let ask = async |node| {
-        // The flag marks this kind of pre-vote. A 0.1.0 node ignores it, and so denies the vote.
+        // The flag marks this kind of pre-vote.
         let request = VoteRequest {
             vote: Vote::new(vote.leader_id.term + 1, me),
             last_log_id: last_log_id(shared),

@@ -104,7 +104,7 @@ impl MembershipManager {
     /// Promotes a learner or removes a voter, through joint consensus.
     ///
     /// openraft would change one voter in a single step. If that step were interrupted, the removed node could win an
-    /// election and stay in the cluster, and a node of 0.1.3 or earlier that has the entry would reject it for good.
+    /// election and stay in the cluster.
     async fn set_voter(&self, id: u64, votes: bool) -> Result<(), MembersError> {
         let observed = self.metrics().membership_config;
         match observed.get_joint_config().as_slice() {

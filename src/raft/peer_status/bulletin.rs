@@ -15,7 +15,6 @@ use crate::{
     },
 };
 use futures_util::future::join_all;
-use ringfence_core::level;
 use ringfence_protocol::gateway::{Announcement, Condition};
 use ringfence_protocol::id::ClusterId;
 use ringfence_protocol::{ErrorCode, Name, Tenant, api::WebhookHealth, gateway::GatewayReplica};
@@ -87,15 +86,7 @@ impl Bulletin {
         (facts.last_backup_ms(), facts.replaced.is_some())
     }
 
-    fn add_sighting(&self, tenant: &Tenant, replica: &GatewayReplica, condition: Option<Condition>) {
-        let condition = condition.unwrap_or_else(|| Condition {
-            place: ringfence_protocol::Reason::shortened(super::problems::UNKNOWN_PLACE),
-            nodes: Vec::new(),
-            authorities: Vec::new(),
-            certificate_expires_at: None,
-            faults: Vec::new(),
-            is_stopping: false,
-        });
+    fn add_sighting(&self, tenant: &Tenant, replica: &GatewayReplica, condition: Condition) {
         let sightings = &mut self.facts().sightings;
         sightings.retain(|(at, old)| {
             clock::since(*at) < SIGHTING_RETENTION
@@ -117,7 +108,9 @@ impl Bulletin {
     }
 
     pub(crate) fn add_gateway(&self, tenant: Tenant, Announcement { replica, condition }: Announcement) {
-        self.add_sighting(&tenant, &replica, condition);
+        if let Some(condition) = condition {
+            self.add_sighting(&tenant, &replica, condition);
+        }
         let gateways = &mut self.facts().gateways;
         gateways.retain(|_, own| own.last().is_some_and(|(at, _)| clock::since(*at) < GATEWAY_RETENTION));
         let own = gateways.entry(tenant).or_default();
@@ -138,8 +131,7 @@ impl Bulletin {
 }
 
 async fn query(shared: &Shared, node: u64, member: &Member, tenant: &Tenant) -> Option<Vec<GatewayReplica>> {
-    let polled = poll_peer(shared, node, member, None).await.ok();
-    let (mut connection, _) = polled.filter(|(_, status)| status.level >= level::FIDELITY)?;
+    let (mut connection, _) = poll_peer(shared, node, member, None).await.ok()?;
     let request = Envelope { id: 1, body: ForwardRequest::Gateways(tenant.clone()) };
     let response: Envelope<ForwardResponse> =
         connection.send_request(&request, query_timeout(shared, node)).await.ok()?;

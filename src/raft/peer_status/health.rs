@@ -15,7 +15,6 @@ use crate::raft::{
     },
 };
 use futures_util::future::join_all;
-use ringfence_core::level;
 use ringfence_protocol::{
     Timestamp,
     api::{DifferingSettings, DiskStatus, NodeHealth, WebhookHealth},
@@ -80,12 +79,9 @@ pub(crate) fn encode(shared: &Shared) -> String {
     serde_json::to_string(&local_report(shared)).unwrap_or_default()
 }
 
-/// Returns `None` if the peer is unreachable. An older peer's report is empty.
+/// Returns `None` if the peer is unreachable.
 async fn query(shared: &Shared, node: u64, member: &Member) -> Option<(PeerStatus, HealthReport)> {
     let (mut connection, status) = poll_peer(shared, node, member, None).await.ok()?;
-    if status.level < level::CONSOLE {
-        return Some((status, HealthReport::default()));
-    }
     let request = Envelope { id: 1, body: ForwardRequest::Health };
     let response: Envelope<ForwardResponse> =
         connection.send_request(&request, query_timeout(shared, node)).await.ok()?;

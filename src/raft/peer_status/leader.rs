@@ -3,8 +3,9 @@ use super::{others, verdict};
 use crate::{
     clock,
     raft::{pipeline::proposals::Proposals, shared::Shared},
+    upgrade,
 };
-use ringfence_core::{command::Request, level};
+use ringfence_core::command::Request;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -30,8 +31,11 @@ pub(crate) async fn run(shared: Arc<Shared>, proposals: Proposals, compare_every
             tracing::info!(from = has, to = known, "raising the feature level");
             propose(&proposals, Request::RaiseLevel(known)).await;
         }
+        if !upgrade::is_served(has) {
+            continue;
+        }
         let wanted = verdict::retention(kept, shared.peer_status.retention, &members, &present);
-        if has >= level::OPERATIONS && wanted != kept {
+        if wanted != kept {
             tracing::info!(
                 from_days = kept.days(),
                 to_days = wanted.days(),
@@ -40,7 +44,7 @@ pub(crate) async fn run(shared: Arc<Shared>, proposals: Proposals, compare_every
             propose(&proposals, Request::Retain(wanted)).await;
         }
         let since = compared.get_or_insert_with(clock::monotonic);
-        if has >= level::COMPARE && !compare_every.is_zero() && clock::since(*since) >= compare_every {
+        if !compare_every.is_zero() && clock::since(*since) >= compare_every {
             *since = clock::monotonic();
             propose(&proposals, Request::Compare).await;
         }

@@ -14,6 +14,7 @@ mod leader;
 mod poll;
 pub(crate) mod problems;
 pub(crate) mod refusals;
+mod upgrade;
 mod verdict;
 
 pub(crate) use digest::follow as follow_digests;
@@ -43,7 +44,7 @@ pub(crate) struct Digest(pub(crate) [u8; 32]);
 
 impl std::fmt::Display for Digest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

@@ -42,7 +42,6 @@ pub(crate) async fn run(shared: Arc<Shared>, data_dir: PathBuf) {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        shared.local_identity.set_level(shared.replica.read(|state, _| state.level()));
         poll_all(&shared, &mut connections).await;
         choose_key(&shared);
         if let Some(found) = detect_divergence(&shared) {

@@ -1,5 +1,5 @@
 //! The problems that show only when the reports of members and gateways are compared.
-use super::{health::HealthReport, refusals::RefusedWork};
+use super::{health::HealthReport, refusals::RefusedWork, upgrade};
 use ringfence_core::State;
 use ringfence_protocol::gateway::Condition;
 use ringfence_protocol::{Name, Tenant, Timestamp, api::NodeHealth, gateway::GatewayReplica};
@@ -16,9 +16,6 @@ const MAX_SILENCE: Duration = Duration::from_mins(1);
 /// A daily backup, with some slack.
 const MAX_BACKUP_AGE_MS: u64 = 26 * 3_600_000;
 const CERTIFICATE_WARNING_MS: u64 = 30 * 86_400_000;
-
-/// Stands for every gateway that reports no condition.
-pub(super) const UNKNOWN_PLACE: &str = "(older release)";
 
 /// A problem that needs an operator.
 #[derive(Debug, Clone, Serialize, Deserialize, utoipa::ToSchema)]
@@ -50,7 +47,7 @@ fn failure(check: &str, message: String, next: &str) -> HealthProblem {
     }
 }
 
-fn warning(check: &str, message: String, next: &str) -> HealthProblem {
+pub(super) fn warning(check: &str, message: String, next: &str) -> HealthProblem {
     HealthProblem { failure: false, ..failure(check, message, next) }
 }
 
@@ -171,6 +168,7 @@ impl<'a> Survey<'a> {
             .chain(frozen)
             .chain(unknown)
             .chain(stuck)
+            .chain(upgrade::open_work(state))
             .chain(self.backup(state))
             .collect()
     }
@@ -222,7 +220,7 @@ impl<'a> Survey<'a> {
         if !report.tls.rejecting.is_empty() {
             let detail =
                 Some(report.tls.rejecting.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
-            let next = "give them the current CA certificate, and restart those of 0.1.2 or earlier";
+            let next = "give them the current CA certificate";
             problems.push(HealthProblem {
                 detail,
                 ..failure(
@@ -278,15 +276,6 @@ impl<'a> Survey<'a> {
         const CHECK: &str = "gateways";
         let Condition { place, nodes, authorities, certificate_expires_at, faults, .. } = &gateway.condition;
         let name = format!("the gateway {place}");
-        if place.as_str() == UNKNOWN_PLACE {
-            let message = format!(
-                "a gateway runs release {}, which reports no checks and does not reload its CA file",
-                gateway.version
-            );
-            return Vec::from_iter(
-                (gateway.age < MAX_SILENCE).then(|| warning(CHECK, message, "upgrade it")),
-            );
-        }
         if gateway.age > MAX_SILENCE {
             let next = "read its log; if it is gone for good, this warning ends after ten minutes";
             return vec![warning(

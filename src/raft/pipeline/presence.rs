@@ -1,7 +1,7 @@
-//! Reports to the cluster which waiters have a client on this node, from feature level 16.
+//! Reports to the cluster which waiters have a client on this node.
 //!
 //! A report names only what has changed since the one before it, so an idle queue costs one small log entry per
-//! interval, whatever its length. Below that level, [`super::waiters`] logs every waiter in each keepalive.
+//! interval, whatever its length.
 use super::waiters::WaiterRegistry;
 use crate::{
     clock, ids,

@@ -4,7 +4,7 @@
 use super::batching::gather;
 use crate::raft::{Unavailable, consensus::Consensus};
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use ringfence_core::{ClientRequest, Refusal, Reply, Request, Success, command::Renewal, level};
+use ringfence_core::{ClientRequest, Refusal, Reply, Request, Success, command::Renewal};
 use std::{future::poll_fn, task::Poll};
 use tokio::sync::{mpsc, oneshot};
 
@@ -32,8 +32,7 @@ impl Consensus {
     pub(super) async fn propose_renewal(&self, request: &ClientRequest) -> Option<Proposed> {
         let renewal = Renewal::of(request).filter(|renewal| {
             self.read(|state, _| {
-                state.level() >= level::FIDELITY
-                    && state.entries_of(renewal.lease).is_some_and(|entries| entries <= MAX_ENTRIES)
+                state.entries_of(renewal.lease).is_some_and(|entries| entries <= MAX_ENTRIES)
             })
         })?;
         let (responder, response) = oneshot::channel();

@@ -69,7 +69,7 @@ async fn tick(shared: &Shared, proposals: &Proposals) {
 }
 
 /// Proposes the genesis and the founding feature level together, so that a member that fails right afterwards
-/// cannot hold the cluster at level 0.
+/// cannot keep the cluster from serving.
 async fn propose_genesis(shared: &Shared, proposals: &Proposals) -> Result<(), Unavailable> {
     let level = peer_status::founding_level(shared).await.map(Request::RaiseLevel);
     let requests = [Request::Genesis(genesis(shared))].into_iter().chain(level);

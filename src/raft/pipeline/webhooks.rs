@@ -1,14 +1,13 @@
 //! The leader's access to the replicated webhook cursors.
 use crate::raft::{Consensus, Unavailable};
-use ringfence_core::{Request, level};
+use ringfence_core::Request;
 use ringfence_protocol::Name;
 
 impl Consensus {
-    /// Returns the current term if this node is to deliver webhooks: it is the leader, its audit journal is
-    /// sound, and the feature level allows it.
+    /// Returns the current term if this node is to deliver webhooks, which it does while it [signs tree
+    /// heads](Self::signs_heads).
     pub(crate) fn webhook_term(&self) -> Option<u64> {
-        let is_ready = self.signs_heads() && self.read(|state, _| state.level() >= level::CONSOLE);
-        self.shared().ready_term().filter(|_| is_ready)
+        self.shared().ready_term().filter(|_| self.signs_heads())
     }
 
     /// Replicates that a webhook has nothing left to deliver up to the audit record `seq`.

@@ -66,8 +66,6 @@ fn serialize_backup(content: &AppliedState, taken_unix_ms: u64) -> Result<Backup
         taken_unix_ms,
     };
     let state = content.state();
-    // Below this level, release 0.1.0 may have to restore the backup.
-    let archived =
-        if state.level() >= ringfence_core::level::ARCHIVE { state.archived_numbers() } else { 0..0 };
+    let archived = if state.features().archives_to_disk() { state.archived_numbers() } else { 0..0 };
     Ok(Backup { head, state: Bytes::from(state.to_bytes()), archived })
 }

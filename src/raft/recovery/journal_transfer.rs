@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use ringfence_audit::Origin;
-use ringfence_core::{Request, level};
+use ringfence_core::Request;
 use serde::{Deserialize, Serialize};
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
@@ -235,12 +235,12 @@ impl Consensus {
     }
 
     /// Whether this node may sign tree heads: it is the leader, its journal is complete and has not diverged,
-    /// and the feature level allows it.
+    /// and the cluster serves clients.
     pub(crate) fn signs_heads(&self) -> bool {
         self.shared().ready_term().is_some()
             && self.journal().is_complete()
             && !self.journal().has_diverged()
-            && self.shared().replica.read(|state, _| state.level() >= level::JOURNAL)
+            && self.shared().replica.read(|state, _| crate::upgrade::is_served(state.level()))
     }
 
     /// Proposes a signed tree head, if this node is the leader.

@@ -24,7 +24,6 @@ use crate::{
     },
 };
 use openraft::{EntryPayload, Membership};
-use ringfence_core::level;
 use std::{io, path::PathBuf, sync::Arc};
 
 /// An error from starting consensus.
@@ -87,10 +86,6 @@ pub enum StartError {
         /// The last index in the audit journal.
         applied: u64,
     },
-    /// Fencing tokens must be skipped, but `cluster.max_feature_level` is too low to allow it.
-    #[error("the log in {} had an incomplete tail and no peer has a copy, so fencing tokens must jump ahead; remove \
-         `cluster.max_feature_level` and restart, or run `ringfence cluster restore --from-data-dir`", .0.display())]
-    TruncatedWhileHeld(PathBuf),
     /// Journal records are missing, and there is no peer to fetch them from.
     #[error(
         "records are missing in {directory}/{AUDIT} or {directory}/{ARCHIVE}, and this cluster has no other node to fetch them from; \
@@ -174,7 +169,7 @@ impl NodeStorage {
         let mut truncated = TruncationMarker::find(directory)?;
         if membership.voter_ids().eq([config.node]) {
             let last = recovered.entries.last().map_or(0, |(index, _)| *index).max(snapshot);
-            check_only_copy(config, last, truncated.is_some())?;
+            check_only_copy(config, last)?;
         } else if let Some(truncated) = truncated.take() {
             truncated.clear()?;
         }
@@ -192,16 +187,13 @@ impl NodeStorage {
 }
 
 /// Checks the log of a sole voter, which no peer can repair. `last` is its last index.
-fn check_only_copy(config: &ConsensusConfig, last: u64, is_truncated: bool) -> Result<(), StartError> {
+fn check_only_copy(config: &ConsensusConfig, last: u64) -> Result<(), StartError> {
     let directory = config.data_dir.clone();
     // A sole voter applies an entry only once it is durable. An unreadable checkpoint is reported by the journal.
     if let Ok(Some(point)) = JournalCheckpoint::load(&directory.join(AUDIT))
         && point.log_index > last
     {
         return Err(StartError::EntriesLost { directory, last, applied: point.log_index });
-    }
-    if is_truncated && config.max_level() < level::RECOVERY {
-        return Err(StartError::TruncatedWhileHeld(directory));
     }
     Ok(())
 }

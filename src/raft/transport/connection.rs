@@ -1,7 +1,7 @@
 //! A request-response peer connection with one request in flight at a time.
 use super::{
     frame,
-    handshake::{Hello, HelloRefusal, HelloResponse, MIN_PEER_VERSION, Welcome},
+    handshake::{Hello, HelloRefusal, HelloResponse, Welcome},
     socket::PeerTransport,
 };
 use crate::tls::Stream;
@@ -46,8 +46,6 @@ impl PeerError {
 /// A peer connection that has completed the handshake.
 pub(crate) struct Connection {
     pub(crate) address: String,
-    /// The negotiated protocol version.
-    pub(crate) version: u16,
     pub(crate) reader: BufReader<ReadHalf<Stream>>,
     pub(crate) writer: WriteHalf<Stream>,
     pub(crate) buffer: Vec<u8>,
@@ -62,7 +60,7 @@ impl Connection {
         limit: Duration,
     ) -> Result<(Self, Welcome), PeerError> {
         let unreachable = |source| PeerError::Unreachable { address: address.to_owned(), source };
-        match timeout(limit, Self::negotiate(transport, address, hello, limit)).await {
+        match timeout(limit, Self::handshake(transport, address, hello, limit)).await {
             Err(_) => Err(unreachable(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "timed out; check the node and the firewall, and that both nodes use TLS or neither does",
@@ -81,22 +79,6 @@ impl Connection {
         }
     }
 
-    async fn negotiate(
-        transport: &PeerTransport,
-        address: &str,
-        hello: &Hello,
-        limit: Duration,
-    ) -> io::Result<(Self, HelloResponse)> {
-        match Self::handshake(transport, address, hello, limit).await? {
-            (_, HelloResponse::Refused(HelloRefusal::Version { ours: version, .. }))
-                if (MIN_PEER_VERSION..hello.version).contains(&version) =>
-            {
-                Self::handshake(transport, address, &Hello { version, ..hello.clone() }, limit).await
-            }
-            outcome => Ok(outcome),
-        }
-    }
-
     async fn handshake(
         transport: &PeerTransport,
         address: &str,
@@ -105,8 +87,7 @@ impl Connection {
     ) -> io::Result<(Self, HelloResponse)> {
         let (reader, writer) = split(transport.connect(address, hello).await?);
         let reader = BufReader::with_capacity(64 << 10, reader);
-        let mut connection =
-            Self { address: address.to_owned(), version: hello.version, reader, writer, buffer: Vec::new() };
+        let mut connection = Self { address: address.to_owned(), reader, writer, buffer: Vec::new() };
         let greeting = connection.exchange(hello, limit).await?;
         Ok((connection, greeting))
     }

@@ -232,8 +232,7 @@ mod tests {
             let (stream, mut leader) = tokio::io::duplex(1024);
             let (reader, writer) = tokio::io::split(Stream::Simulated(stream));
             let reader = BufReader::new(reader);
-            let connection =
-                Connection { address: String::new(), version: 0, reader, writer, buffer: Vec::new() };
+            let connection = Connection { address: String::new(), reader, writer, buffer: Vec::new() };
 
             let (queue, mut questions) = mpsc::channel(1);
             let stop = async {

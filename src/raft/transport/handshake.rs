@@ -6,21 +6,13 @@
 //! - Its data directory was wiped, because it may have lost votes and entries that it acknowledged.
 //! - It has a different audit key, because its journal would differ and, as leader, it would sign tree heads
 //!   that match no other node's journal.
+use crate::upgrade;
 use ringfence_audit::KeyName;
-use ringfence_core::level;
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use serde::{Deserialize, Serialize};
 
-/// The newest peer protocol version. Version 10 adds the rollback notice.
+/// The peer protocol version.
 pub(crate) const PEER_VERSION: u16 = 10;
-/// The oldest supported version: that of release 0.1.0.
-pub(crate) const MIN_PEER_VERSION: u16 = 9;
-
-/// Returns the version to offer at a feature level. A peer that supports less names its newest version in its
-/// rejection, and the dialer retries with that.
-pub(crate) const fn version_at(feature_level: u32) -> u16 {
-    if feature_level >= level::RECOVERY { PEER_VERSION } else { MIN_PEER_VERSION }
-}
 
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +149,7 @@ impl NodeInfo {
     /// Builds a handshake request. `to_storage` is the receiver's storage ID according to the membership.
     pub(crate) fn hello(&self, to: u64, to_storage: Option<String>, purpose: Purpose) -> Hello {
         Hello {
-            version: MIN_PEER_VERSION,
+            version: PEER_VERSION,
             name: self.name.clone(),
             identity: self.identity,
             from: self.node,
@@ -180,7 +172,7 @@ impl NodeInfo {
             api: String::new(),
             identity: None,
             audit_key: KeyName::NONE,
-            max_level: level::supported(),
+            max_level: ringfence_core::level::supported(),
         }
     }
 }
@@ -228,7 +220,7 @@ fn check(
     hello: &Hello,
     standing: &MembershipStatus,
 ) -> Result<Option<ClusterIdentity>, HelloRefusal> {
-    if !(MIN_PEER_VERSION..=PEER_VERSION).contains(&hello.version) {
+    if hello.version != PEER_VERSION && !upgrade::accepts_earlier_peer_version(hello.version) {
         return Err(HelloRefusal::Version { ours: PEER_VERSION, theirs: hello.version });
     }
     if hello.name != local.name {
@@ -324,7 +316,12 @@ mod tests {
         assert_eq!(refusal(&local(), &Hello { identity: None, ..hello() }), Some(HelloRefusal::NotJoined));
         assert!(refusal(&local(), &Hello { name: "b".into(), ..hello() }).is_some());
         assert!(refusal(&local(), &Hello { to: 3, ..hello() }).is_some());
-        assert!(refusal(&local(), &Hello { version: PEER_VERSION + 1, ..hello() }).is_some());
+    }
+
+    #[test]
+    fn only_the_versions_that_this_and_the_previous_release_offer_are_accepted() {
+        let is_accepted = |version| refusal(&local(), &Hello { version, ..hello() }).is_none();
+        assert_eq!([8, 9, PEER_VERSION, PEER_VERSION + 1].map(is_accepted), [false, true, true, false]);
     }
 
     #[test]

@@ -46,11 +46,11 @@ struct Link {
 }
 
 impl Link {
-    /// Drops the connections that the peer has closed, or whose address or protocol version is outdated.
-    fn prune(&mut self, address: &str, version: u16) {
+    /// Drops the connections that the peer has closed, or whose address is outdated.
+    fn prune(&mut self, address: &str) {
         self.spares.retain_mut(|(_, spare)| {
             let is_open = spare.reader.fill_buf().now_or_never().is_none();
-            is_open && spare.address == address && spare.version == version
+            is_open && spare.address == address
         });
     }
 }
@@ -106,7 +106,7 @@ impl Links {
     pub(crate) fn take_spare(&self, address: &str, hello: &Hello) -> Option<Connection> {
         let mut links = self.lock();
         let link = links.get_mut(&hello.to)?;
-        link.prune(address, hello.version);
+        link.prune(address);
         let oldest = link.spares.iter().position(|(purpose, _)| *purpose == hello.purpose)?;
         link.spares.remove(oldest).map(|(_, connection)| connection)
     }

@@ -35,7 +35,7 @@ pub(crate) enum RaftRequest {
     },
     /// Queries whether the receiver is healthy enough to be leader.
     MayLead,
-    /// The receiver has lost log entries that it acknowledged. Since protocol version 10.
+    /// The receiver has lost log entries that it acknowledged.
     RolledBack {
         acknowledged: u64,
     },
@@ -67,12 +67,9 @@ pub(crate) enum ForwardRequest {
         after: u64,
         through: u64,
     },
-    /// Sent only to a peer that supports [`CONSOLE`](ringfence_core::level::CONSOLE).
     Health,
     /// Like `Propose`, for an acquire request. If it is queued, [`ForwardResponse::Granted`] may follow the response.
-    /// Sent only from level [`CONSOLE`](ringfence_core::level::CONSOLE).
     ProposeAndReport(Box<Request>),
-    /// Sent only to a peer that supports [`FIDELITY`](ringfence_core::level::FIDELITY).
     Gateways(ringfence_protocol::Tenant),
 }
 

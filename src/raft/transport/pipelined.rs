@@ -24,8 +24,6 @@ struct InFlight {
 
 pub(crate) struct PipelinedConnection {
     address: String,
-    /// The negotiated protocol version.
-    pub(crate) version: u16,
     responses: Frames<BufReader<ReadHalf<Stream>>>,
     output: Output,
     in_flight: VecDeque<InFlight>,
@@ -56,7 +54,6 @@ impl From<Connection> for PipelinedConnection {
     fn from(connection: Connection) -> Self {
         Self {
             address: connection.address,
-            version: connection.version,
             responses: Frames::new(connection.reader),
             output: Output { writer: connection.writer, unsent: Vec::new() },
             in_flight: VecDeque::new(),

@@ -25,9 +25,6 @@ use crate::storage::durable;
 use crate::storage::fields::{u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"RINGIDX4";
-/// The format of 0.1.0 and 0.1.1, whose buckets repeat the key for every record: key u64, record u32, offset u32.
-const RELEASED_MAGIC: [u8; 8] = *b"RINGIDX3";
-const RELEASED_POSTING: usize = 16;
 const BUCKETS: usize = 256;
 /// Offset of the bucket table, followed by the size of each row in bytes.
 const TABLE: usize = 16;
@@ -93,20 +90,19 @@ impl SegmentIndex {
         let file = File::open(directory.join(file_name(segment))).ok()?;
         let header = read_at(&file, 0, HEADER)?;
         let is_whole = u32_at(&header, HEADER - 4) == crc32c::crc32c(&header[..HEADER - 4]);
-        let is_released = header[..8] == RELEASED_MAGIC;
-        if !is_whole || !(is_released || header[..8] == MAGIC) || u64_at(&header, 8) != segment {
+        if !is_whole || header[..8] != MAGIC || u64_at(&header, 8) != segment {
             return None;
         }
         let hits = |key: u64| {
             let row = &header[TABLE + bucket_of(key) * ROW..];
             let bucket = read_at(&file, u32_at(row, 0), u32_at(row, 4) as usize)
                 .filter(|bucket| crc32c::crc32c(bucket) == u32_at(row, 8))?;
-            if is_released { Some(released_hits(&bucket, key)) } else { hits_of(&bucket, key) }
+            hits_of(&bucket, key)
         };
         let mut found = Vec::new();
         for &key in keys {
             found.extend(hits(key)?);
-            if u32::try_from(key).is_ok() && !is_released {
+            if u32::try_from(key).is_ok() {
                 found.extend(hits(key_of_ordinal(key))?.into_iter().filter(|hit| hit.record == key));
             }
         }
@@ -158,11 +154,6 @@ fn hits_of(bucket: &[u8], key: u64) -> Option<Vec<Hit>> {
         Some(*last)
     });
     Some(hits.collect())
-}
-
-fn released_hits(bucket: &[u8], key: u64) -> Vec<Hit> {
-    let postings = bucket.chunks_exact(RELEASED_POSTING).filter(|posting| u64_at(posting, 0) == key);
-    postings.map(|at| Hit { record: u32_at(at, 8).into(), offset: u32_at(at, 12).into() }).collect()
 }
 
 fn bucket_of(key: u64) -> usize {
@@ -223,22 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn index_of_the_released_format_is_read_without_a_rebuild() {
-        let mut bytes = [RELEASED_MAGIC, 3_u64.to_le_bytes()].concat();
-        let bucket = [&9_u64.to_le_bytes()[..], &2_u32.to_le_bytes(), &900_u32.to_le_bytes()].concat();
-        for number in 0..BUCKETS {
-            let own = if number == 9 { &bucket[..] } else { &[] };
-            bytes.extend(
-                [to_u32(HEADER), to_u32(own.len()), crc32c::crc32c(own)].map(u32::to_le_bytes).concat(),
-            );
-        }
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    fn index_of_another_format_is_treated_as_missing() {
+        let mut bytes = lookup().encode(3);
+        bytes[..8].copy_from_slice(b"RINGIDX3");
+        let checksum = crc32c::crc32c(&bytes[..HEADER - 4]);
+        bytes[HEADER - 4..HEADER].copy_from_slice(&checksum.to_le_bytes());
         let directory = tempfile::tempdir().unwrap();
-        fs::write(directory.path().join(file_name(3)), [bytes, bucket].concat()).unwrap();
-        assert_eq!(
-            SegmentIndex::find_saved(directory.path(), 3, &[8, 9]).unwrap(),
-            [Hit { record: 2, offset: 900 }]
-        );
+        fs::write(directory.path().join(file_name(3)), bytes).unwrap();
+        assert_eq!(SegmentIndex::find_saved(directory.path(), 3, &[9]), None);
     }
 
     #[test]

@@ -26,7 +26,7 @@ function Unrecorded({ call, needsApproval }) {
   }
   return html`<${Notice} tone="warning">
     <strong>The body was not recorded.</strong> It may have fields that are not shown here, and an SSH command line is
-    not shown at all.${call.isLegacy && " The request came through gateway 0.1.1; upgrade the gateway to see whole requests."}
+    not shown at all.
   <//>`;
 }
 

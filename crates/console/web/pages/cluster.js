@@ -13,8 +13,6 @@ import { html } from "../lib/ui.js";
 
 const CAPACITY_WARNING = 0.8;
 const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
-/** From this feature level, only disk space limits the archive. */
-const UNLIMITED_ARCHIVE_LEVEL = 7;
 const NONE = html`<span class="muted">–</span>`;
 
 /** @param {{node: any}} props */
@@ -91,9 +89,11 @@ function Gauge({ table, used, limit }) {
   </li>`;
 }
 
-/** @param {{capacity: {table: string}[], feature_level: number}} health */
-const limitedTables = ({ capacity, feature_level: level }) =>
-  capacity.filter(({ table }) => table !== "archived_operations" || level < UNLIMITED_ARCHIVE_LEVEL);
+/**
+ * Only disk space limits the archive.
+ * @param {{capacity: {table: string}[]}} health
+ */
+const limitedTables = ({ capacity }) => capacity.filter(({ table }) => table !== "archived_operations");
 
 /** @param {{health: any}} props */
 function Overview({ health }) {

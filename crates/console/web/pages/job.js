@@ -66,8 +66,8 @@ function HistoryNotice({ job }) {
   }
   if (!job.strict) {
     return html`<${Notice} tone="warning">
-      The job is not strict, so it has no history, and a retry can skip or repeat a write. Assign new jobs
-      with <code>strict</code>.
+      The job is not strict, so it has no history, and a retry can skip or repeat a write. Only a worker of an
+      earlier release can take it.
     <//>`;
   }
   if (!job.may_be_incomplete) return null;

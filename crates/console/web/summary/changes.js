@@ -30,7 +30,7 @@ const Omissions = ({ summary: { rows, unprotected_tables: unprotected = [], bind
   ${
     bindsOnlyCounts &&
     html`<${Notice} tone="warning">
-      <strong>All rows and values can still differ.</strong> This service's guard is older than 0.1.9, and holds the
+      <strong>All rows and values can still differ.</strong> This summary is from an outdated guard, which holds the
       write only to the numbers of rows.
     <//>`
   }

@@ -3,8 +3,8 @@
 
 /** @import { Summary } from "./read.js" */
 
-/** The position, the counts, the unprotected tables and the MAC. */
-const FIELDS_OF_0_1_8 = 4;
+/** The fields of a seal that binds no rows: the position, the counts, the unprotected tables and the MAC. */
+const COUNTS_ONLY_FIELDS = 4;
 
 /**
  * Returns a copy of a summary in which the columns and the rows that can still differ are marked.
@@ -21,5 +21,5 @@ export function withSealMarks(summary) {
     const columns = row.columns?.map((column, at) => ({ ...column, isUnbound: items.includes(String(at)) }));
     return { ...row, columns, isUnbound: items.includes("r") };
   });
-  return { ...summary, rows, bindsOnlyCounts: fields.length === FIELDS_OF_0_1_8 };
+  return { ...summary, rows, bindsOnlyCounts: fields.length === COUNTS_ONLY_FIELDS };
 }

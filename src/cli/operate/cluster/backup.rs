@@ -2,7 +2,7 @@
 use crate::storage::{backup, durable};
 use ringfence_cli::shared::{
     failure::Failure,
-    local::{AtomicFile, expect_file, temporary_path},
+    local::{expect_file, temporary_file},
     output, progress,
 };
 use ringfence_client::Client;
@@ -20,18 +20,22 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
     expect_file(file)?;
     let mut download = client.stream_backup().await?;
     let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
-    let mut unfinished = AtomicFile::begin(file).map_err(unwritable)?;
+    let mut unfinished = temporary_file(file).map_err(unwritable)?;
     let bar = progress::bytes("downloading the backup", None);
     while let Some(chunk) = download.next_chunk().await? {
-        unfinished.file.write_all(&chunk).map_err(unwritable)?;
+        unfinished.write_all(&chunk).map_err(unwritable)?;
         bar.inc(chunk.len() as u64);
     }
     bar.set_message("verifying the backup");
-    ringfence_platform::sync_all(&unfinished.file).map_err(unwritable)?;
-    let (head, state) = backup::read(&temporary_path(file))
+    ringfence_platform::sync_all(unfinished.as_file()).map_err(unwritable)?;
+    let (head, state) = backup::read(unfinished.path())
         .map_err(|error| Failure::local("the downloaded backup is incomplete; retry", error))?;
-    let verdict = verify(&temporary_path(file), &head, &state)?;
-    unfinished.commit().and_then(|()| sync_parent_dir(file)).map_err(unwritable)?;
+    let verdict = verify(unfinished.path(), &head, &state)?;
+    unfinished
+        .persist(file)
+        .map_err(io::Error::from)
+        .and_then(|_| sync_parent_dir(file))
+        .map_err(unwritable)?;
     drop(bar);
     output::note(&format!(
         "wrote {}: cluster {} (incarnation {}) at entry {}, taken at {}, {} bytes of state, {verdict}",

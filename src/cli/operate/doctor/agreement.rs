@@ -22,9 +22,8 @@ fn finding(problem: &HealthProblem) -> Finding {
 
 /// Returns the problems that the cluster has found, and that of this machine's clock.
 pub(super) fn findings(response: &HealthResponse, now: Timestamp) -> Vec<Finding> {
-    // An older node reports none of this.
-    let Some(time) = response.time else { return Vec::new() };
-    let own = clock_problem("this machine", now.unix_ms().wrapping_sub(time.unix_ms()).cast_signed());
+    let own =
+        clock_problem("this machine", now.unix_ms().wrapping_sub(response.time.unix_ms()).cast_signed());
     let problems = || response.problems.iter().chain(&own);
     let fine = [
         ("clocks", "the clocks agree"),

@@ -1,4 +1,5 @@
 //! The doctor's thresholds and advice.
+use crate::upgrade;
 use ringfence_protocol::{
     Timestamp,
     api::{ClusterHealth, NodeHealth, TableUsage},
@@ -156,6 +157,9 @@ fn versions(health: &ClusterHealth) -> Finding {
             .filter_map(|node| Some((node.id, node.version.as_deref()?, node.max_feature_level?)))
     };
     let (active, supported) = (health.feature_level, ringfence_core::level::supported());
+    if !upgrade::is_served(active) {
+        return Finding::fail(CHECK, upgrade::unserved_problem(active), upgrade::UNSERVED_REMEDY);
+    }
     let builds: BTreeSet<_> = known().map(|(_, version, level)| (version, level)).collect();
     if builds.len() > 1 {
         let nodes: Vec<_> = known()
@@ -253,6 +257,7 @@ fn capacity(tables: &[TableUsage]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringfence_core::level::MIN_SERVED;
     use ringfence_protocol::api::DiskStatus;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(100 * DAY_MS);
@@ -318,7 +323,8 @@ mod tests {
             [("certificates", Fail)]
         );
         assert_eq!(problems(|it| it.nodes[1].version = Some("0.9.0".to_owned())), [("versions", Warn)]);
-        assert_eq!(problems(|it| it.feature_level = 3), [("versions", Warn)]);
+        assert_eq!(problems(|it| it.feature_level = MIN_SERVED), [("versions", Warn)]);
+        assert_eq!(problems(|it| it.feature_level = MIN_SERVED - 1), [("versions", Fail)]);
         assert_eq!(problems(|it| it.nodes[1].lag = Some(5001)), [("replication", Warn)]);
         assert_eq!(problems(|it| disk_of(it).fsync_ms = Some(26.0)), [("fsync", Warn)]);
         assert_eq!(problems(|it| disk_of(it).slow = true), [("fsync", Fail)]);

@@ -14,7 +14,7 @@ use ringfence_cli::shared::{
     show::{Output, print_result},
 };
 use ringfence_client::{Call, Client, Error};
-use ringfence_protocol::{ErrorCode, Role};
+use ringfence_protocol::Role;
 use std::{process::ExitCode, time::Duration};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRM_DELAY: Duration = Duration::from_millis(1100);
 
 /// Check reachability, slow links, certificates, versions, replication lag, fsync latency, disk space, capacity, clocks, shared
-/// settings, webhooks, gateways and their credentials, unknown outcomes, refused work, backups and the files of `cluster init`.
+/// settings, webhooks, gateways and their credentials, unknown outcomes, refused work, work left by an upgrade, backups and the files of `cluster init`.
 ///
 /// Prints the next step for each problem. Any token works. Exits with 1 if a check fails, and with 0 if there are
 /// only warnings.
@@ -134,9 +134,6 @@ async fn check_cluster(client: &Client) -> (Vec<Finding>, Vec<String>) {
         Err(error) => error,
     };
     let (check, next) = match error.problem() {
-        Some(problem) if problem.error == ErrorCode::NotFound => {
-            ("versions", "this node is too old for the other checks; upgrade it")
-        }
         Some(problem) if problem.status == 401 => ("credential", "use a valid token of this cluster"),
         Some(_) | None => ("quorum", "start a majority of the nodes; a new cluster needs all of them"),
     };

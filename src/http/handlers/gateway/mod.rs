@@ -18,7 +18,7 @@ use crate::{
     ids,
     raft::Unavailable,
 };
-use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation, level};
+use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
@@ -61,12 +61,7 @@ pub(crate) async fn begin(
     let (fingerprint, needs_grant) =
         (prepare_claim(&call, run, &mut begin.claim, false).await?, begin.needs_grant);
     let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
-    let request = if call.app.consensus.read(|state, _| state.level()) >= level::FIDELITY {
-        GatewayRequest::Begin(run, begin, fingerprint, ids)
-    } else {
-        GatewayRequest::Claim(run, begin.claim, fingerprint, ids)
-    };
-    let mut response = write(&call, request).await?;
+    let mut response = write(&call, GatewayRequest::Begin(run, begin, fingerprint, ids)).await?;
     if response.body.fence.is_none() {
         redact_reused(&call, run, &mut response.body).await?;
     } else if needs_grant {

@@ -72,12 +72,5 @@ pub(crate) async fn verify(
         hashes.iter().any(|hash| expected(hash).as_bytes().ct_eq(proof.as_str().as_bytes()).into())
     });
 
-    // Before 0.1.2, a gateway did not announce itself, so only its token shows that it may exist.
-    let mut has_older_gateway = false;
-    if body.proof.is_none() && !hashes.is_empty() {
-        let replicas = call.app.consensus.gateways(&tenant).await;
-        has_older_gateway =
-            replicas.is_empty() || replicas.iter().any(|it| matches!(it.version.as_str(), "0.1.2" | "0.1.3"));
-    }
-    Ok(ApiResponse::ok(GatewayVerdict { verified, has_older_gateway }, index))
+    Ok(ApiResponse::ok(GatewayVerdict { verified, has_older_gateway: false }, index))
 }

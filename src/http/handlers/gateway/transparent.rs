@@ -77,9 +77,9 @@ pub(crate) async fn wait(
             wait: state.write_wait(run, &request, now.log_ms),
             run: Some(run),
             allow: state.allow_list(&subject).filter(|_| request.operation.is_none()).map(<[_]>::to_vec),
-            checks_objects: state.checks_objects(),
-            has_finer_kinds: state.level() >= ringfence_core::level::HISTORY,
-            tracks_positions: state.tracks_positions(),
+            checks_objects: true,
+            has_finer_kinds: true,
+            tracks_positions: true,
             ..GatewayStatus::default()
         })
     });

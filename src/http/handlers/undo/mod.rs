@@ -10,7 +10,7 @@ use crate::http::{
     },
     response::{ApiError, ApiResponse},
 };
-use ringfence_core::{Actor, Caller, Refusal, State, Subject, level, operation_request};
+use ringfence_core::{Actor, Caller, Refusal, State, Subject, operation_request};
 use ringfence_protocol::{
     ErrorCode, Role, RunId, Tenant,
     api::{Actions, CreateOperation, Page, RuleCondition, UndoItem, UndoVerdict},
@@ -87,10 +87,6 @@ pub(crate) async fn histories(
         let detail = format!(
             "{run} is still active, or is a job that can continue; wait until it ends, or run `ringfence run revoke {run} --reason undo`"
         );
-        return Err(ApiError::new(ErrorCode::InvalidTransition, detail));
-    }
-    if !call.app.consensus.reaches_level(level::HISTORY).await {
-        let detail = format!("an undo needs feature level {}; upgrade all members", level::HISTORY);
         return Err(ApiError::new(ErrorCode::InvalidTransition, detail));
     }
 

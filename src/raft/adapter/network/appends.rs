@@ -3,7 +3,6 @@ use super::{AppendResponses, Peer, RESPONSE_TIMEOUT, rolled_back, unexpected};
 use crate::raft::{
     adapter::types::{LogId, TypeConfig, Vote},
     transport::{
-        handshake::MIN_PEER_VERSION,
         message::{RaftRequest, RaftResponse},
         pipelined::PipelinedConnection,
         rpc::AppendResponse,
@@ -111,7 +110,7 @@ impl<'a> Appends<'a> {
 
     /// Asks where the follower's log ends. openraft would otherwise bisect the whole log, at a round trip for each step.
     async fn fetch_conflict_hint(&mut self) -> Option<ConflictHint<TypeConfig>> {
-        // A pre-vote changes nothing, and every release responds to it with its last log ID.
+        // A pre-vote changes nothing, and its response has the last log ID.
         let request = VoteRequest::new(Vote::new(0, self.peer.local_identity.node()), None);
         let response = self.peer.pre_vote(request, RPCOption::new(self.limit)).await.ok()?;
         Some(ConflictHint::new(Vec::from_iter(response.last_log_id)))
@@ -120,9 +119,7 @@ impl<'a> Appends<'a> {
     /// Notifies the follower that it lost acknowledged entries. If that fails, the next conflict retries.
     async fn report_rollback(&mut self, acknowledged: u64) {
         self.peer.local_identity.rollbacks.report_follower(self.peer.target);
-        // The connection is dropped, so that the next one offers the current protocol version.
-        if let Some(mut connection) =
-            self.peer.connection.take().filter(|open| open.version > MIN_PEER_VERSION)
+        if let Some(mut connection) = self.peer.connection.take()
             && connection.push(&RaftRequest::RolledBack { acknowledged }, RESPONSE_TIMEOUT).is_ok()
         {
             while !connection.is_idle() && connection.response().await.is_ok() {}

@@ -4,7 +4,7 @@ use crate::raft::{
     recovery::rollback::Rollbacks,
     transport::{
         connection::{Connection, PeerError},
-        handshake::{self, Hello, HelloRefusal, NodeInfo, Purpose},
+        handshake::{Hello, HelloRefusal, NodeInfo, Purpose},
         health::PeerHealth,
         links::Links,
         socket::PeerTransport,
@@ -14,7 +14,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -28,8 +28,6 @@ pub(crate) struct LocalIdentity {
     removed: watch::Sender<bool>,
     /// The index up to which entries are no longer replicated. 0 means that all entries are available.
     given_up: AtomicU64,
-    /// The feature level of the cluster, which selects the protocol version to offer.
-    level: AtomicU32,
     /// The current peer address of each member. openraft keeps its clients when an address changes.
     addresses: RwLock<BTreeMap<u64, String>>,
     pub(super) health: PeerHealth,
@@ -48,7 +46,6 @@ impl LocalIdentity {
             transport,
             removed: watch::Sender::new(false),
             given_up: AtomicU64::new(0),
-            level: AtomicU32::new(0),
             health: PeerHealth::default(),
             links: Links::default(),
             yielded_term: AtomicU64::new(0),
@@ -98,8 +95,7 @@ impl LocalIdentity {
 
     /// Builds the handshake request for a member.
     pub(crate) fn hello(&self, to: u64, member: &Member, purpose: Purpose) -> Hello {
-        let version = handshake::version_at(self.level.load(Ordering::Relaxed));
-        Hello { version, ..self.get().hello(to, Some(member.storage.clone()), purpose) }
+        self.get().hello(to, Some(member.storage.clone()), purpose)
     }
 
     /// Returns a spare connection to a member, or opens one within `limit`.
@@ -140,9 +136,5 @@ impl LocalIdentity {
 
     pub(crate) fn set_addresses(&self, addresses: BTreeMap<u64, String>) {
         *self.addresses.write().unwrap_or_else(PoisonError::into_inner) = addresses;
-    }
-
-    pub(crate) fn set_level(&self, level: u32) {
-        self.level.store(level, Ordering::Relaxed);
     }
 }

@@ -46,7 +46,7 @@ impl ArchiveSource {
     pub(super) fn check(&self, key: Option<&AuditKey>) -> io::Result<()> {
         match (self, key) {
             (Self::None, _) => {
-                Err(io::Error::other("the backup was taken below feature level 7 and does not contain them"))
+                Err(io::Error::other("the backup is of an early format that does not contain them"))
             }
             (_, None) => {
                 Err(io::Error::other("--node-id needs --audit-key-file or --no-audit-key to encrypt them"))

@@ -123,10 +123,10 @@ impl Source {
         self.taken
     }
 
-    /// Whether the state has the feature level of the gateway, and so can be frozen.
+    /// Whether the state knows the gateway, and so can be frozen.
     #[must_use]
     pub fn can_freeze(&self) -> bool {
-        self.state.level() >= ringfence_core::level::GATEWAY
+        self.state.features().has_gateway()
     }
 
     /// Makes the checks of a restore of this backup at its own time, and writes nothing.

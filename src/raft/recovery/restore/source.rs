@@ -45,7 +45,7 @@ impl Source {
 
     pub(crate) fn decoded(file: &Path, head: &backup::BackupMetadata, state: State) -> Self {
         let taken = Timestamp::from_unix_ms(head.taken_unix_ms);
-        let archive = if state.level() >= ringfence_core::level::ARCHIVE {
+        let archive = if state.features().archives_to_disk() {
             ArchiveSource::Backup(file.to_owned())
         } else {
             ArchiveSource::None

@@ -1,4 +1,4 @@
-"""Full segments are compressed once a rollback is impossible, and nothing that a reader sees changes."""
+"""Full segments are compressed in the background, and nothing that a reader sees changes."""
 
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
@@ -24,10 +24,9 @@ def fill_a_segment_of_each_journal(tenant, node):
 
 
 def test_records_exports_and_replays_are_the_same_after_compression(make_cluster, tmp_path):
-    cluster = make_cluster(1, config={"cluster.max_feature_level": 8})
+    cluster = make_cluster(1)
     [node], tenant = cluster.nodes, Tenant(cluster)
     ids = finish_many(tenant.orchestrator, 100)
-    fill_a_segment_of_each_journal(tenant, node)
     key, operation = min(ids.items(), key=lambda item: item[1])
 
     def observe(name, line_count=None, record_count=None):
@@ -41,12 +40,10 @@ def test_records_exports_and_replays_are_the_same_after_compression(make_cluster
         )
 
     before = observe("before")
+    fill_a_segment_of_each_journal(tenant, node)
     full = [segments(node, journal)[:-1] for journal in ("audit", "archive")]
-    assert all(full) and not any(map(is_compressed, chain(*full)))
+    assert all(full)
 
-    node.stop()
-    del node.config["cluster.max_feature_level"]
-    node.start()
     wait_until("the segments are compressed", lambda: all(map(is_compressed, chain(*full))), 60)
     node.kill()
     node.start()

@@ -1,5 +1,7 @@
 """The approver's pages pass axe-core and fit the window, in both themes at desktop and phone width."""
 
+from typing import Any
+
 import pytest
 from playwright.sync_api import expect
 
@@ -9,23 +11,20 @@ from .browser import assert_accessible, check_appearance
 from .scenarios import ADMISSION, RULE, approval_page, button, open_request, pending, request_rows, unknown
 from .tab import navigate
 
-STEPS = [
-    {
-        "resource": f"release/eu/{service}",
-        "action": "deploy",
-        "command": {"artifact": "1.4.2", "note": "tested\u202e"},
-        "expected_version": "7",
-        "compensation": {"action": "restore", "command": {"artifact": "1.4.1"}},
-    }
-    for service in ("api", "web")
-]
+STEP: dict[str, Any] = {
+    "resource": "release/eu/api",
+    "action": "deploy",
+    "command": {"artifact": "1.4.2", "note": "tested\u202e"},
+    "expected_version": "7",
+    "compensation": {"action": "restore", "command": {"artifact": "1.4.1"}},
+}
 
 
 def test_inbox(open_console, tenant):
     run, closed = pending(tenant, command={"artifact": "1.4.2", "replicas": 12, "canary": False})
     run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")
     Run(tenant, name="hotfix").api.acquire(closed["resource"], purpose="patch the config")
-    saga = Run(tenant, name="rollout").acquire("release/eu/**").claim(resource="release/eu/api", steps=STEPS)
+    rollout = Run(tenant, name="rollout").acquire("release/eu/**").claim(resource="release/eu/api")
     tenant.set_rules(ADMISSION, RULE)
     Run(tenant, name="triage", allow=["tickets/ops/**"])
     page = open_console("/ui", "approver")
@@ -33,7 +32,7 @@ def test_inbox(open_console, tenant):
     expect(open_request(page, "triage")).to_contain_text("May lease")
     assert_accessible(page)
     open_request(page, "rollout")
-    tenant.approve(saga)
+    tenant.approve(rollout)
     expect(page.get_by_text("Approved by")).to_be_visible()
     check_appearance(page, "inbox")
     navigate(page, approval_page(closed))
@@ -41,6 +40,18 @@ def test_inbox(open_console, tenant):
     check_appearance(page, "approval")
     button(page, "Approve").click()
     check_appearance(page, "approve")
+
+
+def test_a_stored_operation_shows_its_steps(open_console, tenant):
+    _, operation = pending(tenant)
+    path = f"/v1/approvals/{operation['approval']}"
+    # The cluster accepts no new operation with steps.
+    stored = tenant.approver.call("GET", path) | {"command": None, "steps": [STEP]}
+    page = open_console("/ui", "approver")
+    page.route(f"**{path}", lambda route: route.fulfill(json=stored))
+    navigate(page, approval_page(operation))
+    expect(page.locator("#content")).to_contain_text(STEP["resource"])
+    assert_accessible(page)
 
 
 @pytest.mark.matrix

@@ -10,7 +10,6 @@ from harness.gateway import Reply
 
 from .browser import check_appearance
 from .scenarios import pending
-from .tab import navigate
 
 # A tenant's page reads the health every 15 seconds.
 HEALTH_TIMEOUT_MS = 40_000
@@ -50,14 +49,10 @@ def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, 
 
 
 @pytest.mark.matrix
-def test_the_archive_has_a_limit_only_below_feature_level_7(open_console, cluster):
+def test_the_archive_has_no_gauge(open_console):
     page = open_console("/ui/cluster", "operator")
     expect(page.locator(".gauges")).to_contain_text("Approvals")
     expect(page.locator(".gauges")).not_to_contain_text("Archived operations")
-    health = cluster.operator.call("GET", "/v1/cluster/health") | {"feature_level": 6}
-    page.route("**/v1/cluster/health", lambda route: route.fulfill(json=health))
-    navigate(page, "/ui/cluster")
-    expect(page.locator(".gauges")).to_contain_text("Archived operations")
 
 
 @pytest.mark.matrix

@@ -236,7 +236,7 @@ def test_a_numeric_field_name_does_not_hide_the_marker(review, make_agent):
 
 
 @pytest.mark.matrix
-def test_a_claim_by_release_0_1_1_warns_that_the_body_was_not_recorded(open_console, tenant):
+def test_a_claim_without_a_view_warns_that_the_body_was_not_recorded(open_console, tenant):
     command = {"$gateway": {"request": f"POST {TICKETS}", "body_sha256": "0" * 64}, "title": "disk full"}
     claim = {"key": "k", "resource": "tickets/ops", "action": "create", "command": command}
     body = {

@@ -32,7 +32,7 @@ def test_a_job_shows_its_attempts_and_history(tenant, open_console):
     second.record(send={"step": "charge", "key": "charge-7f3a9c1e"})
     charge = {"resource": ORDER, "action": "charge", "command": 1}
     operation = second.api.send("POST", "/v1/operations", charge, "charge-7f3a9c1e").json()["id"]
-    lenient = assign(tenant, "W" * 200, "orders/7", strict=False)
+    lenient = assign(tenant, "W" * 200, "orders/7")
 
     page = open_console("/ui/jobs", "auditor")
     content = page.locator("#content")
@@ -63,6 +63,9 @@ def test_a_job_shows_its_attempts_and_history(tenant, open_console):
     expect(content).to_contain_text("Run created")
     expect(show_job).to_have_count(0)
 
+    # Only stored data has a job that is not strict.
+    stored = tenant.auditor.call("GET", f"/v1/assignments/{lenient}") | {"strict": False}
+    page.route(f"**/v1/assignments/{lenient}", lambda route: route.fulfill(json=stored))
     for other, notice in ((earlier, "was assigned again"), (lenient, "is not strict")):
         navigate(page, f"/ui/jobs/{other}")
         expect(content.locator(".notice")).to_contain_text(notice)

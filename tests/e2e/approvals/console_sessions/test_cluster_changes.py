@@ -1,7 +1,6 @@
-"""Sessions and cluster health across failures, rotations, restores and upgrades."""
+"""Sessions and cluster health across failures, rotations and restores."""
 
-from compat.levels import HOLD, levels
-from harness import ConsoleClient, wait_until
+from harness import wait_until
 
 from .support import CURRENT, open_session, statuses
 
@@ -90,21 +89,3 @@ def test_a_restore_ends_sessions_even_if_it_keeps_tokens(make_cluster, binaries,
     assert operator.at(node.url).send("GET", "/v1/cluster").status_code == 401
     assert code.at(node.url).send("POST", "/v1/sessions", {}).status_code == 401
     assert statuses(open_session(approver.at(node.url))) == {200}
-
-
-def test_sign_in_names_the_feature_level_until_it_rises(make_cluster):
-    cluster = make_cluster(1, config={HOLD: 7})
-    [node] = cluster.nodes
-    approver, console = cluster.role("approver"), ConsoleClient(node.url)
-
-    for response in (approver.request("POST", "/v1/sessions", {}), console.try_sign_in(approver.token)):
-        assert response.is_error
-        assert "feature level 8" in response.json()["detail"]
-    cli = cluster.cli("ui", token=approver.token, check=False)
-    assert cli.returncode != 0 and "feature level 8" in cli.stderr
-
-    node.stop()
-    del node.config[HOLD]
-    assert node.try_start()
-    wait_until("the level has risen", lambda: min(levels(cluster)) >= 8)
-    console.sign_in(approver.token)

@@ -1,6 +1,5 @@
-"""The same guarded routes in each language, with the current guard or a released one."""
+"""The same guarded routes in each language."""
 
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -35,15 +34,15 @@ def rust_guards(binaries: Binaries, tenant: Tenant, directory: Path) -> Iterator
 
 @contextmanager
 def sdk_guards(
-    language: str, source: Path, tenant: Tenant, directory: Path, dsn: str, name: str = "service"
+    language: str, tenant: Tenant, directory: Path, dsn: str, name: str = "service"
 ) -> Iterator[Guards]:
     service = Service(language, directory, Binaries.from_environment(), tenant.cluster.urls)
     env = {
         "DATABASE_URL": database_url(dsn),
         "PORT": service.url.rpartition(":")[2],
-        "PYTHONPATH": str(source / "sdk/python/src"),
+        "PYTHONPATH": str(REPOSITORY / "sdk/python/src"),
         "RINGFENCE_URL": ",".join(tenant.cluster.urls),
-        "SOURCE": str(source),
+        "SOURCE": str(REPOSITORY),
         "TENANT": tenant.name,
     }
     program, file = (sys.executable, f"{name}.py") if language == "python" else ("node", f"{name}.mjs")
@@ -54,15 +53,3 @@ def sdk_guards(
         yield Guards(service, service)
     finally:
         process.kill()
-
-
-def released_source(language: str, commit: str, directory: Path) -> Path:
-    """Extract a release's SDK from Git history, and build it."""
-    paths = [f"sdk/{language}", "crates/guard/sql", "LICENSE-APACHE", "LICENSE-MIT"]
-    archive = subprocess.check_output(["git", "archive", commit, *paths], cwd=REPOSITORY)
-    subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
-    if language == "typescript":
-        package = directory / "sdk/typescript"
-        (package / "node_modules").symlink_to(REPOSITORY / "sdk/typescript/node_modules")
-        subprocess.run(["node", "build.js"], cwd=package, check=True)
-    return directory

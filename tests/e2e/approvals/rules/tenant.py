@@ -19,11 +19,6 @@ def outcome(response: httpx.Response) -> int | tuple[int, str]:
     return response.status_code if response.is_success else (response.status_code, response.json()["error"])
 
 
-def step(resource: str) -> dict[str, Any]:
-    write = {"action": "write", "command": {}}
-    return {"resource": resource, "expected_version": "1", "compensation": write, **write}
-
-
 def read_statement(reader: Api, operation: Any) -> Any:
     return reader.call("GET", f"/v1/approvals/{operation['approval']}").get("statement")
 
@@ -80,8 +75,7 @@ class Run:
 
     def try_claim(self, key: str | None = None, **fields: Any) -> httpx.Response:
         body = {"resource": RELEASE, "action": "deploy", "lease": self.lease.get("id"), **fields}
-        if "steps" not in body:
-            body.setdefault("command", ARTIFACT)
+        body.setdefault("command", ARTIFACT)
         return self.api.send("POST", "/v1/operations", body, key)
 
     def claim(self, key: str | None = None, **fields: Any) -> Any:

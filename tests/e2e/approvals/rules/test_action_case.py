@@ -2,7 +2,7 @@
 
 import pytest
 
-from .tenant import GATED, RELEASE, Run, step
+from .tenant import GATED, RELEASE, Run
 
 both_directions = pytest.mark.parametrize(("in_rule", "action"), [("Deploy", "deploy"), ("deploy", "Deploy")])
 
@@ -23,7 +23,6 @@ def test_the_cluster_reports_both_spellings(tenant, in_rule, action):
     write_set = [{"scope": RELEASE, "mode": "exclusive", "actions": [action]}]
     for response in (
         run.try_claim(action=action),
-        run.try_claim(action="move", steps=[step(RELEASE) | {"action": action}]),
         run.api.send("POST", "/v1/leases", {"write_set": write_set}),
     ):
         assert response.status_code == 400

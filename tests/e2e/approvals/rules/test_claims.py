@@ -2,25 +2,18 @@
 
 import pytest
 
-from .tenant import GATED, Run, outcome, step
+from .tenant import GATED, Run, outcome
 
 DAY_MS = 24 * 3_600_000
 CONFLICT = (422, "fingerprint_conflict")
 
 
-def test_a_gated_operation_with_ungated_steps_needs_approval(tenant):
-    operation = Run(tenant).claim(steps=[step("docs/readme")], business_key="rollout-7")
-    assert operation["state"] == "awaiting_approval"
-    tenant.approve(operation)
-    assert tenant.state(operation) == "queued"
-
-
-def test_an_allowance_for_the_steps_does_not_cover_the_top_level_resource(tenant):
+def test_an_allowance_does_not_cover_another_resource(tenant):
     tenant.set_rules(GATED | {"approval": "per_run"})
     run = Run(tenant)
     allowance = {"run": run.id, "scopes": ["docs/readme"], "actions": ["*"], "count": 1}
     tenant.approver.call("POST", "/v1/approvals", allowance)
-    assert run.claim(steps=[step("docs/readme")])["state"] == "awaiting_approval"
+    assert run.claim()["state"] == "awaiting_approval"
 
 
 @pytest.mark.parametrize(("first", "second"), [("inv-1", "inv-2"), ("inv-1", None), (None, "inv-2")])

@@ -56,12 +56,12 @@ def test_the_scopes_of_an_example_plan_can_be_leased(binaries, plan):
     entries = re.findall(r"scope: (\S+), mode: (\w+)", plan.read_text())
     assert entries
     for scope, mode in entries:
-        binaries.cli("policy", "check", POLICIES, "--lease", f"{scope}:{mode}", "--max-hold-ms", 60_000)
+        binaries.cli("policy", "check", POLICIES, "--lease", f"{scope}:{mode}", "--max-hold", "60s")
 
 
 @pytest.mark.parametrize("name", sorted(WRITES.keys() - NEED_APPROVAL))
 def test_collide_can_lease_the_resources_that_need_no_approval(cluster, tenant, make_target, name):
     cluster.cli("policy", "put", POLICIES, "--if-match", 1, token=tenant.admin.token)
     args = ("collide", EXAMPLES / f"collide/{name}.yaml", "--target", make_target(name).url)
-    result = cluster.cli(*args, "--scene", "stale-fence", token=tenant.orchestrator.token, check=False)
+    result = cluster.cli(*args, "--scenario", "stale-fence", token=tenant.orchestrator.token, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -103,7 +103,7 @@ def service(request, cluster, postgres, tmp_path_factory):
     with temporary_database(postgres) as dsn, psycopg.connect(dsn, autocommit=True) as db:
         migrate(dsn)
         db.execute(SCHEMA)
-        with sdk_guards(request.param, REPOSITORY, tenant, directory, dsn, "bank") as guards:
+        with sdk_guards(request.param, tenant, directory, dsn, "bank") as guards:
             yield request.param, tenant, guards.files.url, db
 
 

@@ -1,21 +1,16 @@
-"""`deny`, `*` and `when: [delete]` bind a guarded service in each language, also with the SDKs of 0.1.2."""
+"""`deny`, `*` and `when: [delete]` bind a guarded service in each language."""
 
 import uuid
 
 import pytest
 
-from compat.releases import RELEASES
 from guard.python_sdk.support import temporary_database
-from harness import REPOSITORY
 
-from .guards import released_source, rust_guards, sdk_guards
+from .guards import rust_guards, sdk_guards
 from .tenant import CREATE, Run, Tenant, outcome
 from .workflow import Write, execute
 
 LANGUAGES = ("rust", "python", "typescript")
-RELEASED = [
-    pytest.param(f"{language}-0.1.2", marks=pytest.mark.long) for language in ("python", "typescript")
-]
 HELD, FORBIDDEN = (409, "approval_required"), (403, "forbidden")
 TEXT = {"text": "a"}
 DENY_SECRETS = {"scope": "file/*/*/secret", "deny": True}
@@ -26,22 +21,19 @@ def tenant(cluster):
     return Tenant(cluster)
 
 
-@pytest.fixture(scope="module", params=[*LANGUAGES, *RELEASED])
-def build(request):
+@pytest.fixture(scope="module", params=LANGUAGES)
+def language(request):
     return request.param
 
 
 @pytest.fixture(scope="module")
-def guards(build, tenant, binaries, postgres, tmp_path_factory):
-    language, _, version = build.partition("-")
-    commit = {release.version: release.commit for release in RELEASES}.get(version)
-    directory = tmp_path_factory.mktemp(build)
+def guards(language, tenant, binaries, postgres, tmp_path_factory):
+    directory = tmp_path_factory.mktemp(language)
     if language == "rust":
         with rust_guards(binaries, tenant, directory) as guards:
             yield guards
         return
-    source = released_source(language, commit, directory) if commit else REPOSITORY
-    with temporary_database(postgres) as dsn, sdk_guards(language, source, tenant, directory, dsn) as guards:
+    with temporary_database(postgres) as dsn, sdk_guards(language, tenant, directory, dsn) as guards:
         yield guards
 
 
@@ -73,7 +65,7 @@ def renew(run):
     ],
     ids=["pattern", "leading star", "exception"],
 )
-def test_a_denied_write_is_rejected_and_its_neighbour_passes(tenant, build, put, site, rules, lease):
+def test_a_denied_write_is_rejected_and_its_neighbour_passes(tenant, put, site, rules, lease):
     tenant.set_rules(*rules)
     denied, safe = (
         Run(tenant).acquire(f"file/{site}/{path if lease == 'exact' else '**'}")
@@ -81,11 +73,10 @@ def test_a_denied_write_is_rejected_and_its_neighbour_passes(tenant, build, put,
     )
     assert put(denied, "prod/secret") == HELD
     assert outcome(denied.try_claim(resource=f"file/{site}/prod/secret", action="write")) == FORBIDDEN
-    # A released guard cannot match a `*` below the leased scope.
-    assert put(safe, "prod/secrets") == (200 if build in LANGUAGES or lease == "exact" else HELD)
+    assert put(safe, "prod/secrets") == 200
 
 
-def test_a_star_within_the_leased_scope_is_exact_in_every_release(tenant, put, site):
+def test_a_star_within_the_leased_scope_is_exact(tenant, put, site):
     tenant.set_rules({"scope": "file/*/prod/**", "deny": True})
     run = Run(tenant).acquire(f"file/{site}/**")
     assert (put(run, "prod/a"), put(run, "dev/a")) == (HELD, 200)

@@ -10,7 +10,7 @@ from guard.python_sdk.support import temporary_database
 from guard.sql.support import claims_of, migrations, value
 from harness.api import HTTP
 
-from .tenant import RELEASE, Run, outcome, read_statement, step
+from .tenant import RELEASE, Run, outcome, read_statement
 
 DENY = {"scope": "release/*", "deny": True}
 RESOURCES = [
@@ -19,17 +19,10 @@ RESOURCES = [
 
 
 @pytest.fixture(scope="module")
-def schemas(postgres):
-    """Connections to the current guard schema, and to that of release 0.1.2."""
-    with (
-        temporary_database(postgres) as first,
-        temporary_database(postgres) as second,
-        psycopg.connect(first, autocommit=True) as current,
-        psycopg.connect(second, autocommit=True) as released,
-    ):
-        current.execute(migrations())
-        released.execute(migrations("000[1-9]*"))
-        yield current, released
+def database(postgres):
+    with temporary_database(postgres) as dsn, psycopg.connect(dsn, autocommit=True) as connection:
+        connection.execute(migrations())
+        yield connection
 
 
 def is_held(database, run, resource, action):
@@ -48,7 +41,7 @@ def random_rule(rng):
 
 
 @pytest.mark.parametrize("policies", [8, pytest.param(150, marks=pytest.mark.long)])
-def test_a_guard_holds_exactly_the_writes_whose_claims_are_denied(tenant, schemas, policies):
+def test_a_guard_holds_exactly_the_writes_whose_claims_are_denied(tenant, database, policies):
     rng, seen = random.Random(1), set()
     for _ in range(policies):
         rules = [random_rule(rng) for _ in range(5)]
@@ -57,10 +50,9 @@ def test_a_guard_holds_exactly_the_writes_whose_claims_are_denied(tenant, schema
         for resource, action in itertools.product(RESOURCES, ["write", "delete"]):
             claim = run.try_claim(resource=resource, action=action)
             assert claim.is_success or outcome(claim) == (403, "forbidden")
-            current, released = (is_held(database, run, resource, action) for database in schemas)
-            assert released >= current == claim.is_error, (rules, resource, action)
-            seen.add((current, released))
-    assert seen == {(False, False), (False, True), (True, True)}
+            assert is_held(database, run, resource, action) == claim.is_error, (rules, resource, action)
+            seen.add(claim.is_error)
+    assert seen == {False, True}
 
 
 def try_lease(run, *actions):
@@ -69,11 +61,11 @@ def try_lease(run, *actions):
 
 
 @pytest.mark.parametrize("actions", [["*"], ["Delete"]], ids=["any", "listed"])
-def test_when_delete_matches_the_action_in_any_case(tenant, schemas, actions):
+def test_when_delete_matches_the_action_in_any_case(tenant, database, actions):
     tenant.set_rules(DENY | {"when": ["delete"], "actions": actions})
     run = Run(tenant)
     run.lease = try_lease(run, "Delete", "deploy").json()
-    assert [is_held(schemas[0], run, RELEASE, action) for action in ("Delete", "deploy")] == [True, False]
+    assert [is_held(database, run, RELEASE, action) for action in ("Delete", "deploy")] == [True, False]
 
 
 def test_a_condition_does_not_lift_the_lease_limits_of_a_later_rule(tenant):
@@ -82,14 +74,6 @@ def test_a_condition_does_not_lift_the_lease_limits_of_a_later_rule(tenant):
     assert outcome(try_lease(Run(tenant), "delete")) == (400, "invalid_field")
     tenant.set_rules(conditional)
     assert try_lease(Run(tenant), "delete").is_success
-
-
-def test_a_denied_step_or_compensation_rejects_the_operation(tenant):
-    tenant.set_rules(DENY | {"when": ["delete"]})
-    run, safe, delete = Run(tenant).acquire(), step(RELEASE), {"action": "delete", "command": {}}
-    for denied in (safe | delete, safe | {"compensation": delete}):
-        assert outcome(run.try_claim(steps=[denied])) == (403, "forbidden")
-    run.claim(steps=[safe])
 
 
 @pytest.mark.parametrize("state", ["approved", "unknown"])
@@ -114,14 +98,14 @@ def test_patterns_do_not_outgrow_a_compact_grant(cluster, tenant):
     assert len(HTTP.post(f"{cluster.urls[0]}/v1/leases", headers=headers, json=body).json()["grant"]) < 8000
 
 
-def test_a_pattern_binds_a_lease_with_many_entries(tenant, schemas):
+def test_a_pattern_binds_a_lease_with_many_entries(tenant, database):
     tenant.set_rules({"scope": "*/*/prod", "deny": True})
     run, sites = Run(tenant), [f"{kind}/{number}" for kind in "ab" for number in range(10)]
     write_set = [{"scope": f"{site}/**", "mode": "exclusive"} for site in sites]
     run.lease = run.api.call("POST", "/v1/leases", {"write_set": write_set})
     for site in sites:
-        assert all(is_held(database, run, f"{site}/prod", "write") for database in schemas)
-        assert not is_held(schemas[0], run, f"{site}/dev", "write")
+        assert is_held(database, run, f"{site}/prod", "write")
+        assert not is_held(database, run, f"{site}/dev", "write")
 
 
 def test_a_policy_that_is_read_and_put_back_keeps_its_rules(cluster, tenant, tmp_path):

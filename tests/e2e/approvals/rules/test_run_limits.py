@@ -4,7 +4,7 @@ import pytest
 
 from harness.api import HTTP
 
-from .tenant import ARTIFACT, GATED, RELEASE, Run, outcome, step
+from .tenant import ARTIFACT, GATED, RELEASE, Run, outcome
 
 README = "docs/readme"
 OUTSIDE = (403, "outside_allowance")
@@ -15,14 +15,9 @@ def limited(tenant):
     return Run(tenant, allow=[README], authority="propose")
 
 
-@pytest.mark.parametrize(
-    "fields",
-    [{}, {"steps": [step(README)]}, {"resource": README, "steps": [step(RELEASE)]}],
-    ids=["command", "top-level resource", "step"],
-)
-def test_a_run_cannot_block_a_resource_outside_its_allow_list(tenant, limited, fields):
+def test_a_run_cannot_block_a_resource_outside_its_allow_list(tenant, limited):
     tenant.set_rules(GATED | {"one_at_a_time": True})
-    assert outcome(limited.try_claim(**fields)) == OUTSIDE
+    assert outcome(limited.try_claim()) == OUTSIDE
     assert Run(tenant).claim()["outcome"] == "created"
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from .tenant import GATED, RELEASE, Run, outcome, read_statement, step
+from .tenant import GATED, RELEASE, Run, outcome, read_statement
 
 
 def test_no_statement_is_signed_after_the_approver_is_deleted(tenant):
@@ -78,12 +78,3 @@ def test_at_start_withholds_the_statement_until_the_operation_starts(tenant, mak
     assert tenant.approve(operation).get("statement") is None
     assert read_statement(run.api, operation) is None
     assert outcome(run.deploy(make_target("releases"), operation, run.start(operation))) == 200
-
-
-def test_at_start_withholds_step_statements(tenant):
-    tenant.set_rules({"scope": RELEASE, "approval": "per_operation", "statement": "at_start"})
-    run = Run(tenant).acquire()
-    operation = run.claim(steps=[step(RELEASE)])
-    assert not tenant.approve(operation).get("step_statements")
-    run.start(operation)
-    assert len(run.api.call("GET", f"/v1/approvals/{operation['approval']}")["step_statements"]) == 2

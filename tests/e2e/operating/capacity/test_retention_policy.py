@@ -36,10 +36,3 @@ def test_invalid_values_are_rejected_by_the_node_and_offline(make_cluster, binar
         checked = binaries.cli("policy", "check", file, check=False)
         assert checked.returncode != 0
         assert FIELD in checked.stderr
-
-
-def test_setting_is_rejected_below_its_feature_level(make_cluster):
-    admin = make_cluster(1, config={"cluster.max_feature_level": 6}).role("admin")
-    response = put(admin, {FIELD: 30})
-    assert response.is_error
-    assert "level" in response.json()["detail"]

@@ -74,7 +74,7 @@ def test_a_node_down_and_then_no_quorum(make_deployment):
 
 
 def test_a_sole_voter_with_an_expiring_certificate_and_a_held_level(make_deployment):
-    deployment = make_deployment("--days", 10, size=1).start({"RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL": "3"})
+    deployment = make_deployment("--days", 10, size=1).start({"RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL": "16"})
     found = problems(deployment)
     assert {check: each["status"] for check, each in found.items()} == {
         "members": "warn",

@@ -82,6 +82,7 @@ PROBLEMS = {
     "another audit key": (new_audit_key, "audit"),
     "no audit key": (edit('key_file = "audit.key"', ""), "audit"),
     "typo": (edit("[api]", "[api]\nlistn = 1"), "listn"),
+    "a level that is not served": (edit("[cluster]", "[cluster]\nmax_feature_level = 15"), "level 16 and"),
     "missing token": (remove("operator.token"), "operator.token"),
     "empty token": (write("operator.token", ""), "token"),
     "invalid signing key": (write("signing.pem", "junk"), "signing.pem"),
@@ -104,7 +105,10 @@ PROBLEMS = {
 }
 
 
-@pytest.mark.parametrize("problem", in_ci(PROBLEMS, "another audit key", "expired certificate", "diverged"))
+@pytest.mark.parametrize(
+    "problem",
+    in_ci(PROBLEMS, "a level that is not served", "another audit key", "expired certificate", "diverged"),
+)
 def test_a_check_and_a_start_name_the_cause(node, problem):
     change, cause = PROBLEMS[problem]
     change(node)

@@ -50,8 +50,10 @@ def test_replicas_with_different_versions_warn(make_agent, tenant, doctor):
     wait_for_reports(tenant)
     [report] = tenant.auditor.call("GET", "/v1/gateways")["items"]
     doctor.wait("gateways", "ok")
-    gateway.api.call("POST", "/v1/gateways", report | {"id": "twin", "version": "0.1.1"})
-    doctor.wait("gateways", "warn")
+    condition = {"place": "twin", "nodes": [], "authorities": [], "faults": [], "is_stopping": False}
+    twin = report | {"id": "twin", "version": "9.9.9", "condition": condition}
+    gateway.api.call("POST", "/v1/gateways", twin)
+    doctor.wait("gateways", "warn", "their version")
 
 
 @pytest.mark.long

@@ -53,7 +53,7 @@ class Clients:
 
     def exec(self):
         session = self.session(
-            "exec", "--gateway", self.site.gateway.url, "--scope", "ops/files/**", "--ttl-ms", 120_000
+            "exec", "--gateway", self.site.gateway.url, "--scope", "ops/files/**", "--ttl", "2m"
         )
         assert session.put(body="before").status == 200
 
@@ -65,7 +65,7 @@ class Clients:
         return check
 
     def lease_exec(self):
-        session = self.session("lease", "exec", "--scope", "job/nightly", "--ttl-ms", 120_000)
+        session = self.session("lease", "exec", "--scope", "job/nightly", "--ttl", "2m")
         return lambda: self.assert_releases(session, "job/nightly")
 
     def mcp(self):

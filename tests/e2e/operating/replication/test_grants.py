@@ -10,7 +10,6 @@ import pytest
 from harness import wait_until
 
 SCOPE = "svc/orders"
-GRANT_REPORTS_LEVEL = 8
 
 
 def claims_of(grant):
@@ -49,9 +48,6 @@ def test_waiter_is_granted_on_a_follower_that_receives_no_entries(make_cluster, 
     leader, follower = cluster.leader(), cluster.followers()[0]
     holder, waiter = cluster.run().at(leader.url), cluster.run().at(follower.url)
     held = holder.acquire(SCOPE)
-    wait_until(
-        "the level has risen", lambda: follower.metric("ringfence_feature_level") >= GRANT_REPORTS_LEVEL
-    )
 
     with ThreadPoolExecutor() as pool:
         body = {"write_set": [{"scope": SCOPE, "mode": "exclusive"}], "ttl_ms": 60_000, "wait_ms": 30_000}

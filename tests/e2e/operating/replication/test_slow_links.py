@@ -21,7 +21,6 @@ def backlogs(in_ci, *others):
 
 def start_cluster(make_cluster, config=None):
     cluster = make_cluster(proxied=True, config=config)
-    wait_until("operations are enabled", lambda: cluster.leader().metric("ringfence_feature_level") > 1)
     return cluster, cluster.followers()[0]
 
 

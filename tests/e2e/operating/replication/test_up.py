@@ -106,3 +106,8 @@ def test_new_cluster_accepts_operations_when_a_follower_dies_right_after_ready(l
 
     run = Api(local.urls, orchestrator.call("POST", "/v1/runs", {"name": "test"})["token"])
     run.call("POST", "/v1/operations", {"resource": "item/1", "action": "put", "command": {}})
+
+
+def test_a_feature_level_that_is_not_served_is_rejected(binaries, tmp_path):
+    result = binaries.cli("up", "--dir", tmp_path, "--port", 0, "--max-feature-level", 15, check=False)
+    assert result.returncode == 2 and "serves only feature level 16 and above" in result.stderr

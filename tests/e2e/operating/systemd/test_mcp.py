@@ -52,7 +52,7 @@ def test_node_js_server_of_the_guide(machine, call):
     *_, prefix, package = install.split()
     name, version = package.rsplit("@", 1)
     assert machine.run(f"jq -r .version {prefix}/node_modules/{name}/package.json") == version
-    machine.run(draft.replace("--mcp", "--mcp --start-timeout-ms 200000"))
+    machine.run(draft.replace("--mcp", "--mcp --start-timeout 200s"))
     start_gateway(machine)
     # While the server is still starting, the result tells the caller to call again.
     write = call("write_file", path=f"{HOME}/notes/plan.txt", content="Monday")
