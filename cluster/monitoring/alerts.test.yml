@@ -96,9 +96,9 @@ tests:
   - name: RingfenceFrequentElections ignores a single election
     interval: 1m
     input_series:
-      - series: ringfence_leader_changes_total{job="ringfence",instance="a"}
+      - series: ringfence_failovers_total{job="ringfence",instance="a"}
         values: 1+1x20
-      - series: ringfence_leader_changes_total{job="ringfence",instance="b"}
+      - series: ringfence_failovers_total{job="ringfence",instance="b"}
         values: 1x9 2x10
     alert_rule_test:
       - {alertname: RingfenceFrequentElections, eval_time: 3m, exp_alerts: []}
@@ -320,11 +320,11 @@ tests:
               runbook_url: docs/operating/runbook.md#ringfencecertificateexpiring
       - {alertname: RingfenceCertificateExpiring, eval_time: 3m, exp_alerts: []}
 
-  - name: RingfenceCertificateReloadFailed sees the first and later failures of 0.1.2
+  - name: RingfenceCertificateReloadFailed fires for as long as the files are unusable
     interval: 1m
     input_series:
-      - series: ringfence_tls_reload_failures_total{job="ringfence",instance="a",listener="api"}
-        values: _x2 1x17 2x5
+      - series: ringfence_tls_files_valid{job="ringfence",instance="a",listener="api"}
+        values: 1 1 0x8 1x8 0x5
     alert_rule_test:
       - {alertname: RingfenceCertificateReloadFailed, eval_time: 1m, exp_alerts: []}
       - alertname: RingfenceCertificateReloadFailed
@@ -469,7 +469,7 @@ tests:
     interval: 1m
     input_series:
       - series: ringfence_gateway_attempts_total{job="ringfence-gateway",instance="a",upstream="billing",outcome="unknown"}
-        values: _x2 1x17 2x5
+        values: 0 0 1x17 2x5
       - series: ringfence_gateway_attempts_total{job="ringfence-gateway",instance="a",upstream="billing",outcome="failed"}
         values: 0+5x25
     alert_rule_test:
@@ -559,7 +559,7 @@ tests:
               summary: Node c has no leader and cannot serve requests.
               runbook_url: docs/operating/runbook.md#ringfencenoleader
 
-  - name: RingfenceQuorumLost counts a node of 0.1.2 as a voter, but not a learner
+  - name: RingfenceQuorumLost does not count a learner
     interval: 1m
     input_series:
       - series: up{job="ringfence",instance="a"}
@@ -568,8 +568,10 @@ tests:
         values: 1x9
       - series: ringfence_raft_voters{job="ringfence",instance="a"}
         values: 3x9
-      - series: up{job="ringfence",instance="old"}
+      - series: up{job="ringfence",instance="b"}
         values: 1x4 0x4
+      - series: ringfence_raft_voter{job="ringfence",instance="b"}
+        values: 1x4 stale
       - series: up{job="ringfence",instance="learner"}
         values: 1x9
       - series: ringfence_raft_voter{job="ringfence",instance="learner"}
@@ -584,7 +586,7 @@ tests:
               summary: Half or more of the voters are down or unreachable.
               runbook_url: docs/operating/runbook.md#ringfencequorumlost
 
-  - name: RingfenceBackupMissing counts a replaced node's backup, waits after an upgrade, and ignores a future date
+  - name: RingfenceBackupMissing counts a replaced node's backup, and ignores a future date
     interval: 1m
     input_series:
       - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="b",cluster="replaced"}
@@ -594,12 +596,6 @@ tests:
       - series: ringfence_raft_voters{job="ringfence",instance="a",cluster="replaced"}
         values: 3x9
       - series: ringfence_raft_leader{job="ringfence",instance="a",cluster="replaced"}
-        values: 1x9
-      - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="a",cluster="upgraded"}
-        values: _ -100000x8
-      - series: ringfence_raft_voters{job="ringfence",instance="a",cluster="upgraded"}
-        values: 3x9
-      - series: ringfence_raft_leader{job="ringfence",instance="a",cluster="upgraded"}
         values: 1x9
       - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="a",cluster="future"}
         values: 2592000x9

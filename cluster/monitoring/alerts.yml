@@ -45,21 +45,15 @@ groups:
           summary: Node {{ $labels.instance }} is down or unreachable.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencenodedown'
 
-      # Up to 0.1.2, a restart shows only as a reset of the counters.
       - alert: RingfenceNodeRestarting
-        expr: |
-          (
-            changes(ringfence_start_timestamp_seconds{job="ringfence"}[15m])
-            or
-            max without (method, route, status) (resets(ringfence_http_requests_total{job="ringfence",route="/metrics"}[15m]))
-          ) > 3
+        expr: changes(ringfence_start_timestamp_seconds{job="ringfence"}[15m]) > 3
         labels:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} restarted more than 3 times in 15 minutes.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencenoderestarting'
 
-      # Up to 0.1.2, a node does not report whether it votes, and counts as a voter.
+      # If all nodes are down, `up` is the only series left to compare.
       - alert: RingfenceQuorumLost
         expr: |
           sum by (cluster, namespace) (ringfence_raft_voter{job="ringfence"} or up{job="ringfence"})
@@ -93,17 +87,8 @@ groups:
           summary: More than one node reports that it is the leader.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencemultipleleaders'
 
-      # Up to 0.1.2, a node also counts transfers of leadership, so its count is ignored after any restart.
       - alert: RingfenceFrequentElections
-        expr: |
-          (
-            increase(ringfence_failovers_total{job="ringfence"}[10m])
-            or
-            (
-              increase(ringfence_leader_changes_total{job="ringfence"}[10m])
-              unless on (cluster, namespace) resets(ringfence_http_requests_total{job="ringfence",route="/metrics"}[10m]) > 0
-            )
-          ) > 3
+        expr: increase(ringfence_failovers_total{job="ringfence"}[10m]) > 3
         for: 5m
         labels:
           severity: warning
@@ -179,17 +164,12 @@ groups:
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencetablefilling'
 
       # Only the node that served a backup knows of it, and that node may be gone. A wrong clock can date it in the
-      # future. Up to 0.1.2, nodes do not report backups, so the last clause waits until 26 hours after an upgrade.
+      # future.
       - alert: RingfenceBackupMissing
         expr: |
           min by (cluster, namespace) (abs(time() - last_over_time(ringfence_last_backup_timestamp_seconds{job="ringfence"}[26h]))) > 26 * 3600
           and on (cluster, namespace) ringfence_raft_voters{job="ringfence"} > 0
           unless on (cluster, namespace) abs(time() - ringfence_incarnation_timestamp_seconds{job="ringfence"}) < 26 * 3600
-          unless on (cluster, namespace) (
-            count_over_time(ringfence_raft_leader{job="ringfence"}[26h])
-            unless
-            count_over_time(ringfence_raft_leader{job="ringfence"}[26h]) == count_over_time(ringfence_last_backup_timestamp_seconds{job="ringfence"}[26h])
-          )
         for: 5m
         labels:
           severity: warning
@@ -278,19 +258,9 @@ groups:
           summary: The {{ $labels.listener }} certificate of {{ $labels.instance }} has less than 14 days left.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencecertificateexpiring'
 
-      # The delay leaves time to copy a certificate and then its key. Up to 0.1.2, a node has only the counter, which
-      # appears with its first increment, and a new expiry time shows that a reload succeeded.
+      # The delay leaves time to copy a certificate and then its key.
       - alert: RingfenceCertificateReloadFailed
-        expr: |
-          ringfence_tls_files_valid{job="ringfence"} == 0
-          or
-          (
-            increase(ringfence_tls_reload_failures_total{job="ringfence"}[10m]) > 0
-            or
-            (ringfence_tls_reload_failures_total{job="ringfence"} > 0 unless last_over_time(ringfence_tls_reload_failures_total{job="ringfence"}[1h] offset 10m))
-          )
-          unless last_over_time(ringfence_tls_files_valid{job="ringfence"}[10m])
-          unless changes(ringfence_tls_certificate_expiry_seconds{job="ringfence"}[10m]) > 0
+        expr: ringfence_tls_files_valid{job="ringfence"} == 0
         for: 2m
         labels:
           severity: warning
@@ -384,18 +354,13 @@ groups:
           summary: Gateway {{ $labels.instance }} restarted more than 3 times in 15 minutes.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewayrestarting'
 
-      # Reads and writes count separately, so that many reads cannot hide failing writes. Up to 0.1.2, a gateway reports
-      # only the HTTP status.
+      # Reads and writes count separately, so that many reads cannot hide failing writes.
       - alert: RingfenceGatewayRequestsFailing
         expr: |
           (
             sum without (outcome) (rate(ringfence_gateway_requests_total{job="ringfence-gateway",outcome="failed"}[5m]))
             /
             sum without (outcome) (rate(ringfence_gateway_requests_total{job="ringfence-gateway"}[5m]))
-            or ignoring (kind)
-            sum without (status) (rate(ringfence_gateway_request_seconds_count{job="ringfence-gateway",status=~"5.."}[5m]))
-            /
-            sum without (status) (rate(ringfence_gateway_request_seconds_count{job="ringfence-gateway"}[5m]))
           ) > 0.1
         for: 5m
         labels:
@@ -440,12 +405,8 @@ groups:
           summary: Gateway {{ $labels.instance }} has disabled tools of {{ $labels.upstream }} whose definitions changed.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewaytoolsdisabled'
 
-      # Up to 0.1.2, the counter appears with its first increment, which increase() does not see.
       - alert: RingfenceGatewayWriteUnknown
-        expr: |
-          increase(ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="unknown"}[10m]) > 0
-          or
-          (ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="unknown"} > 0 unless last_over_time(ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="unknown"}[1h] offset 10m))
+        expr: increase(ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="unknown"}[10m]) > 0
         labels:
           severity: warning
         annotations:

@@ -1,8 +1,8 @@
 {{/* Labels and annotations. If a key is set twice, the chart's own value wins over the user's. */}}
 
 {{/*
-Two aliases of the chart must not select each other's pods and claims. Without an override, an alias keeps the label
-that it had in 0.1.1.
+Two aliases of the chart must not select each other's pods and claims. Without an override, an alias keeps the chart's
+own name as its label, because installed selectors cannot change.
 */}}
 {{- define "ringfence.nameLabel" -}}
 {{ .Values.nameOverride | default (ternary "ringfence" .Chart.Name (empty .Values.fullnameOverride)) }}

@@ -1,4 +1,4 @@
-{{/* Names and addresses. `helm upgrade --reuse-values` omits newer defaults, so any value added after 0.1.1 can be missing. */}}
+{{/* Names and addresses. `helm upgrade --reuse-values` omits newer defaults, so a value that was added later can be missing. */}}
 
 {{- define "ringfence.name" -}}
 {{- $chart := .Values.nameOverride | default "ringfence" -}}

@@ -12,33 +12,6 @@ from .promtool import replay
 from .recording import Recording, recorded
 from .shipped import DIRECTORY, alerts, rule_metrics
 
-ADDED_AFTER_0_1_2 = {
-    "ringfence_approval_next_expiry_seconds",
-    "ringfence_cluster_replaced",
-    "ringfence_failovers_total",
-    "ringfence_gateway_cluster_reachable",
-    "ringfence_gateway_mcp_server_up",
-    "ringfence_gateway_requests_total",
-    "ringfence_incarnation_timestamp_seconds",
-    "ringfence_job_ready_oldest_seconds",
-    "ringfence_jobs_stuck",
-    "ringfence_last_backup_timestamp_seconds",
-    "ringfence_log_lines_dropped_total",
-    "ringfence_operations_unknown",
-    "ringfence_raft_voter",
-    "ringfence_raft_voters",
-    "ringfence_start_timestamp_seconds",
-    "ringfence_tls_files_valid",
-}
-# One scenario for each rule that has a clause for 0.1.2.
-FALLBACKS = [
-    "certificate_renewal",
-    "leaders_keep_stalling",
-    "node_crashes_every_minute",
-    "quorum_is_lost",
-    "rolling_restart",
-    "upstream_is_down",
-]
 # A scenario that assigns no job keeps these at 0, so its recording may lack them.
 JOB_METRICS = {"ringfence_job_ready_oldest_seconds", "ringfence_jobs_stuck"}
 # It takes a bug or a forged journal to cause this one.
@@ -56,22 +29,16 @@ def test_rules_match_the_recording(name, tmp_path):
     replay(recording, tmp_path)
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("name", FALLBACKS)
-def test_rules_work_with_only_the_metrics_of_0_1_2(name, tmp_path):
-    replay(Recording.load(name), tmp_path, without=ADDED_AFTER_0_1_2)
-
-
 @pytest.mark.parametrize(
-    ("name", "alert"),
+    ("name", "metric", "alert"),
     [
-        ("run_once_command_is_killed", "RingfenceOperationsUnknown"),
-        ("voter_and_learner_are_down", "RingfenceQuorumLost"),
+        ("run_once_command_is_killed", "ringfence_operations_unknown", "RingfenceOperationsUnknown"),
+        ("voter_and_learner_are_down", "ringfence_raft_voters", "RingfenceQuorumLost"),
     ],
 )
-def test_replay_detects_a_missed_and_a_false_alert(name, alert, tmp_path):
+def test_replay_detects_a_missed_and_a_false_alert(name, metric, alert, tmp_path):
     with pytest.raises(AssertionError, match=f'alertname="{alert}"'):
-        replay(Recording.load(name), tmp_path, without=ADDED_AFTER_0_1_2)
+        replay(Recording.load(name), tmp_path, without=[metric])
 
 
 def test_every_scenario_has_a_recording():
