@@ -184,3 +184,29 @@ fn describe_receipt(receipt: &AuditRecord) -> String {
     }
     said
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn a_receipt_can_match_only_a_step_of_a_stored_operation() {
+        let (other, at) = (format!("sha256:{}", "0".repeat(64)), "2026-01-01T00:00:00Z");
+        let step = json!({"resource": "release/a", "action": "deploy", "command": 1,
+            "compensation": {"action": "deploy", "command": 0}});
+        let operation = json!({"id": OperationId::from_bits(1), "state": "succeeded", "fingerprint": other,
+            "key": "k", "tenant": "default", "resource": "release/all", "action": "move", "steps": [step],
+            "step_keys": [], "created_by": "orchestrator:planner", "created_at": at});
+        let steps = steps(&from_value(operation).unwrap());
+
+        let matches = |resource: &str, fingerprint: &str| {
+            let receipt = json!({"seq": 1, "prev": "", "hash": "", "resources": [], "changed_fields": [], "at": at,
+                "stage": "completed", "event": RECEIPT, "resource": resource, "fingerprint": fingerprint});
+            matches_step(&steps, &from_value(receipt).unwrap())
+        };
+        let own = steps[0].1.to_string();
+        assert!(matches("release/a", &own));
+        assert!(!matches("release/b", &own) && !matches("release/a", &other));
+    }
+}
