@@ -348,7 +348,8 @@ class AsyncClient(BaseClient[AsyncRun, AsyncTakenLease], AsyncApi):
     """A `Client` for asyncio, with the same arguments.
 
     Several event loops can share it. Leases are renewed and waited for in threads, so a blocked loop loses
-    no lease and no position in the queue.
+    no lease and no position in the queue. Only the loop collects a grant from the queue, though. If it is
+    blocked for 10 s at that moment, the request queues again.
     """
 
     _run_class = AsyncRun

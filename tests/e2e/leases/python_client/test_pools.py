@@ -37,6 +37,10 @@ def test_worker_gets_the_same_member_again_and_writes_under_it(client, run):
         assert job.chosen == "staging/b"
 
 
+def test_member_that_is_also_a_fixed_scope_is_skipped(run):
+    assert run.lease("staging/a", STAGING).acquire().chosen == "staging/b"
+
+
 def test_misused_pool_is_rejected(client, run):
     for misuse, advice in [
         (ringfence.OneOf, "at least one scope"),

@@ -12,6 +12,7 @@ import ringfence
 
 from harness import holds_for, wait_until
 from harness.gateway import DROP, Reply
+from harness.selection import first_in_ci
 
 from .support import SCOPE, rejection, three_nodes, waiter
 
@@ -85,6 +86,79 @@ def test_proxy_that_fails_a_poll_costs_no_position(client, connect, run, relay, 
         queued = waiter(client)
         wait_until("it polls again", lambda: len(relay.to(POLL)) > 1)
     assert held.result() == client.get_lease(queued)["fence"]
+
+
+@both_kinds
+def test_request_that_polls_alone_replaces_a_lost_poll_in_time(client, connect, run, relay, pool, hold):
+    def is_single_poll(request):
+        if request.path == "/v1/assignments":
+            return "Prefer" not in request.headers
+        return "?wait_ms=" in request.path
+
+    def lose_first_single_poll(request):
+        if request.path == POLL:
+            return rejection(403, "forbidden", "forbidden")
+        if is_single_poll(request):
+            arrivals.append(time.monotonic())
+            return Reply(None, after=ended) if len(arrivals) == 1 else None
+        return None
+
+    arrivals, ended, relay.before = [], threading.Event(), lose_first_single_poll
+    with run.lease(SCOPE):
+        held = pool.submit(hold, connect(url=relay.url))
+        queued = waiter(client)
+        wait_until("it polls again", lambda: len(arrivals) > 1)
+        ended.set()
+        assert arrivals[1] - arrivals[0] < 6 and waiter(client) == queued
+    assert held.result()
+
+
+@both_kinds
+@pytest.mark.parametrize("is_abandoned", [True, False])
+def test_only_a_lost_place_causes_a_warning(client, connect, run, relay, pool, hold, caplog, is_abandoned):
+    def end_first_wait(request):
+        if request.path != POLL or len(relay.to(POLL)) > 1:
+            return None
+        [lease] = request.json()["leases"]
+        error = rejection(409, "write_set_conflict", "conflict").body
+        if is_abandoned:
+            error["abandoned"] = True
+        return Reply(200, {"results": [{"lease": lease, "state": "ended", "error": error}]})
+
+    relay.before = end_first_wait
+    with run.lease(SCOPE):
+        held = pool.submit(hold, connect(url=relay.url))
+        wait_until("it queues again", lambda: len(relay.to(POLL)) > 1)
+    assert held.result() and caplog.text.count("lost its place") == is_abandoned
+
+
+@pytest.mark.parametrize(
+    "wait",
+    first_in_ci(
+        "client.run().start().lease('group/on-call', wait=600).acquire()",
+        "client.assign_job('job', 'group/on-call', wait=600)",
+    ),
+    ids=["lease", "job"],
+)
+def test_suspended_waiter_is_told_that_it_has_lost_its_place(client, run, script, wait):
+    with run.lease(SCOPE):
+        process = script(f"import logging; logging.basicConfig(); {wait}")
+        queued = waiter(client)
+        os.kill(process.pid, signal.SIGSTOP)
+        try:
+            wait_until("it has left", lambda: not client.get_resource(SCOPE)["waiting"])
+        finally:
+            os.kill(process.pid, signal.SIGCONT)
+        assert waiter(client) != queued
+    assert process.wait() == 0 and process.stderr.count("lost its place") == 1, process.stderr
+
+
+def test_lease_from_the_queue_has_its_whole_ttl(client, connect, run, pool):
+    with connect().run() as other:
+        with run.lease(SCOPE):
+            waiting = pool.submit(other.lease(SCOPE, ttl=600, wait=60, grant=False).acquire)
+            waiter(client)
+        assert client.get_lease(waiting.result().id)["expires_in_ms"] > 300_000
 
 
 @pytest.mark.matrix

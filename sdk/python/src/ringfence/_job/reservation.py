@@ -3,7 +3,7 @@
 from .._common.time import MAX_WAIT_S, now
 from .._common.types import Json
 from .._lease.lease import RETRY_S
-from .._lease.polls import LATE_S, POLL_PATH, POLL_S, poller_of
+from .._lease.polls import LATE_S, POLL_PATH, POLL_S, poller_of, warn_if_abandoned
 from .._transport.session import Call, Session
 from ..errors import AssignmentCanceled, Conflict, Error, OutcomeUnknown, Unavailable, from_problem
 
@@ -19,6 +19,7 @@ async def reserve(session: Session, path: str, request: Json, wait_s: float, job
             await _raise_if_canceled(session, job, error)
             if now() >= deadline or error.code not in ("write_set_conflict", "approval_pending"):
                 raise
+            warn_if_abandoned(error, f"job {job!r}")
 
         if is_reopening:
             request = {name: value for name, value in request.items() if name != "redo"}

@@ -12,6 +12,7 @@ from .evidence import count_write
 from .hold import Hold
 from .keeper import loss_reason
 from .limits import Limits
+from .polls import warn_if_abandoned
 from .run import RunState
 from .step_context import current_step, refuse_unnamed, unnamed
 from .wait import Wait
@@ -115,6 +116,8 @@ class LeaseState:
                     left_s and (expired or own or error.code in ("write_set_conflict", "approval_pending"))
                 ):
                     raise
+                if wait.left_s:
+                    warn_if_abandoned(error, f"a lease request of {self.run.id}")
             await wait.pause(RETRY_S)
 
     async def _acquire_or_cancel(self, wait: Wait) -> None:

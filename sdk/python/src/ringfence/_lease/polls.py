@@ -20,7 +20,7 @@ from .._common.io import Abort, background, running_loop
 from .._common.log import log
 from .._common.time import MAX_WAIT_S, now
 from .._common.types import Json
-from .._transport.session import UNTRUSTED, Call, Nodes, Session, backoff_s, is_transient
+from .._transport.session import POLL_TIMEOUT_S, UNTRUSTED, Call, Nodes, Session, backoff_s, is_transient
 from ..errors import Error, Unavailable
 
 POLL_PATH = "/v1/leases/poll"
@@ -28,10 +28,7 @@ POLL_PATH = "/v1/leases/poll"
 LATE_S = 2
 # The length of a single request's poll. Short polls detect a hung node, which closes no connection.
 POLL_S = 2
-# The sum is below the 6 s for which a waiter keeps its position without a poll, so even a poll that never
-# reaches its node is replaced in time.
 ROUND_S = 3.0
-PATIENCE_S = 2.0
 # The time for which the polls of a round can return before the next one starts.
 MERGE_S = 0.1
 CHUNK = 100
@@ -207,7 +204,7 @@ class Poller:
         body = {"leases": leases, "wait_ms": math.ceil(wait_s * 1000)}
         try:
             reply = await session.attempt(
-                Call("POST", POLL_PATH, body, poll_s=wait_s, abort=poll.abort), node, PATIENCE_S
+                Call("POST", POLL_PATH, body, poll_s=wait_s, abort=poll.abort), node, POLL_TIMEOUT_S
             )
         except Error as error:
             if poll.abort.is_set or await session.replace_token(error, token):
@@ -258,3 +255,13 @@ def poller_of(session: Session) -> Poller:
     """Return the poller that a client's waits with this token share."""
     key = session.nodes, session.token
     return _pollers.get(key) or _pollers.setdefault(key, Poller(session))
+
+
+def warn_if_abandoned(error: Error, subject: str) -> None:
+    """Report a wait that has lost its position, and that its caller is about to repeat."""
+    if error.problem.get("abandoned"):
+        log.warning(
+            "%s has lost its place in the queue, because the cluster got no poll for about 6 s, as when the "
+            "process is suspended or the network fails; it queues again at the back",
+            subject,
+        )

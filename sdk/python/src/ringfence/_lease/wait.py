@@ -49,11 +49,15 @@ class Wait:
         if lease["state"] == "ended":
             if lease["reason"] == "released":
                 raise Conflict(f"the request for {lease['id']} was canceled", code="canceled")
+            if lease.get("abandoned"):
+                message = f"the request for {lease['id']} has lost its place in the queue"
+                raise Conflict(message, code="write_set_conflict", problem={"abandoned": True})
             raise self._lost(lease["reason"])
 
         # This precedes the renewal, whose TTL the run's end can cut short.
         await self.end()
-        # After a wait or a slow response, a renewal establishes how much time is really left.
+        # A lease from the queue gets its whole TTL only with a renewal. After a slow response, that also
+        # establishes how much time is really left.
         if lease is not reply.body or now() >= (sent + usable_until(lease, sent)) / 2:
             return await self._renew(lease)
         return reply

@@ -25,6 +25,9 @@ from .credential import Credential
 
 # A healthy node responds within this time.
 ATTEMPT_TIMEOUT_S = 5.0
+# The same after a poll's own length. The sum of both must be below the 6 s for which a waiter keeps its
+# position without a poll, so that a poll that never reaches its node is replaced in time.
+POLL_TIMEOUT_S = 2.0
 # Shorter than the grace period in which a disconnected waiter keeps its position.
 MAX_BACKOFF_S = 0.25
 UNTRUSTED = "untrusted_certificate"
@@ -270,7 +273,8 @@ class Session:
         untrusted: set[int] = set()
         tls_failure: Error | None = None
         deadline = now() + nodes.timeout_s + extra_s
-        patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), ATTEMPT_TIMEOUT_S)
+        limit_s = POLL_TIMEOUT_S if call.poll_s else ATTEMPT_TIMEOUT_S
+        patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), limit_s)
         while True:
             node, token = nodes.preferred, self.token
             try:
