@@ -1,22 +1,32 @@
 //! A reader of server-sent events over a connection of its own.
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming};
 use hyper_util::rt::TokioIo;
-use ringfence_protocol::sse::{Message, Reader};
 use serde_json::Value;
-use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+use sse_stream::SseStream;
+use std::{net::SocketAddr, time::Duration};
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
 /// Timeout for the next message, longer than a node's keepalive interval.
 const WAIT_LIMIT: Duration = Duration::from_secs(40);
 
+/// One message of a stream.
+#[derive(Debug)]
+pub(crate) struct Message {
+    /// The latest ID, from this or an earlier message.
+    pub(crate) id: Option<String>,
+    /// Whether this message carried the ID.
+    pub(crate) is_whole: bool,
+    pub(crate) data: String,
+}
+
 /// An open stream.
 pub(crate) struct Stream {
     pub(crate) head: Response<()>,
-    body: Incoming,
-    reader: Reader,
-    messages: VecDeque<Message>,
+    events: SseStream<Incoming>,
+    last_id: Option<String>,
     /// Drives the connection until dropped.
     _driver: JoinSet<()>,
 }
@@ -43,20 +53,16 @@ impl Stream {
             return Err(Response::from_parts(head, body.collect().await.unwrap().to_bytes()));
         }
         let head = Response::from_parts(head, ());
-        let (reader, messages) = (Reader::new(), VecDeque::new());
-        Ok(Self { head, body, reader, messages, _driver: driver })
+        Ok(Self { head, events: SseStream::new(body), last_id: None, _driver: driver })
     }
 
     /// Returns the next message, or `None` if the stream ended cleanly. Panics if the stream breaks.
     pub(crate) async fn next(&mut self) -> Option<Message> {
-        loop {
-            if let Some(message) = self.messages.pop_front() {
-                return Some(message);
-            }
-            let frame = timeout(WAIT_LIMIT, self.body.frame()).await.expect("the stream has gone silent")?;
-            let bytes = frame.unwrap().into_data().unwrap();
-            self.messages.extend(self.reader.read(&bytes).unwrap());
-        }
+        let event =
+            timeout(WAIT_LIMIT, self.events.next()).await.expect("the stream has gone silent")?.unwrap();
+        let is_whole = event.id.is_some();
+        self.last_id = event.id.or(self.last_id.take());
+        Some(Message { id: self.last_id.clone(), is_whole, data: event.data.expect("a message has data") })
     }
 
     /// Returns the next non-empty message and its revision.

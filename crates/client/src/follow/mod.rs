@@ -14,13 +14,13 @@ use crate::{
     response::{ParsedResponse, read_error_response},
     transport::Chunks,
 };
-use connection::Connection;
+use connection::{Connection, Message};
 use count::StreamGauge;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
     api::{FenceEvent, TargetEvent, WatchEvent},
-    sse::{EVENT_STREAM, HEARTBEATS_HEADER, LAST_EVENT_ID, Message},
+    sse::{EVENT_STREAM, HEARTBEATS_HEADER, LAST_EVENT_ID},
 };
 use serde::de::DeserializeOwned;
 use std::{marker::PhantomData, time::Duration};
@@ -170,7 +170,7 @@ impl<T: DeserializeOwned> Follow<T> {
             self.on_disconnect("the node sent an invalid stream message");
             Error::Unreadable { status: 200, detail: error.to_string() }
         })?;
-        let revision = message.id.filter(|_| message.is_whole);
+        let revision = message.revision;
         if revision.is_some() {
             self.revision.clone_from(&revision);
             self.state.send_modify(|state| state.revision.clone_from(&revision));
