@@ -173,15 +173,6 @@ impl StepKeys {
         let key = format!("{operation}.{place}");
         Self { compensation_key: format!("{key}.undo"), key }
     }
-
-    /// Parses a compensation key into its operation and step number. Returns `None` for any other key.
-    #[must_use]
-    pub fn taken_back(key: &str) -> Option<(OperationId, usize)> {
-        let (operation, place) = key.strip_suffix(".undo")?.split_once('.')?;
-        let step = (operation.parse().ok()?, place.parse().ok()?);
-        // Require the canonical form, because `+1` and `01` also parse as numbers.
-        (step.1 > 0 && Self::of(step.0, step.1).compensation_key == key).then_some(step)
-    }
 }
 
 /// Outcome of a request to create an operation.

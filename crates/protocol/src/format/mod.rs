@@ -6,9 +6,6 @@ mod layouts;
 #[doc(hidden)]
 pub mod record;
 
-#[cfg(feature = "json")]
-#[doc(hidden)]
-pub use crate::upgrade::sentences as level_9_text;
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
