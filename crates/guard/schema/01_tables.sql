@@ -98,14 +98,14 @@ CREATE TABLE ringfence.operations (
     changed_fields jsonb,
     -- The application's account that sent the request, if the service names one.
     account text,
-    -- True if the write left a protected resource at the version that it found.
+    -- Only stored records have a value, and nothing reads it.
     is_unchanged boolean,
     PRIMARY KEY (cluster, tenant, principal, key)
 );
 -- A business key belongs to one operation. A failed operation and a `reused` copy do not occupy it.
 CREATE UNIQUE INDEX operations_business ON ringfence.operations (cluster, tenant, resource, action, business_key)
     WHERE business_key IS NOT NULL AND outcome = 'created' AND state <> 'failed';
--- An approval can be used once, or once per step if its operation has several steps. Each step has its own key.
+-- An approval statement can be used once. It names its operation and its key.
 CREATE UNIQUE INDEX operations_approval ON ringfence.operations (cluster, tenant, approval, key)
     WHERE approval IS NOT NULL;
 -- Finds the operation that blocks a resource.

@@ -144,7 +144,15 @@ BEGIN
             END IF;
         END IF;
 
-        -- Is the write approved, if it needs to be? If it is a compensation, can its step be undone?
+        -- A saga of an earlier release undoes a step under the key `OPERATION.STEP.undo`. The approval of that write names no version, and
+        -- is only valid if the step has taken effect and nobody else has written since. So it must not count as an ordinary approval.
+        IF right(of_key, 5) = '.undo' AND of_key ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$' THEN
+            RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('compensation', true, 'detail',
+                'this key belongs to the compensation of a saga, which is no longer supported; check the resource, '
+                'undo the step with a write under a new key, and resolve the saga'));
+        END IF;
+
+        -- Is the write approved, if it needs to be?
         IF has_summary THEN
             IF is_external OR attempt->'compare' IS DISTINCT FROM 'true' OR NOT past.has_protected_tables THEN
                 RAISE 'a summary needs compare and a protected table, and cannot undo an external effect; call ringfence.protect, or remove summary'
@@ -169,10 +177,6 @@ BEGIN
                 RETURN rejection;
             END IF;
             verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
-        END IF;
-        rejection := CASE WHEN right(of_key, 5) = '.undo' THEN ringfence.lack_of_step(attempt) END;
-        IF rejection IS NOT NULL THEN
-            RETURN rejection;
         END IF;
 
         -- Is a resource of a protected table at the expected version?
@@ -555,43 +559,6 @@ BEGIN
         RETURN ringfence.refusal('approval_expired');
     END IF;
     RETURN NULL;
-END $$;
-
--- Checks a compensation, which is a write that undoes one step of an operation and has the key `OPERATION.STEP.undo`. The step must
--- have succeeded in this database, and no other operation may have changed the resource since, because that change would be undone
--- too. Returns a rejection, or null if the compensation is valid or the write is not one.
---
--- The check counts versions. If a resource's versions grow by more than one per write, it rejects some valid compensations.
-CREATE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    claims jsonb := attempt->'grant';
-    -- The key of the step, and the ID of its operation.
-    parts text[] := regexp_match(attempt->>'key', '^((op_[0-9A-Z]{26})\.[1-9][0-9]*)\.undo$');
-    versions jsonb := nullif(attempt->'expected_versions', 'null');
-    wanted numeric := CASE WHEN jsonb_array_length(versions) = 1 THEN (versions->>0)::numeric END;
-    step ringfence.operations;
-BEGIN
-    IF parts IS NULL THEN
-        RETURN NULL;
-    END IF;
-    SELECT * INTO step FROM ringfence.operations
-    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = parts[1]
-        AND resource = attempt->>'resource' AND state = 'succeeded' AND outcome = 'created';
-    IF step.key IS NULL THEN
-        RETURN ringfence.refusal('invalid_transition');
-    END IF;
-    -- Allowed if the route has no versions, if it recreates what the step deleted, or if this operation made every later version.
-    IF versions IS NULL OR (versions = '[]' AND step.changed_to IS NULL) OR wanted - step.changed_to = (
-        SELECT count(*) FROM ringfence.operations
-        -- `/` is the character after `.`, so this range has the keys of all steps of the operation.
-        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
-            AND key > parts[2] || '.' AND key < parts[2] || '/' AND resource = attempt->>'resource'
-            AND changed_to > step.changed_to AND changed_to <= wanted AND is_unchanged IS NOT TRUE)
-    THEN
-        RETURN NULL;
-    END IF;
-    RETURN ringfence.refusal('stale_version', jsonb_build_object('made', step.changed_to));
 END $$;
 
 -- Stores the `running` record of an attempt. `times` is the attempt's number: 1 inserts a record, and a higher number takes over

@@ -33,7 +33,7 @@ END $$;
 --   {"kind": "life", "fence": 8}                                 The cluster has a newer incarnation.
 --   {"kind": "grant", "scope": "a/b", "mode": "x", "fence": 8}   A conflicting lease has a higher fence.
 --   {"kind": "end", "fence": 8}                                  The lease has ended.
---   {"kind": "end", "fence": 7, "duplicate": true}               Another lease has the same fence. 0.1.0 guards can decode this kind.
+--   {"kind": "end", "fence": 7, "duplicate": true}               Another lease has the same fence.
 CREATE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -8,7 +8,7 @@
 -- `RF001`, which is not a rejection: the caller rolls back to release the locks, and then calls `judge`. This function does not
 -- check whether the key has been used. If it has, the caller's insert of the record fails.
 --   of_life           The grant's incarnation.
---   of_lease          The grant's lease. 0.1.0 guards pass null for a grant with an exclusive scope, and get the full check.
+--   of_lease          The grant's lease. Null gets the full check.
 --   locks             The sorted names of the scope locks.
 --   scopes            The grant's scopes.
 --   overlapping       The scopes that overlap them, except for those below a subtree.

@@ -282,7 +282,7 @@ BEGIN
     END IF;
 END $$;
 
--- Records a change of the subject, which advances by one however many rows change, because `settle` and `lack_of_step` count on that.
+-- Records a change of the subject, which advances by one however many rows change, because `settle` counts on that.
 CREATE FUNCTION ringfence.record_subject(table_number integer, subject text, added_rows integer, independent boolean, of_writer uuid)
 RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -754,11 +754,6 @@ BEGIN
         WHEN true THEN ringfence.complete(attempt, status, headers, body, 'succeeded', made, fields)
         WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
         ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
-    IF is_finished AND result->'unchanged' = 'true' THEN
-        UPDATE ringfence.operations SET is_unchanged = true
-        WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
-            AND key = attempt->>'key';
-    END IF;
     RETURN result || jsonb_build_object('finished', is_finished);
 END $$;
 

@@ -5,7 +5,7 @@
 --   rows      If the summary lists its rows: a digest of each, with the values that it shows. The write may change any subset of them.
 --   hints     Short digests of those rows' identities and columns. They decide nothing, and only let a rejection name what differs.
 --   unbound   The values that the digests leave out, as `ROW:COLUMN.COLUMN` with indexes into the summary, and `r` for a resource. They
---             are here because consoles of 0.1.8 reject a summary with a member that they do not know.
+--             are here because a console can reject a summary with a member that they do not know.
 --   tables    Otherwise: `NUMBER:DIGEST` of the existing rows that change in each table.
 
 -- Returns the value of a named field of a seal, or null.

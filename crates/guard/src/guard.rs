@@ -3,7 +3,6 @@ use crate::{
     admission::{Admission, Effect, Verdict},
     clock::{Clock, SystemClock},
     effects::{
-        external::hex,
         outbox::{OutboxMessage, RECEIPTS},
         receipt::{Receipt, Stage},
     },
@@ -20,7 +19,7 @@ use crate::{
     verify::{VerifiedApproval, VerifiedGrant, Verifier},
     write::Write,
 };
-use ringfence_protocol::{ErrorCode, Problem, body::FenceEvent, jws::Signer25519};
+use ringfence_protocol::{ErrorCode, Problem, api::FenceEvent, jws::Signer25519};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
@@ -380,7 +379,7 @@ impl Guard {
         let unsigned =
             |error| Problem::new(ErrorCode::Internal, format!("failed to sign the receipt: {error}"));
         let body = receipt.sign(signer).map_err(unsigned)?;
-        let key = hex(&Sha256::digest(&body)[..16]);
+        let key = hex::encode(&Sha256::digest(&body)[..16]);
         Ok(Some(OutboxMessage { key, topic: RECEIPTS.to_owned(), body, sender: None }))
     }
 

@@ -111,7 +111,7 @@
 //!     protocol::idempotency::IdempotencyKey,
 //! };
 //! use std::sync::Arc;
-//! # use ringfence_guard::protocol::{body::*, claims::*, id::*, jws::*, *};
+//! # use ringfence_guard::protocol::{api::*, claims::*, id::*, jws::*, *};
 //! # let signer = Signer25519::from_seed(&[7; 32]);
 //! # let jwks = Jwks { keys: vec![signer.verifier()], cluster: None };
 //! # let cluster_id = ClusterId::from_bits(1);
@@ -211,7 +211,6 @@ pub mod amount;
 pub mod clock;
 #[cfg(feature = "cluster-no-provider")]
 pub mod cluster;
-mod deprecated;
 pub mod effects;
 mod error;
 mod fence;
@@ -225,12 +224,12 @@ mod protection;
 mod refusal;
 pub mod store;
 pub mod testing;
+mod upgrade;
 pub mod verify;
 mod write;
 
 pub use admission::{Admission, Effect, Verdict};
 pub use amount::Amount;
-pub use deprecated::*;
 pub use effects::external::{Claim, Claimed, EffectOutcome, ExternalEffect};
 pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, Trace, for_cluster as receipt_for_cluster};
 pub use error::GuardError;

@@ -61,7 +61,7 @@ impl Protection {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FinalVersion {
     pub(crate) version: Option<Version>,
-    /// Whether the write gave its own resource that version, which a compensation relies on.
+    /// Whether the write gave its own resource that version.
     pub(crate) is_own_change: bool,
 }
 

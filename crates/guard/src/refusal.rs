@@ -1,8 +1,5 @@
 //! Rejection reasons and their client-facing messages.
-use crate::{
-    precondition::{Expected, MissingVersion, etag::Version},
-    verify::approval::BOUND_FIELDS,
-};
+use crate::{precondition::MissingVersion, verify::approval::BOUND_FIELDS};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, LeaseId, Mode, OperationState, Problem, ResourceId, Scope,
     idempotency::{KeyError, KeyWarning},
@@ -136,17 +133,12 @@ pub enum Reason {
     /// Another operation has used the approval.
     #[error("another operation has used this approval; request a new approval")]
     ApprovalConsumed,
-    /// The step to compensate had no effect in this store.
-    #[error("nothing to compensate: the step did not change this resource")]
-    NothingToTakeBack,
-    /// Compensating the step could also undo another operation's changes.
-    #[error("{}; keep those changes, or review them and start a new operation", CompensationText(.made))]
-    TakingBackMore {
-        /// The `ETag` in the step's response, if any.
-        made: Option<String>,
-        /// The request's precondition, as sent.
-        expected: Option<String>,
-    },
+    /// The idempotency key is that of a saga's compensation.
+    #[error(
+        "this key belongs to the compensation of a saga, which is no longer supported; check the resource, \
+         undo the step with a write under a new key, and resolve the saga"
+    )]
+    Compensation,
     /// The resource's version differs from the expected version.
     #[error("the resource {}{}: {}", VersionMismatchText(.expected, .current), ChangedFieldsText(.changed_fields), version_advice(.expected.as_deref()))]
     StaleVersion {
@@ -314,26 +306,6 @@ impl fmt::Display for VersionMismatchText<'_> {
     }
 }
 
-struct CompensationText<'a>(&'a Option<String>);
-
-impl fmt::Display for CompensationText<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(made) => {
-                write!(
-                    f,
-                    "the step produced version {made}, and compensating it would undo later \
-                     changes by other operations"
-                )
-            }
-            None => f.write_str(
-                "the step's response had no `ETag`, so compensating it could undo later changes by \
-                 other operations",
-            ),
-        }
-    }
-}
-
 struct ChangedFieldsText<'a>(&'a [String]);
 
 impl fmt::Display for ChangedFieldsText<'_> {
@@ -365,10 +337,6 @@ fn advice(what: &str) -> &'static str {
 }
 
 impl Reason {
-    pub(crate) fn compensation_conflict(made: Option<Version>, expected: Option<&Expected>) -> Self {
-        Self::TakingBackMore { made: made.map(Version::etag), expected: expected.map(Expected::to_string) }
-    }
-
     /// Returns the error code reported to the client.
     #[must_use]
     pub const fn code(&self) -> ErrorCode {
@@ -383,7 +351,7 @@ impl Reason {
             Self::OutcomeUnknown | Self::OtherCluster(_) => ErrorCode::OutcomeUnknown,
             Self::Failover => ErrorCode::Busy,
             Self::ReadPositions { code, .. } => *code,
-            Self::Superseded | Self::NothingToTakeBack => ErrorCode::InvalidTransition,
+            Self::Superseded => ErrorCode::InvalidTransition,
             Self::AnswerTooLarge { .. } => ErrorCode::AnswerTooLarge,
             Self::KeyRetired { .. } => ErrorCode::KeyRetired,
             Self::ApprovalRequired => ErrorCode::ApprovalRequired,
@@ -391,12 +359,12 @@ impl Reason {
             Self::ApprovalWithdrawn | Self::ApprovalExpired => ErrorCode::ApprovalExpired,
             Self::ApprovalConsumed => ErrorCode::ApprovalConsumed,
             Self::OutOfScope | Self::CoveredScopeMissing { .. } => ErrorCode::OutOfScope,
-            Self::ActionNotPermitted { .. } | Self::CoveredScopeNotPermitted { .. } => {
+            Self::ActionNotPermitted { .. } | Self::CoveredScopeNotPermitted { .. } | Self::Compensation => {
                 ErrorCode::ActionNotPermitted
             }
             Self::StaleFence { .. } => ErrorCode::StaleFence,
             Self::GrantExpired { .. } => ErrorCode::GrantExpired,
-            Self::TakingBackMore { .. } | Self::StaleVersion { .. } => ErrorCode::StaleVersion,
+            Self::StaleVersion { .. } => ErrorCode::StaleVersion,
         }
     }
 }
@@ -453,7 +421,6 @@ impl From<Refusal> for Problem {
                     problem.resources = Some(resources);
                 }
             }
-            Reason::TakingBackMore { expected, .. } => problem.expected_etag = expected,
             Reason::FingerprintConflict { state }
             | Reason::AnswerTooLarge { state }
             | Reason::KeyRetired { state } => problem.state = Some(state),
@@ -469,7 +436,7 @@ impl From<Refusal> for Problem {
             | Reason::Superseded
             | Reason::OtherCluster(_)
             | Reason::Failover
-            | Reason::NothingToTakeBack
+            | Reason::Compensation
             | Reason::KeyMissing
             | Reason::KeyInvalid(_)
             | Reason::KeyNoIdentity(_)

@@ -2,7 +2,7 @@
 use crate::{Guard, Keys, Verifier};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId,
-    body::{Actions, Authority},
+    api::{Actions, Authority},
     claims::{GRANT_TYPE, GrantClaims, GrantScope},
     id::{ClusterId, Incarnation},
     jws::{Jwks, Signer25519},

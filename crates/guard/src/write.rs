@@ -21,7 +21,7 @@ use crate::{
     store::Transaction,
 };
 use ringfence_protocol::{
-    ErrorCode, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER, body::MAX_CHANGED_FIELDS,
+    ErrorCode, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER, api::MAX_CHANGED_FIELDS,
     problem::Applied,
 };
 use std::ops::{Deref, DerefMut};

@@ -14,10 +14,11 @@ use crate::{
     },
     idempotency::{Record, RecordId, Records, attempt::Attempt, response::Done},
     refusal::{Reason, StaleCause},
+    upgrade,
 };
-use approvals::{check_approval, check_compensation};
+use approvals::check_approval;
 use keys::{check_conflicts, check_existing_record, check_key_in_other_clusters};
-use ringfence_protocol::{body::Authority, claims::GrantClaims};
+use ringfence_protocol::{api::Authority, claims::GrantClaims};
 use std::borrow::Cow;
 
 /// The largest timestamp that a store can represent.
@@ -119,14 +120,14 @@ where
     record.begun += found.map_or(0, |earlier| earlier.begun);
 
     // The features that are built on leases.
+    if upgrade::is_compensation(attempt.key.as_str()) {
+        return Ok(Verdict::Refused(Reason::Compensation));
+    }
     if permit.needs_approval() {
         match check_approval(rows, attempt, now_unix_ms)? {
             Ok(operation) => record.approval = Some(operation),
             Err(reason) => return Ok(Verdict::Refused(reason)),
         }
-    }
-    if let Some(reason) = check_compensation(rows, attempt)? {
-        return Ok(Verdict::Refused(reason));
     }
 
     // An external effect cannot be rolled back, so its claim is stored before it starts.

@@ -2,7 +2,7 @@
 use super::{BoxError, Client, ConnectError, SharedStore, StoreTask, TaskResult, store::Work};
 use crate::{Guard, receipt_for_cluster};
 use ringfence_client::EventBatch;
-use ringfence_protocol::body::TargetEvent;
+use ringfence_protocol::api::TargetEvent;
 use std::{
     convert::Infallible,
     error::Error,

@@ -4,7 +4,7 @@ use crate::{
     Guard, Transaction, UndecidedCluster, Version,
     effects::outbox::{PendingMessage, RECEIPTS},
 };
-use ringfence_protocol::{ResourceId, body::TargetEvent};
+use ringfence_protocol::{ResourceId, api::TargetEvent};
 use std::error::Error;
 use std::sync::{Arc, OnceLock};
 

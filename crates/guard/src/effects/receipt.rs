@@ -3,12 +3,11 @@
 //! A receipt records the principal, request, lease and outcome. It holds only hashes of the command and
 //! idempotency key, and no credentials. The target's signature distinguishes it from records made by a
 //! gateway.
-use super::external::hex;
 use crate::idempotency::{Record, attempt::Attempt, key, response::Done};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason,
     ResourceId, RunId, Tenant, Timestamp,
-    body::{self, AuditReceipt, MAX_CHANGED_FIELDS},
+    api::{self, AuditReceipt, MAX_CHANGED_FIELDS},
     jws::{JwsError, Signer25519, unverified},
 };
 use serde::{Deserialize, Serialize};
@@ -197,13 +196,13 @@ impl<'a> Receipt<'a> {
 }
 
 fn hash_of(key: &str) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(key)))
+    format!("sha256:{}", hex::encode(Sha256::digest(key)))
 }
 
 /// The claims of a signed receipt that the cluster accepts.
 #[derive(Deserialize)]
 struct ReceiptClaims {
-    stage: body::Stage,
+    stage: api::Stage,
     resource: ResourceId,
     action: Action,
     method: Option<String>,

@@ -33,7 +33,7 @@ pub(crate) mod tests {
             lease: LeaseId::from_bits(1),
             fence: Fence::new(1).unwrap(),
             scopes: Vec::new(),
-            authority: ringfence_protocol::body::Authority::Write,
+            authority: ringfence_protocol::api::Authority::Write,
             iat: 0,
             exp: 0,
             jti: String::new(),

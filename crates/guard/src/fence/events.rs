@@ -8,7 +8,7 @@ use crate::{
 };
 use ringfence_protocol::{
     Fence, Mode,
-    body::{FenceEvent, TargetEvent},
+    api::{FenceEvent, TargetEvent},
 };
 
 /// Retention of ended lease IDs: the maximum grant TTL of one hour, plus a margin for clock skew.

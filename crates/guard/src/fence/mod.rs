@@ -176,7 +176,7 @@ mod tests {
     use super::high_water_marks::{KnownIncarnation, ModeMarks};
     use super::*;
     use ringfence_protocol::{
-        body::{Actions, Authority},
+        api::{Actions, Authority},
         id::{ClusterId, Incarnation},
     };
 

@@ -26,8 +26,8 @@ impl Unstored {
 
     /// Adds the revocations among `events`, or removes them once they are stored.
     #[cfg(feature = "cluster-no-provider")]
-    pub(crate) fn update(&self, events: &[ringfence_protocol::body::TargetEvent], are_stored: bool) {
-        use ringfence_protocol::body::TargetEvent;
+    pub(crate) fn update(&self, events: &[ringfence_protocol::api::TargetEvent], are_stored: bool) {
+        use ringfence_protocol::api::TargetEvent;
         /// Limits the memory that a long outage of the store can take. The oldest IDs are evicted first.
         const MAX_ENTRIES: usize = 500_000;
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);

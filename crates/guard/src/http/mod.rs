@@ -45,8 +45,6 @@ pub use route::{Conflicts, Route, RouteError, Routes};
 #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
 pub use router::{GuardedRouter, Input, ProtectedRouter, Tx, TxHandler};
 pub use secret::secret_digest;
-#[expect(deprecated, reason = "keeps the 0.1.0 name available")]
-pub use task::see_through;
 pub use task::{run_detached, run_to_end};
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 pub use writer::Writer;

@@ -1,5 +1,4 @@
 //! Fields of a command that approvers must not see.
-use crate::effects::external::hex;
 use serde::{Serialize, Serializer, ser::Error};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -42,5 +41,5 @@ pub fn secret_digest<T: Serialize + ?Sized, S: Serializer>(
 }
 
 pub(super) fn digest_of(bytes: &[u8]) -> Value {
-    json!({"sha256": hex(&Sha256::digest(bytes))})
+    json!({"sha256": hex::encode(Sha256::digest(bytes))})
 }

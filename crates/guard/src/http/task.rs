@@ -40,18 +40,3 @@ where
         Err(_) => Err(internal("a guarded write panicked and was rolled back")),
     }
 }
-
-/// The 0.1.0 name of [`run_detached`].
-///
-/// # Errors
-/// See [`run_detached`].
-#[deprecated(note = "use `run_detached`")]
-pub async fn see_through<T, E>(
-    work: impl Future<Output = Result<T, E>> + Send + 'static,
-) -> Result<T, Rejection>
-where
-    T: Send + 'static,
-    E: Into<Rejection> + Send + 'static,
-{
-    run_detached(work).await
-}

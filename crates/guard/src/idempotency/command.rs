@@ -1,6 +1,5 @@
 //! Validated commands, in the canonical form used for fingerprinting.
 use super::extent::Extent;
-use crate::effects::external::hex;
 use ringfence_protocol::{
     Action, ErrorCode, Problem, ResourceId, Tenant,
     fingerprint::{Fingerprint, inexact_number},
@@ -87,7 +86,7 @@ impl Command {
         media_type: Option<&str>,
         bytes: &[u8],
     ) -> Result<Self, Problem> {
-        let digest = hex(&Sha256::digest(bytes));
+        let digest = hex::encode(Sha256::digest(bytes));
         Self::new(resource, action, &json!({"media_type": media_type, "sha256": digest}))
     }
 

@@ -148,11 +148,6 @@ impl Record {
         !self.state.is_terminal()
     }
 
-    /// Returns whether this operation itself executed successfully.
-    pub(crate) fn has_had_effect(&self) -> bool {
-        self.outcome == Outcome::Created && self.state == OperationState::Succeeded
-    }
-
     /// Copies the result into a record for an attempt with the same business key and a different idempotency
     /// key.
     pub(crate) fn reused_by(&self, attempt: &Attempt, now_unix_ms: u64) -> Self {
@@ -259,8 +254,7 @@ pub(crate) trait Records {
     fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32)
     -> Result<Vec<Record>, Self::Error>;
 
-    /// Returns the ID of the record that consumed the approval for this operation and key. Each step has its
-    /// own key.
+    /// Returns the ID of the record that consumed the approval for this operation and key.
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -270,17 +264,6 @@ pub(crate) trait Records {
         approval: OperationId,
         key: &str,
     ) -> Result<Option<RecordId>, Self::Error>;
-
-    /// Lists a principal's step and compensation records for a multi-step operation.
-    ///
-    /// # Errors
-    /// Fails if the store fails.
-    fn steps_of(
-        &mut self,
-        realm: &Realm,
-        principal: &Principal,
-        operation: OperationId,
-    ) -> Result<Vec<Record>, Self::Error>;
 
     /// Returns the sorted, distinct fields changed after `version`, from at most [`MAX_CHANGES`] records.
     ///

@@ -25,21 +25,6 @@ pub const REPLAYED_HEADERS: &[&str] = &[
     VERSION_HEADER,
 ];
 
-/// The headers that releases up to 0.1.2 stored for replay.
-#[deprecated(note = "use `REPLAYED_HEADERS`")]
-pub const KEPT_HEADERS: [&str; 10] = [
-    "cache-control",
-    "content-language",
-    "content-location",
-    "content-type",
-    "etag",
-    "last-modified",
-    "link",
-    "location",
-    "preference-applied",
-    VERSION_HEADER,
-];
-
 /// A response to a guarded write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteResponse {

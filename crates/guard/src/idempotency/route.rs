@@ -24,7 +24,7 @@ pub(crate) fn digest(method: &str, path: &str, parameters: &str) -> String {
             segments.remove(index);
         }
     }
-    crate::effects::external::hex(&Sha256::digest(format!("{method} {}", segments.join("/")))[..8])
+    hex::encode(&Sha256::digest(format!("{method} {}", segments.join("/")))[..8])
 }
 
 pub(crate) fn store(record: &mut Record, attempt: &Attempt) {

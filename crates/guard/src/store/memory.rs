@@ -17,8 +17,8 @@ use crate::{
     precondition::etag::Version,
 };
 use ringfence_protocol::{
-    ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, ResourceId, Scope,
-    body::{FenceEvent, Withdrawal},
+    ApprovalId, Fence, LeaseId, OperationId, OperationState, ResourceId, Scope,
+    api::{FenceEvent, Withdrawal},
     claims::GrantClaims,
     id::ClusterId,
 };
@@ -371,21 +371,6 @@ impl Records for Rows {
             record.id.realm == *realm && record.approval == Some(approval) && *record.id.key == *key
         };
         Ok(self.records.values().find(used).map(|record| record.id.clone()))
-    }
-
-    fn steps_of(
-        &mut self,
-        realm: &Realm,
-        principal: &Principal,
-        operation: OperationId,
-    ) -> Result<Vec<Record>, Infallible> {
-        let begins = format!("{operation}.");
-        let of_it = self.records.values().filter(|record| {
-            record.id.realm == *realm
-                && record.id.principal == *principal
-                && record.id.key.starts_with(&begins)
-        });
-        Ok(of_it.cloned().collect())
     }
 
     fn changed_since(

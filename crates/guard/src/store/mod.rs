@@ -22,8 +22,7 @@ use crate::{
 };
 use ringfence_protocol::{
     ErrorCode, Mode, Problem, ResourceId, Scope,
-    body::FenceScope,
-    body::{FenceEvent, Withdrawal},
+    api::{FenceEvent, FenceScope, Withdrawal},
     claims::GrantClaims,
     id::ClusterId,
 };

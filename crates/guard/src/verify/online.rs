@@ -5,7 +5,7 @@
 //! A service that follows the fence stream ([`Guard::learn`]) rarely needs it.
 use super::keys::FetchError;
 use crate::{guard::Guard, idempotency::attempt::Attempt};
-use ringfence_protocol::{ErrorCode, Problem, body::Verify};
+use ringfence_protocol::{ErrorCode, Problem, api::Verify};
 use std::pin::Pin;
 
 /// A future that resolves to the result of online verification.
@@ -64,7 +64,7 @@ impl Guard {
         mut attempt: Attempt,
     ) -> Attempt {
         let request = attempt.command.request().clone();
-        let question = Verify { grant: token.to_owned(), resource: request.resource, action: request.action };
+        let question = Verify::new(token.to_owned(), request.resource, request.action);
         let doubt = match (cluster.ask(question).await, when_down) {
             (Ok(()), _) | (Err(VerifyError::Down(_)), OutagePolicy::GoOn) => None,
             (Err(VerifyError::Refused(problem)), _) => Some(problem),

@@ -14,7 +14,7 @@ use ringfence_guard::{
 
 use ringfence_guard::protocol::{
     ApprovalId, RunId,
-    body::{Actions, TargetEvent, Withdrawal},
+    api::{Actions, TargetEvent, Withdrawal},
     claims::{GRANT_TYPE, GrantPayload, GrantRule, StatementPayload},
 };
 
@@ -26,6 +26,7 @@ on_every_store!(
     approval_authorizes_only_the_approved_operation,
     approval_is_consumed_only_once,
     each_step_of_an_approved_operation_executes_once,
+    the_statement_of_a_compensation_approves_no_write,
     approval_expires_without_leeway,
     text_excluded_from_the_command_does_not_invalidate_an_approval;
     a_retry_uses_the_approval_of_its_first_attempt,
@@ -202,6 +203,17 @@ fn each_step_of_an_approved_operation_executes_once<S: Bench>() {
     }
     let again = stage.approved(delete(&grant, "other", "a/b", 1), &steps[0].1);
     assert_eq!(stage.outcome(&again), Err(ErrorCode::ApprovalConsumed));
+}
+
+fn the_statement_of_a_compensation_approves_no_write<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let grant = stage.supervised(5, "a/b");
+    let name = format!("{}.1.undo", OperationId::from_bits(7));
+    let statement = stage.yes(&delete(&grant, &name, "a/b", 1), &name);
+    for (key, code) in [(&*name, ErrorCode::ActionNotPermitted), ("other", ErrorCode::ApprovalMismatch)] {
+        let attempt = stage.approved(delete(&grant, key, "a/b", 1), &statement);
+        assert_eq!(stage.outcome(&attempt), Err(code));
+    }
 }
 
 fn approval_expires_without_leeway<S: Bench>() {

@@ -559,7 +559,7 @@ fn expired_grant_is_handled_according_to_the_expiry_setting<S: Bench>() {
 fn a_proposal_writes_nothing<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let mut claims = stage.cluster.claims(5, &[("a/b", Mode::Exclusive)]);
-    claims.authority = ringfence_guard::protocol::body::Authority::Propose;
+    claims.authority = ringfence_guard::protocol::api::Authority::Propose;
     let grant = stage.guard.authenticate_cached(&stage.cluster.sign(&claims)).unwrap();
     assert_eq!(stage.write(&grant, "a/b", 1), Err(ErrorCode::ActionNotPermitted));
 }

@@ -4,7 +4,7 @@ use ringfence_guard::{
     Expiry, ModeMarks, VerifiedGrant,
     protocol::{
         ErrorCode, Fence, Mode,
-        body::{FenceEvent, FenceScope},
+        api::{FenceEvent, FenceScope},
         problem::EndReason,
     },
 };

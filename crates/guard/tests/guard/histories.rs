@@ -11,7 +11,7 @@ use ringfence_guard::{
     Guard, MemoryStore, ModeMarks, Realm, VerifiedGrant, WriteResponse,
     protocol::{
         ErrorCode, Fence, Mode,
-        body::{FenceEvent, FenceScope},
+        api::{FenceEvent, FenceScope},
         problem::EndReason,
     },
 };

@@ -2,7 +2,7 @@
 use crate::conformance::{Bench, Stage, attempt, on_every_store, run_case, wait};
 use ringfence_guard::{
     Attempt, Outcome, WriteResponse,
-    protocol::{ErrorCode, Mode, Problem, body::Verify},
+    protocol::{ErrorCode, Mode, Problem, api::Verify},
     verify::keys::FetchError,
     verify::online::{Cluster, OutagePolicy, VerifyError},
 };

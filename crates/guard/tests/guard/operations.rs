@@ -1,9 +1,8 @@
 //! Idempotency on every store: one effect per key, regardless of who retries and when.
 use crate::conformance::{Bench, Stage, key, on_every_store, run_case, wait};
 use ringfence_guard::{
-    Attempt, Command, Done, GuardError, Outcome, Preconditions, RetentionConfig, VerifiedGrant, Version,
-    WriteResponse,
-    protocol::{ErrorCode, Mode, OperationId, OperationState, Problem, body::StepKeys},
+    Attempt, Command, Done, GuardError, Outcome, RetentionConfig, VerifiedGrant, WriteResponse,
+    protocol::{ErrorCode, Mode, OperationId, OperationState, Problem},
 };
 
 on_every_store!(
@@ -20,8 +19,7 @@ on_every_store!(
     a_business_key_is_free_again_when_its_operation_failed,
     rejected_replay_does_not_consume_the_key,
     preview_reports_the_outcome_without_persisting,
-    compensation_preserves_later_writes_by_others,
-    step_without_effect_is_not_compensated,
+    a_compensation_is_rejected_but_a_similar_key_is_not,
 );
 
 fn write_attempt(grant: &VerifiedGrant, name: &str, value: i64) -> Attempt {
@@ -274,62 +272,16 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
     assert_eq!(stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap().outcome, Outcome::Created);
 }
 
-impl<S: Bench> Stage<S> {
-    /// Sends a step or compensation, with optional expected and resulting versions.
-    fn step(&mut self, name: &str, expected: Option<u64>, made: Option<u64>) -> Result<Outcome, Problem> {
-        let grant = self.grant(5, &[("a/**", Mode::Optimistic)]);
-        let version = |number| Version::new(number).unwrap();
-        let tag = expected.map(|expected| version(expected).etag());
-        let absent = if tag.is_none() { Some(&b"*"[..]) } else { None };
-        let sent = Preconditions::parse(tag.as_ref().map(String::as_bytes), absent).unwrap();
-        let attempt = write_attempt(&grant, name, 1).expecting(sent.for_write().unwrap());
-        let response =
-            made.map_or_else(|| WriteResponse::new(204), |made| WriteResponse::new(200).at(version(made)));
-        let done = run_case(&self.guard, &mut self.store, &attempt, 1, Ok(response));
-        done.map(|done| done.outcome).map_err(GuardError::into_problem)
+fn a_compensation_is_rejected_but_a_similar_key_is_not<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let (grant, operation) = (stage.holder(), OperationId::from_bits(7));
+    for name in [format!("{operation}.1"), format!("{operation}.undo"), "order-7.1.undo".to_owned()] {
+        assert_eq!(stage.attempt(&write_attempt(&grant, &name, 1), 1).unwrap().outcome, Outcome::Created);
     }
 
-    fn refuses(&mut self, name: &str, expected: Option<u64>) -> ErrorCode {
-        self.step(name, expected, Some(99)).unwrap_err().error
-    }
-}
-
-fn steps() -> [StepKeys; 3] {
-    [1, 2, 3].map(|place| StepKeys::of(OperationId::from_bits(7), place))
-}
-
-fn compensation_preserves_later_writes_by_others<S: Bench>() {
-    let mut stage = Stage::<S>::new();
-    let [first, second, third] = steps();
-    stage.step(&first.key, Some(41), Some(42)).unwrap();
-    stage.step("of somebody else", Some(42), Some(43)).unwrap();
-    stage.step(&second.key, Some(43), Some(44)).unwrap();
-    stage.step(&third.key, Some(44), Some(45)).unwrap();
-    // Compensate in reverse order. The operation's own writes do not count as conflicts.
-    assert_eq!(stage.step(&third.compensation_key, Some(45), Some(46)), Ok(Outcome::Created));
-    assert_eq!(stage.refuses(&second.compensation_key, Some(47)), ErrorCode::StaleVersion, "later changes");
-    assert_eq!(stage.refuses(&second.compensation_key, None), ErrorCode::StaleVersion, "deleted since");
-    assert_eq!(stage.step(&second.compensation_key, Some(46), Some(47)), Ok(Outcome::Created));
-    assert_eq!(stage.step(&second.compensation_key, Some(46), Some(47)), Ok(Outcome::Replayed));
-    // This compensation would overwrite another writer's change.
-    let refused = stage.step(&first.compensation_key, Some(47), Some(48)).unwrap_err();
-    assert_eq!((refused.error, refused.expected_etag.as_deref()), (ErrorCode::StaleVersion, Some("\"47\"")));
-    assert!(refused.detail.contains("produced version \"42\""), "{}", refused.detail);
-}
-
-fn step_without_effect_is_not_compensated<S: Bench>() {
-    let mut stage = Stage::<S>::new();
-    let [first, second, deleting] = steps();
-    assert_eq!(stage.refuses(&first.compensation_key, Some(41)), ErrorCode::InvalidTransition, "never sent");
-    let grant = stage.holder();
-    let no = Problem::new(ErrorCode::InvariantViolated, "out of stock");
-    stage.ending(&write_attempt(&grant, &second.key, 1), 1, Err(GuardError::finally(no))).unwrap();
-    assert_eq!(stage.refuses(&second.compensation_key, Some(41)), ErrorCode::InvalidTransition, "refused");
-    stage.step(&deleting.key, Some(41), None).unwrap();
-    assert_eq!(
-        stage.refuses(&deleting.compensation_key, Some(1)),
-        ErrorCode::StaleVersion,
-        "recreated since"
-    );
-    assert_eq!(stage.step(&deleting.compensation_key, None, Some(1)), Ok(Outcome::Created));
+    let compensation = write_attempt(&grant, &format!("{operation}.1.undo"), 2);
+    let result = run_case(&stage.guard, &mut stage.store, &compensation, 2, Ok(WriteResponse::new(200)));
+    let problem = result.unwrap_err().into_problem();
+    assert_eq!((problem.error, stage.store.value()), (ErrorCode::ActionNotPermitted, 1));
+    assert!(problem.detail.contains("under a new key"), "{}", problem.detail);
 }

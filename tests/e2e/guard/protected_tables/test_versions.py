@@ -3,12 +3,13 @@
 import pytest
 
 from guard.sql.grants import Grant, by_pass, observe
-from guard.sql.support import judge, value
+from guard.sql.support import judge, migrations, value
 
 from .support import (
     CONCLUDE,
     OK,
     PROTECT,
+    TABLES,
     admit,
     admit_on_fast_path,
     edit,
@@ -227,13 +228,23 @@ def test_external_effect_compares_across_its_transactions(agent, person, change,
     assert (result["outcome"], result["version"]) == (outcome, seen + step)
 
 
-@pytest.mark.parametrize(
-    ("change", "second_step", "outcome"),
-    [("", edit(1) * 2, OK), ("", "", OK), (edit(1), "", "stale_version")],
-)
-def test_compensation_undoes_no_change_of_a_person(agent, person, change, second_step, outcome):
+def test_a_compensation_is_rejected_but_its_change_passes_under_a_new_key(agent):
     operation = "op_" + "0" * 26
-    write(agent, request(version(agent), key=f"{operation}.1"))
-    person.execute(change)
-    write(agent, request(version(agent), key=f"{operation}.2"), second_step)
-    assert write(agent, request(version(agent), key=f"{operation}.1.undo"))["outcome"] == outcome
+    assert write(agent, request(version(agent), key=f"{operation}.1"))["outcome"] == OK
+
+    seen = version(agent)
+    rejection = write(agent, request(seen, key=f"{operation}.1.undo"))
+    assert rejection["outcome"] == "action_not_permitted" and "under a new key" in rejection["detail"]
+    assert write(agent, request(seen, key="order-7.1.undo"))["outcome"] == OK
+
+
+def test_a_stored_compensation_is_replayed_after_the_upgrade(empty):
+    empty.execute(migrations("00[01]*") + migrations("002[0-4]*"))
+    empty.execute(TABLES + "SET CONSTRAINTS ALL IMMEDIATE;" + PROTECT)
+    step = "op_" + "0" * 26 + ".1"
+    write(empty, request(version(empty), key=step))
+    compensation = request(version(empty), key=f"{step}.undo")
+    assert write(empty, compensation)["outcome"] == OK
+
+    empty.execute(migrations("0025*"))
+    assert value(empty, "SELECT ringfence.judge(%s)", compensation)["outcome"] == "replayed"

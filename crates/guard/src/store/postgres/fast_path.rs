@@ -11,7 +11,7 @@ use crate::{
     fence::{decide, high_water_marks::FenceState},
     idempotency::Record,
 };
-use ringfence_protocol::{Mode, body::StepKeys, claims::GrantClaims};
+use ringfence_protocol::{Mode, claims::GrantClaims};
 
 /// Maximum number of scopes on the fast path. With more, the SQL functions take one lock for the whole
 /// cluster.
@@ -110,7 +110,7 @@ fn is_fast_path_eligible(admission: &Admission<'_>) -> bool {
         || attempt.has_summary
         || !attempt.command().extent.is_empty()
         || attempt.command().business_key().is_some()
-        || StepKeys::taken_back(attempt.key.as_str()).is_some();
+        || crate::upgrade::is_compensation(attempt.key.as_str());
     if is_special || admission.effect != Effect::Inside || claims.scopes.len() > MAX_SCOPES {
         return false;
     }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use ringfence_protocol::{
         Fence, LeaseId, RunId,
-        body::{Actions, Authority},
+        api::{Actions, Authority},
         claims::GrantScope,
         id::{ClusterId, Incarnation},
     };

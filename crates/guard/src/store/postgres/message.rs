@@ -10,7 +10,7 @@ use crate::{
         Record, RecordId, StoredResponse,
         response::{Done, Outcome, WriteResponse},
     },
-    precondition::{Expected, etag::Version},
+    precondition::Expected,
     refusal::{Reason, StaleCause},
     verify::approval,
 };
@@ -215,7 +215,10 @@ enum SqlRefusal {
         state: OperationState,
     },
     OutOfScope,
-    ActionNotPermitted,
+    ActionNotPermitted {
+        #[serde(default)]
+        compensation: bool,
+    },
     StaleFence {
         fence: Fence,
         newer: SqlStaleCause,
@@ -234,10 +237,6 @@ enum SqlRefusal {
         withdrawn: bool,
     },
     ApprovalConsumed,
-    InvalidTransition,
-    StaleVersion {
-        made: Option<u64>,
-    },
 }
 
 #[derive(Deserialize)]
@@ -305,7 +304,8 @@ impl SqlRefusal {
             Self::AnswerTooLarge { state } => Reason::AnswerTooLarge { state },
             Self::KeyRetired { state } => Reason::KeyRetired { state },
             Self::OutOfScope => explained(Reason::OutOfScope),
-            Self::ActionNotPermitted => {
+            Self::ActionNotPermitted { compensation: true } => Reason::Compensation,
+            Self::ActionNotPermitted { compensation: false } => {
                 let action = admission.attempt.command().request().action.clone();
                 explained(Reason::ActionNotPermitted { action })
             }
@@ -320,10 +320,6 @@ impl SqlRefusal {
             Self::ApprovalExpired { withdrawn: true } => Reason::ApprovalWithdrawn,
             Self::ApprovalExpired { withdrawn: false } => Reason::ApprovalExpired,
             Self::ApprovalConsumed => Reason::ApprovalConsumed,
-            Self::InvalidTransition => Reason::NothingToTakeBack,
-            Self::StaleVersion { made } => {
-                Reason::compensation_conflict(made.and_then(Version::new), admission.attempt.expected())
-            }
         })
     }
 }

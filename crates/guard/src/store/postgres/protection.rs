@@ -11,6 +11,10 @@ fn version(result: &Json) -> Option<Version> {
     result["version"].as_u64().and_then(Version::new)
 }
 
+fn error_code(verdict: &Json) -> Option<ErrorCode> {
+    verdict["error"].as_str()?.parse().ok()
+}
+
 pub(super) fn of_verdict(verdict: &Json) -> Protection {
     Protection {
         is_tracked: verdict["tracked"] == true,
@@ -23,8 +27,7 @@ pub(super) fn of_verdict(verdict: &Json) -> Protection {
 
 /// Decodes a rejection of a write's read positions.
 pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
-    let (detail, code) =
-        (verdict["detail"].as_str()?.to_owned(), ErrorCode::deserialize(&verdict["error"]).ok()?);
+    let (detail, code) = (verdict["detail"].as_str()?.to_owned(), error_code(verdict)?);
     let resources = Vec::deserialize(&verdict["resources"]).unwrap_or_default();
     (code == ErrorCode::InvalidPrecondition || !resources.is_empty()).then_some(Reason::ReadPositions {
         code,
@@ -51,7 +54,7 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
         return Some(Refusal::from(reason).into());
     }
 
-    let (code, text) = (ErrorCode::deserialize(&verdict["error"]).ok()?, verdict["detail"].as_str()?);
+    let (code, text) = (error_code(&verdict)?, verdict["detail"].as_str()?);
     // A write that exceeds its summary may have no resource to name, and keeps its explanation.
     if code == ErrorCode::StaleVersion && verdict["protected"] == true {
         let current = version(&verdict).map(Version::etag);

@@ -17,7 +17,7 @@ use crate::{
 };
 use ringfence_protocol::{
     ErrorCode, Problem, ResourceId, Scope,
-    body::{FenceEvent, Withdrawal},
+    api::{FenceEvent, Withdrawal},
     claims::GrantClaims,
     id::ClusterId,
 };

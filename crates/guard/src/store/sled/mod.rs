@@ -31,7 +31,7 @@ use crate::{
 };
 use ringfence_protocol::{
     ErrorCode, Principal, Problem, ResourceId, Scope,
-    body::{FenceEvent, Withdrawal},
+    api::{FenceEvent, Withdrawal},
     claims::GrantClaims,
     id::ClusterId,
 };

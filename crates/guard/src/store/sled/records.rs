@@ -193,17 +193,6 @@ impl Records for Rows {
         Ok(self.by_index(realm, &realm_key("approvals", realm, &[&approval, &key]))?.map(|record| record.id))
     }
 
-    fn steps_of(
-        &mut self,
-        realm: &Realm,
-        principal: &Principal,
-        operation: OperationId,
-    ) -> sled::Result<Vec<Record>> {
-        self.scan::<Row>(&record_key(realm, principal, &format!("{operation}.")))
-            .map(|row| row?.into_record(realm))
-            .collect()
-    }
-
     fn changed_since(
         &mut self,
         realm: &Realm,

@@ -54,7 +54,7 @@ use crate::{
 };
 use ringfence_protocol::{
     ResourceId, Scope,
-    body::{FenceEvent, Withdrawal},
+    api::{FenceEvent, Withdrawal},
     claims::GrantClaims,
     id::ClusterId,
     planted::{self, Bug},
@@ -352,7 +352,3 @@ impl super::Transaction for Transaction<'_> {
         Ok(local::retire_before(&mut self.rows(), realm, ended_unix_ms)?)
     }
 }
-
-/// The 0.1.0 name of [`BUSY_RETRY_TIMEOUT`].
-#[deprecated(note = "use `BUSY_RETRY_TIMEOUT`")]
-pub const BUSY_PATIENCE: Duration = BUSY_RETRY_TIMEOUT;

@@ -10,7 +10,7 @@ use crate::{
     },
     precondition::etag::Version,
 };
-use ringfence_protocol::{OperationId, OperationState, Principal, ResourceId, id::ClusterId};
+use ringfence_protocol::{OperationId, OperationState, ResourceId, id::ClusterId};
 use rusqlite::{OptionalExtension, Row, named_params, params_from_iter};
 use serde::Serialize;
 use std::{error::Error, str::FromStr};
@@ -136,22 +136,6 @@ impl Records for Rows<'_> {
         let found =
             self.first("approval = ?3 AND key = ?4", &[&cluster, realm.tenant.as_str(), &approval, key])?;
         Ok(found.map(|record| record.id))
-    }
-
-    fn steps_of(
-        &mut self,
-        realm: &Realm,
-        principal: &Principal,
-        operation: OperationId,
-    ) -> rusqlite::Result<Vec<Record>> {
-        // `/` is the character after `.`.
-        let sql = format!(
-            "SELECT {COLUMNS} FROM ringfence_operations WHERE cluster = ?1 AND tenant = ?2 AND principal = ?3
-             AND key > ?4 || '.' AND key < ?4 || '/'"
-        );
-        let (cluster, operation) = (realm.cluster.to_string(), operation.to_string());
-        let mut steps = self.0.prepare_cached(&sql)?;
-        steps.query_map((cluster, realm.tenant.as_str(), principal.as_str(), operation), read)?.collect()
     }
 
     fn changed_since(

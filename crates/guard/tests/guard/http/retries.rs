@@ -133,7 +133,7 @@ async fn concurrent_duplicates_execute_once_and_share_the_response() {
 async fn preview_reports_the_version_and_blockers() {
     let target = Target::with_policy("p").await;
     let mut claims = target.cluster.claims(5, &[("notification-policy/p", Mode::Exclusive)]);
-    claims.authority = ringfence_guard::protocol::body::Authority::Propose;
+    claims.authority = ringfence_guard::protocol::api::Authority::Propose;
     let proposal = target.cluster.sign(&claims);
     let asks = [
         ("ringfence-grant", &*proposal),

@@ -2,7 +2,7 @@
 use super::target::{HIGH, LOW, Target};
 use ringfence_guard::{
     Expiry,
-    protocol::{Mode, body::Actions},
+    protocol::{Mode, api::Actions},
 };
 
 #[tokio::test]
