@@ -1,6 +1,5 @@
 //! The journal's hash chain and Merkle tree.
 use crate::{
-    encryption::hex,
     link::{self, Body, Link},
     merkle::{Hash, Tree, read_u64_le},
     sha256,
@@ -126,8 +125,8 @@ impl Chain {
             iss: origin.cluster,
             inc: origin.incarnation,
             size: self.size(),
-            hash: hex(&self.last),
-            root: hex(&self.tree.root()),
+            hash: hex::encode(self.last),
+            root: hex::encode(self.tree.root()),
             generation: self.generation,
             at,
         }
@@ -197,13 +196,6 @@ impl Chain {
 pub fn claims(signed: &str) -> Option<AuditHeadClaims> {
     jws::unverified(signed)
 }
-
-/// The 0.1.0 name of [`BrokenChain`].
-#[deprecated(note = "use `BrokenChain`")]
-pub use self::BrokenChain as Broken;
-/// The 0.1.0 name of [`TREE_HEAD_INTERVAL`].
-#[deprecated(note = "use `TREE_HEAD_INTERVAL`")]
-pub const HEAD_EVERY: u64 = TREE_HEAD_INTERVAL;
 
 #[cfg(test)]
 mod tests {

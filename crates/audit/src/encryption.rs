@@ -38,7 +38,7 @@ impl KeyName {
 impl fmt::Display for KeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Some(name) => write!(f, "the key {}", hex(name)),
+            Some(name) => write!(f, "the key {}", hex::encode(name)),
             None => f.write_str("no key"),
         }
     }
@@ -198,7 +198,7 @@ impl RecordCipher {
     #[must_use]
     pub fn key_hash(&self, tenant: Option<&Tenant>, key: &str) -> String {
         let tenant = tenant.map_or("", Tenant::as_str);
-        hex(&self.keys.mac(&[tenant.as_bytes(), &[0], key.as_bytes()])[..16])
+        hex::encode(&self.keys.mac(&[tenant.as_bytes(), &[0], key.as_bytes()])[..16])
     }
 
     /// Returns an index key, which reveals nothing without the audit key.
@@ -214,27 +214,6 @@ fn associated_data(seq: u64, prev: &Hash) -> [u8; 40] {
     place[8..].copy_from_slice(prev);
     place
 }
-
-/// Encodes bytes as lowercase hexadecimal.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    prefixed_hex("", bytes)
-}
-
-/// Encodes bytes as lowercase hexadecimal after a prefix.
-#[must_use]
-pub fn prefixed_hex(prefix: &str, bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(prefix.len() + 2 * bytes.len());
-    text.push_str(prefix);
-    for half in bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]) {
-        text.push(char::from(b"0123456789abcdef"[usize::from(half)]));
-    }
-    text
-}
-
-/// The 0.1.0 name of [`RecordCipher`].
-#[deprecated(note = "use `RecordCipher`")]
-pub type Sealer = RecordCipher;
 
 #[cfg(test)]
 mod tests {
@@ -290,7 +269,7 @@ mod tests {
         assert_eq!(cipher.key_hash(Some(&tenant), "key"), "46adc109d07c58bb33b6df95836c883f");
         assert_eq!(cipher.lookup_key(2, &tenant, b"text"), 0x2c01_eec2_7213_b259);
         assert_eq!(
-            hex(&crate::merkle::leaf(&cipher.seal(7, &[3; 32], b"text"))),
+            hex::encode(crate::merkle::leaf(&cipher.seal(7, &[3; 32], b"text"))),
             "6db3d18e3b76336a4f4b587087891ee052b023c479ae6f2f6e332c00670048ad"
         );
     }
@@ -314,8 +293,7 @@ mod tests {
     }
 
     fn bytes(value: &Value) -> Vec<u8> {
-        let text = value.as_str().unwrap();
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        hex::decode(value.as_str().unwrap()).unwrap()
     }
 
     #[test]

@@ -16,22 +16,9 @@ mod sha256;
 pub mod verify;
 
 pub use chain::{BrokenChain, Chain, Origin};
-pub use encryption::{AuditKey, FieldKey, KeyError, KeyName, RecordCipher, hex, prefixed_hex};
+pub use encryption::{AuditKey, FieldKey, KeyError, KeyName, RecordCipher};
 pub use link::{Body, Link};
 pub use merkle::Hash;
 #[doc(hidden)]
 pub use sha256::hash as sha256;
 pub use verify::{Fault, Trust, Verified, decrypt, verify};
-
-/// The 0.1.0 name of [`BrokenChain`].
-#[deprecated(note = "use `BrokenChain`")]
-pub use self::BrokenChain as Broken;
-/// The 0.1.0 name of [`RecordCipher`].
-#[deprecated(note = "use `RecordCipher`")]
-pub type Sealer = RecordCipher;
-
-/// The 0.1.0 path of [`crate::encryption`].
-#[deprecated(note = "use `encryption`")]
-pub mod seal {
-    pub use crate::encryption::*;
-}

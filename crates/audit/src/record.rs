@@ -1,9 +1,9 @@
 //! The plaintext encoding of an audit record.
 use crate::{
-    encryption::{RecordCipher, hex},
+    encryption::RecordCipher,
     link::{self, Body, Link},
 };
-use ringfence_protocol::{body::AuditRecord, refusal::Cause};
+use ringfence_protocol::{api::AuditRecord, refusal::Cause};
 
 /// Initial buffer capacity in bytes, enough for most records.
 const TYPICAL_RECORD_BYTES: usize = 512;
@@ -58,8 +58,8 @@ pub fn open(encoded: &[u8], cipher: &RecordCipher) -> Option<AuditRecord> {
     };
     let mut record = decode(&cipher.open(seq, &prev, &sealed)?)?;
     record.seq = seq;
-    record.prev = hex(&prev);
-    record.hash = hex(&link::hash(encoded));
+    record.prev = hex::encode(prev);
+    record.hash = hex::encode(link::hash(encoded));
     Some(record)
 }
 

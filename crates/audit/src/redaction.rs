@@ -4,7 +4,6 @@
 //! the Merkle root can still be verified. The last line, `{"redactions":"JWS"}`, signs the list of redacted records:
 //! without it, anyone could hide a record by redacting it.
 use crate::{
-    encryption::hex,
     link::{self, Body, Link},
     merkle::Hash,
     sha256::Hasher,
@@ -50,7 +49,7 @@ impl Redactions {
     /// Returns the claims to sign at the end of an export with this Merkle root.
     #[must_use]
     pub fn claims(&self, root: &str) -> RedactionClaims {
-        RedactionClaims { root: root.to_owned(), digest: hex(&self.0.clone().finish()) }
+        RedactionClaims { root: root.to_owned(), digest: hex::encode(self.0.clone().finish()) }
     }
 }
 

@@ -8,7 +8,7 @@
 //! [`Trust::kept`].
 use crate::{
     chain::Chain,
-    encryption::{AuditKey, hex},
+    encryption::AuditKey,
     export::{Header, parse_line},
     link::{self, Body, Link},
     merkle::Tree,
@@ -175,7 +175,7 @@ fn verify_each(
     if last < wanted {
         return Err(Fault::Cut { last, wanted });
     }
-    if hex(check.chain.last()) != head.hash {
+    if hex::encode(check.chain.last()) != head.hash {
         // An attacker who rewrites records must re-sign the embedded tree heads with an unknown key.
         return Err(check.strangers.first().map_or(Fault::Changed(last), |seq| Fault::Forged(Some(*seq))));
     }
@@ -267,7 +267,7 @@ impl TreeState {
     }
 
     fn matches_claims(&self, claims: &AuditHeadClaims) -> bool {
-        hex(&self.tree.root()) == claims.root && self.generation == claims.generation
+        hex::encode(self.tree.root()) == claims.root && self.generation == claims.generation
     }
 }
 
@@ -369,7 +369,7 @@ impl ExportVerifier {
         let own = link::hash(encoded);
         let is_known = match next {
             Some((_, next)) => Link::decode(next).is_some_and(|next| next.prev == own),
-            None => head.size == seq && head.hash == hex(&own),
+            None => head.size == seq && head.hash == hex::encode(own),
         };
         match (is_known, seq > self.first) {
             (true, true) => Fault::Changed(seq - 1),
@@ -400,7 +400,7 @@ impl ExportVerifier {
 pub fn decrypt(
     export: impl BufRead,
     key: &AuditKey,
-    mut each: impl FnMut(&ringfence_protocol::body::AuditRecord) -> io::Result<()>,
+    mut each: impl FnMut(&ringfence_protocol::api::AuditRecord) -> io::Result<()>,
 ) -> Result<u64, Fault> {
     let (mut cipher, mut opened, mut unreadable) = (None, 0, None);
     verify_each(export, &Trust { keys: None, kept: None }, |header, encoded| {
