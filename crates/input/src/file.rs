@@ -1,4 +1,5 @@
 //! Text files: size limits, encodings and paths.
+use encoding_rs::UTF_8;
 use std::{
     fs::File,
     io::{self, Read},
@@ -23,16 +24,19 @@ pub fn read_config(path: impl AsRef<Path>) -> io::Result<String> {
 /// Reads a PEM file, without indentation and blank lines.
 ///
 /// # Errors
-/// As [`read_text`].
+/// As [`read_text`], except that the comments around the PEM blocks may be in any encoding.
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = read_bytes(File::open(path)?, MAX_CONFIG_BYTES)?;
-    // Comments around the PEM blocks may be in any encoding, and UTF-16 only adds zero bytes to ASCII.
-    bytes.retain(|byte| byte.is_ascii() && *byte != 0);
-    let lines = bytes
-        .split(|byte| matches!(byte, b'\n' | b'\r'))
-        .map(<[u8]>::trim_ascii)
+    let bytes = read_bytes(File::open(path)?, MAX_CONFIG_BYTES)?;
+    let (text, ..) = UTF_8.decode(&bytes);
+    // A parser would skip a block that has such bytes, and use the other ones.
+    reject_nul(&text)?;
+
+    // A bundle that was concatenated from several files can have a byte-order mark before each.
+    let lines = text
+        .split(['\n', '\r'])
+        .map(|line| line.trim_matches(|character: char| !character.is_ascii_graphic()))
         .filter(|line| !line.is_empty());
-    Ok(lines.flat_map(|line| line.iter().chain(b"\n")).copied().collect())
+    Ok(lines.flat_map(|line| line.bytes().chain(*b"\n")).collect())
 }
 
 /// Reads UTF-8, or UTF-16 with a byte-order mark. The mark is removed.
@@ -41,19 +45,22 @@ pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
 /// If reading fails, the input exceeds `max_bytes`, or it has another encoding.
 pub fn read_text(reader: impl Read, max_bytes: u64) -> io::Result<String> {
     let bytes = read_bytes(reader, max_bytes)?;
-    let text = match &bytes[..] {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => str::from_utf8(rest).map(str::to_owned).map_err(|error| {
-            let line = rest[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            invalid(format!("line {line} is not valid UTF-8; save the file as UTF-8"))
-        }),
-    }?;
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        let line = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default().split('\n').count();
+        return Err(invalid(format!("line {line} is not valid {}; save the file as UTF-8", encoding.name())));
+    }
+
     // A YAML parser would take the first NUL for the end of the file.
+    reject_nul(&text)?;
+    Ok(text.into_owned())
+}
+
+fn reject_nul(text: &str) -> io::Result<()> {
     if text.contains('\0') {
         return Err(invalid("the file contains NUL bytes; save it as UTF-8 text".to_owned()));
     }
-    Ok(text)
+    Ok(())
 }
 
 fn read_bytes(reader: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
@@ -67,21 +74,13 @@ fn read_bytes(reader: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| invalid("the file is not valid UTF-16; save it as UTF-8".to_owned()))
-}
-
 fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// Resolves a path against `base`. Expands a leading `~` or `$HOME`, which no shell has done in a configuration file or in `--flag=~/path`.
 ///
-/// A path that exists literally below `base` keeps its meaning: 0.1.0 created such data directories.
+/// A path that exists literally below `base` keeps its meaning, because a data directory can have such a name.
 ///
 /// # Errors
 /// If the path contains another unexpanded variable.
@@ -110,7 +109,39 @@ mod tests {
         for bytes in [&b"a"[..], b"\xEF\xBB\xBFa", b"\xFF\xFEa\0", b"\xFE\xFF\0a"] {
             assert_eq!(read_text(bytes, 9).unwrap(), "a");
         }
-        assert!(read_text(&b"a\n\xE9"[..], 9).unwrap_err().to_string().contains("line 2"));
+    }
+
+    #[test]
+    fn the_error_for_malformed_text_names_the_cause() {
+        for (bytes, cause) in [
+            (&b"a\n\xE9"[..], "line 2 is not valid UTF-8"),
+            (b"\xFF\xFEa\0b", "line 1 is not valid UTF-16LE"),
+            (b"\xFE\xFF\0\n\xD8\0\0a", "line 2 is not valid UTF-16BE"),
+            (b"a\0b\0", "NUL bytes"),
+        ] {
+            let error = read_text(bytes, 9).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    fn pem_of(bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, bytes)?;
+        read_pem(file.path())
+    }
+
+    #[test]
+    fn a_pem_file_keeps_every_block_or_is_rejected() {
+        for bytes in [
+            &b"  a \r\n\r\nb"[..],
+            b"\xEF\xBB\xBFa\n\xEF\xBB\xBFb\n",
+            b"\xFF\xFEa\0\n\0b\0",
+            b"\xFE\xFF\0a\0\n\0b",
+            b"a\n\xE9\nb\n",
+        ] {
+            assert_eq!(pem_of(bytes).unwrap(), b"a\nb\n");
+        }
+        assert!(pem_of(b"a\n\xFF\xFEb\0").unwrap_err().to_string().contains("NUL bytes"));
     }
 
     #[test]
