@@ -2,6 +2,9 @@
 //!
 //! A thread writes the lines. The caller waits briefly for its own, so that a healthy log is complete after a crash and in
 //! order with the output of child processes.
+//!
+//! `tracing-appender` does not fit: it counts no failed write, waits at most a second for the last lines, and prints to
+//! standard output if its queue is full at exit, which can block as well.
 use rustix::io::Errno;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use std::{

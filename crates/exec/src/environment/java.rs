@@ -1,4 +1,7 @@
 //! The options that send Java's HTTP clients to the proxy. They read neither proxy variables nor PEM files.
+//!
+//! `p12-keystore` does not fit: it cannot read JKS, the format of Debian's trust store, and Java can read the stores that it
+//! writes only with their password.
 use super::has_own_proxy;
 use crate::{Error, Proxy, workspace::Workspace};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
