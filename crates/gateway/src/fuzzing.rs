@@ -66,7 +66,7 @@ pub fn request(data: &[u8]) -> Option<()> {
         assert_eq!(serde_json::from_str::<serde_json::Value>(&extended).ok(), Some(expected));
     }
     let claim = call.claim("key").ok()?;
-    call.legacy_claim(&claim);
+    crate::upgrade::legacy_claim(&call, &claim);
     call.identity(&claim);
     assert!(claim.command.as_str().len() < 64 << 10);
     assert!(RequestView::of(Some(&claim.command)).is_some_and(|view| !view.summary.is_empty()));

@@ -25,6 +25,7 @@ mod server;
 #[cfg(test)]
 mod testing;
 mod tools;
+mod upgrade;
 mod upstream;
 mod write;
 
@@ -37,14 +38,11 @@ pub use preset::{
     Preset, error_format,
     stanza::{LISTENER, Stanza},
 };
-pub use ringfence_exec::{Gateway, GatewayError, Proxy, ProxyOptions, RelayOptions, relay};
-pub use ringfence_protocol::gateway::{Announcement, Condition};
 pub use server::{
     PARTIAL_UNDO, Server, StartError, check,
     condition::ClusterAccess,
     survey::{SurveyError, ToolReport, draft_mcp, rehearse, survey},
 };
-pub use syntax::exec::Entrance;
 pub use upstream::{
     auth::program::run_credential_program,
     credential_test::{Verdict, test_credential, test_credentials},

@@ -22,8 +22,6 @@ pub(crate) struct PendingWrite<'a> {
     pub(crate) deliveries: &'a Arc<Deliveries>,
     /// Cancelled when the client disconnects or the gateway stops.
     pub(crate) abandoned: &'a CancellationToken,
-    /// Whether the cluster has reached feature level 10.
-    pub(crate) checks_objects: bool,
     /// Set if `exec` will renew a lock that this request takes.
     pub(crate) lock_ttl_ms: Option<u64>,
 }

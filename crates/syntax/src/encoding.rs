@@ -1,4 +1,4 @@
-//! Percent-encoding and hexadecimal.
+//! Percent-encoding and digests.
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Every character that RFC 3986 does not define as unreserved.
@@ -9,13 +9,5 @@ pub fn encode(text: &str) -> String {
 }
 
 pub fn sha256(bytes: &[u8]) -> String {
-    hex(&<sha2::Sha256 as sha2::Digest>::digest(bytes))
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    hex::encode(<sha2::Sha256 as sha2::Digest>::digest(bytes))
 }

@@ -165,7 +165,7 @@ class Agent:
 
 
 def claim_without_digest(agent: Agent, key: str, content: str | None = None) -> Any:
-    """Claim `agent.create` for approval as a 0.1.1 gateway does, and return the operation."""
+    """Claim `agent.create` for approval in the legacy form, and return the operation."""
     content = content or "content application/json\n" + json.dumps(BODY, separators=(",", ":"))
     marker = {"request": f"POST {TICKETS}", "body_sha256": hashlib.sha256(content.encode()).hexdigest()}
     claim = {

@@ -17,7 +17,7 @@ fn unchanged_file(line: &str) -> Option<(&str, Vec<u8>)> {
     file.metadata().ok().filter(|it| it.is_file() && it.len() <= MAX_FILE_BYTES)?;
 
     let content = fs::read(file).ok()?;
-    (ringfence_syntax::encoding::hex(&Md5::digest(&content)) == digest).then_some((name, content))
+    (hex::encode(Md5::digest(&content)) == digest).then_some((name, content))
 }
 
 impl Layout {

@@ -61,12 +61,7 @@ impl Egress {
             .flat_map(|host| host.parse::<Host>())
             .flat_map(|host| host.with_ports())
             .collect();
-        // A gateway of 0.1.2 does not report the origins.
-        let upstreams = if gateway.origins.is_empty() {
-            served.iter().cloned().collect()
-        } else {
-            gateway.origins.iter().filter_map(|url| Host::of_url(url)).collect()
-        };
+        let upstreams = gateway.origins.iter().filter_map(|url| Host::of_url(url)).collect();
         let (mut assigned, mut listeners, mut last) = (BTreeMap::new(), BTreeMap::new(), RESOLVER.to_bits());
         for host in served.iter().filter(|host| host.address().is_none()).chain(&named).chain(&own) {
             let mut assign = || {

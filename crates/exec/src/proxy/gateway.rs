@@ -128,9 +128,7 @@ impl Gateway {
         match (serde_json::from_slice(&body), serde_json::from_slice::<Problem>(&body)) {
             (Ok(list), _) => Ok(list),
             (_, Ok(problem)) if problem.status != 404 => Err(GatewayError::Rejected(Box::new(problem))),
-            _ => Err(self.invalid(
-                "it does not list its upstreams; use the main listener of a gateway of 0.1.2 or later",
-            )),
+            _ => Err(self.invalid("it does not list its upstreams; use the main listener of a gateway")),
         }
     }
 
@@ -152,9 +150,7 @@ impl Gateway {
             let body = Limited::new(response.into_body(), MAX_LIST_BYTES).collect().await.unwrap_or_default();
             return Err(match serde_json::from_slice::<Problem>(&body.to_bytes()) {
                 Ok(problem) if problem.status != 404 => GatewayError::Rejected(Box::new(problem)),
-                Ok(_) | Err(_) => {
-                    self.invalid("it cannot undo a run; use the main listener of a gateway of 0.1.4 or later")
-                }
+                Ok(_) | Err(_) => self.invalid("it cannot undo a run; use the main listener of a gateway"),
             });
         }
 

@@ -1,26 +1,19 @@
 //! The relay of `ringfence mcp`: the tools of a gateway's MCP upstreams, on standard I/O.
-//!
-//! It can stand in front of a local server, whose tools then appear in the same list and which gets every other message.
 mod names;
 mod subscriptions;
 mod upstreams;
 
 use crate::proxy::Gateway;
-use futures_util::{StreamExt, future::join3};
+use futures_util::{StreamExt, future::join};
 use ringfence_syntax::mcp::{
-    self, CALL_TOOL, INTERNAL_ERROR, INVALID_PARAMS, LIST_TOOLS, MAX_MESSAGE_BYTES, Message, Object, Reply,
-    lifecycle::{Era, introduce, is_greeting},
+    self, CALL_TOOL, INTERNAL_ERROR, INVALID_PARAMS, LIST_TOOLS, MAX_MESSAGE_BYTES, Message, Reply,
+    lifecycle::{Era, is_greeting},
     notifications::{LEVEL_KEY, Level, SET_LEVEL},
 };
 use serde_json::json;
-use std::{
-    collections::{BTreeMap, VecDeque},
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
     time::timeout,
@@ -42,22 +35,11 @@ const GATEWAY_WAIT: Duration = Duration::from_secs(5);
 pub struct RelayOptions {
     /// The upstreams to include. Empty means all.
     pub upstreams: Vec<String>,
-    /// The names of the local server's tools.
-    pub reserved: Vec<String>,
     /// Whether the run ends with this process.
     pub has_transient_run: bool,
     /// Shows a line to the user.
     pub notify: fn(&str),
 }
-
-enum Addition {
-    Tools(Vec<Object>),
-    Instructions(Option<String>),
-}
-
-/// The additions to the local server's responses, by the ID of the request.
-#[derive(Default)]
-struct Additions(Mutex<BTreeMap<String, Addition>>);
 
 struct SentCall {
     id: String,
@@ -68,40 +50,17 @@ struct SentCall {
 struct Relay {
     upstreams: Upstreams,
     to_host: mpsc::Sender<String>,
-    to_local: Option<mpsc::Sender<Vec<u8>>>,
-    additions: Arc<Additions>,
     /// The log level that a legacy host has set.
     level: watch::Sender<Option<Level>>,
 }
 
-impl Additions {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Addition>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn apply(&self, line: &str) -> Option<String> {
-        let message = (!self.all().is_empty()).then(|| Message::parse(line.as_bytes()).ok())??;
-        let (reply, id) = (message.reply()?, message.id()?);
-        let (added, Reply::Result(result)) = (self.all().remove(id)?, reply) else { return None };
-        let result = Object::parse(result)?;
-        let result = match added {
-            Addition::Tools(tools) => {
-                let tools = [result.objects("tools")?, tools].concat();
-                result.with_objects("tools", &tools)
-            }
-            Addition::Instructions(text) => introduce(result, text.as_deref()),
-        };
-        Some(Reply::Result(result.to_string()).to(id))
-    }
-}
-
 async fn write_lines(
-    mut lines: mpsc::Receiver<impl Into<Vec<u8>>>,
+    mut lines: mpsc::Receiver<String>,
     mut output: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    while let Some(mut line) = lines.recv().await.map(Into::into) {
-        line.push(b'\n');
-        output.write_all(&line).await?;
+    while let Some(mut line) = lines.recv().await {
+        line.push('\n');
+        output.write_all(line.as_bytes()).await?;
         output.flush().await?;
     }
     output.shutdown().await
@@ -116,29 +75,14 @@ pub async fn relay(
     options: RelayOptions,
     from_host: Box<dyn AsyncRead + Send + Unpin>,
     to_host: Box<dyn AsyncWrite + Send + Unpin>,
-    local: Option<DuplexStream>,
 ) -> io::Result<()> {
-    let ((host_lines, for_host), (local_lines, for_local)) =
-        (mpsc::channel(MAX_QUEUED_LINES), mpsc::channel(MAX_QUEUED_LINES));
-    let additions = Arc::<Additions>::default();
+    let (host_lines, for_host) = mpsc::channel(MAX_QUEUED_LINES);
     let relay = Arc::new(Relay {
         upstreams: Upstreams::new(gateway, options),
-        to_host: host_lines.clone(),
-        to_local: local.is_some().then_some(local_lines),
-        additions: Arc::clone(&additions),
+        to_host: host_lines,
         level: watch::Sender::default(),
     });
-    let serve_local = async move {
-        let (output, input) = tokio::io::split(local?);
-        let pass_on = async move {
-            let mut lines = BufReader::new(output).lines();
-            while let Ok(Some(line)) = lines.next_line().await {
-                host_lines.send(additions.apply(&line).unwrap_or(line)).await.ok();
-            }
-        };
-        futures_util::future::join(write_lines(for_local, input), pass_on).await.0.ok()
-    };
-    let (read, _, written) = join3(relay.read(from_host), serve_local, write_lines(for_host, to_host)).await;
+    let (read, written) = join(relay.read(from_host), write_lines(for_host, to_host)).await;
     read.and(written)
 }
 
@@ -179,16 +123,16 @@ impl Relay {
                 (self.upstreams.options.notify)(RESTARTED_HOST);
             }
             match (message, id) {
-                (Ok(message), Some(id))
-                    if message.is(CALL_TOOL) && !self.upstreams.options.reserved.contains(&name) =>
-                {
-                    let task = tasks.spawn(relay.call(message, name.clone(), line.into()));
+                (Ok(message), Some(id)) if message.is(CALL_TOOL) => {
+                    let task = tasks.spawn(relay.call(message, name.clone()));
                     calls.push_back(SentCall { id, tool: name, task });
                 }
                 (Ok(message), Some(_)) if message.is(LIST_TOOLS) => {
-                    drop(tasks.spawn(relay.list(message, line.into())));
+                    drop(tasks.spawn(relay.list(message)));
                 }
-                (message, _) => self.handle_locally(message, line.into()).await,
+                (Ok(message), _) => self.handle_locally(&message).await,
+                (Err(_), _) if line.trim_ascii().is_empty() => {}
+                (Err(response), _) => drop(self.to_host.send(response).await),
             }
         }
         // A host that only lists the tools may close its output at once, and still read the list.
@@ -203,28 +147,20 @@ impl Relay {
         Ok(())
     }
 
-    async fn handle_locally(&self, message: Result<Message, String>, line: Vec<u8>) {
-        let mut instructions = None;
-        if let Ok(request) = &message {
-            if request.is(SET_LEVEL) {
-                self.level.send_modify(|level| *level = Level::requested(request).ok().or(*level));
-                return self.respond(request, |era| era.respond(request, None)).await;
-            }
-            if let Some(id) = request.id().filter(|_| is_greeting(request)) {
-                instructions = timeout(GATEWAY_WAIT, self.upstreams.instructions()).await.ok().flatten();
-                if self.to_local.is_some() {
-                    self.additions.all().insert(id.to_owned(), Addition::Instructions(instructions.take()));
-                }
-            }
+    /// Responds to a request that is not about tools.
+    async fn handle_locally(&self, message: &Message) {
+        if message.method.is_none() {
+            return;
         }
-        match (&self.to_local, message) {
-            (Some(local), _) => drop(local.send(line).await),
-            (None, Ok(message)) if message.method.is_some() => {
-                self.respond(&message, |era| era.respond(&message, instructions.as_deref())).await;
-            }
-            (None, Err(response)) if !line.trim_ascii().is_empty() => drop(self.to_host.send(response).await),
-            (None, _) => {}
+        if message.is(SET_LEVEL) {
+            self.level.send_modify(|level| *level = Level::requested(message).ok().or(*level));
         }
+        let instructions = if message.id().is_some() && is_greeting(message) {
+            timeout(GATEWAY_WAIT, self.upstreams.instructions()).await.ok().flatten()
+        } else {
+            None
+        };
+        self.respond(message, |era| era.respond(message, instructions.as_deref())).await;
     }
 
     /// Sends nothing for a notification.
@@ -235,30 +171,15 @@ impl Relay {
         }
     }
 
-    async fn list(self: Arc<Self>, request: Message, line: Vec<u8>) {
+    async fn list(self: Arc<Self>, request: Message) {
         let tools = self.upstreams.list().await;
-        if self.to_local.is_none() {
-            let reply = |era: Era| {
-                tools.map_or_else(|error| Reply::error(INTERNAL_ERROR, &error), |it| era.tool_list(&it))
-            };
-            return self.respond(&request, reply).await;
-        }
-        match tools {
-            Ok(tools) => {
-                drop(
-                    self.additions
-                        .all()
-                        .insert(request.id().unwrap_or_default().to_owned(), Addition::Tools(tools)),
-                );
-            }
-            Err(error) => {
-                (self.upstreams.options.notify)(&format!("note: no upstream tools are listed: {error}"));
-            }
-        }
-        self.handle_locally(Ok(request), line).await;
+        let reply = |era: Era| {
+            tools.map_or_else(|error| Reply::error(INTERNAL_ERROR, &error), |it| era.tool_list(&it))
+        };
+        self.respond(&request, reply).await;
     }
 
-    async fn call(self: Arc<Self>, request: Message, name: String, line: Vec<u8>) {
+    async fn call(self: Arc<Self>, request: Message, name: String) {
         let result = match self.upstreams.find(&name).await {
             Ok(Some((upstream, tool))) => {
                 let mut params = request.params.clone().unwrap_or_default().with("name", json!(tool));
@@ -270,7 +191,6 @@ impl Relay {
                     .post(&upstream, mcp::request(request.id(), CALL_TOOL, &params), Some(&self.to_host))
                     .await
             }
-            Ok(None) if self.to_local.is_some() => return self.handle_locally(Ok(request), line).await,
             Ok(None) => {
                 let detail = format!("the gateway offers no tool `{name:.200}`; use one from `tools/list`");
                 Ok(Reply::error(INVALID_PARAMS, &detail))

@@ -10,7 +10,7 @@ const HASH_BYTES: usize = 8;
 pub(super) type Names = BTreeMap<String, (String, String)>;
 
 /// A tool keeps its name unless another has it. The result depends only on the configuration, not on which servers run.
-pub(super) fn assign(directory: &Directory, reserved: &[String]) -> Names {
+pub(super) fn assign(directory: &Directory) -> Names {
     let tools = || {
         directory
             .upstreams
@@ -18,7 +18,7 @@ pub(super) fn assign(directory: &Directory, reserved: &[String]) -> Names {
             .flat_map(|(upstream, tools)| tools.iter().map(move |tool| (upstream, tool)))
     };
     let mut uses = BTreeMap::<&String, usize>::new();
-    tools().map(|(_, tool)| tool).chain(reserved).for_each(|name| *uses.entry(name).or_default() += 1);
+    tools().for_each(|(_, name)| *uses.entry(name).or_default() += 1);
     let mut names = Names::new();
     for (upstream, tool) in tools() {
         let mut name =
@@ -43,15 +43,12 @@ mod tests {
     fn every_tool_gets_its_own_name_of_at_most_64_characters() {
         let long = "x".repeat(100);
         let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        let upstreams = [
-            ("a".into(), list(&["read", "plan", "own", "b__read", &long])),
-            ("b".into(), list(&["read", &long])),
-        ];
-        let names = assign(&Directory { upstreams: upstreams.into() }, &["plan".into()]);
-        assert_eq!(names.len(), 7);
+        let upstreams =
+            [("a".into(), list(&["read", "own", "b__read", &long])), ("b".into(), list(&["read", &long]))];
+        let names = assign(&Directory { upstreams: upstreams.into() });
+        assert_eq!(names.len(), 6);
         assert!(names.keys().all(|name| name.len() <= MAX_NAME_BYTES));
-        for (name, tool) in [("own", "own"), ("a__read", "read"), ("a__plan", "plan"), ("b__read", "b__read")]
-        {
+        for (name, tool) in [("own", "own"), ("a__read", "read"), ("b__read", "b__read")] {
             assert_eq!(names[name], ("a".to_owned(), tool.to_owned()));
         }
     }

@@ -53,7 +53,7 @@ impl Upstreams {
             )));
         }
         directory.upstreams.retain(|name, _| selected.is_empty() || selected.contains(name));
-        let names = assign(&directory, &self.options.reserved);
+        let names = assign(&directory);
         self.names.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&names);
         Ok(names)
     }
@@ -109,7 +109,7 @@ impl Upstreams {
     pub(super) async fn list(&self) -> Result<Vec<Object>, String> {
         let names = self.names().await.map_err(|error| error.to_string())?;
         let upstreams: BTreeSet<_> = names.values().map(|(upstream, _)| upstream).collect();
-        if upstreams.is_empty() && self.options.reserved.is_empty() {
+        if upstreams.is_empty() {
             return Err(
                 "the gateway has no MCP tool that this run may use; check its configuration, and --allow"
                     .into(),

@@ -1,10 +1,6 @@
 //! Objects whose state is an `ETag`: the part that S3 and hand-written routes share.
 use super::{FirstCopy, Found, Landing, Reader, Summary, digest, reader::is_missing};
-use crate::{
-    request::Call,
-    response::Buffered,
-    syntax::{encoding::hex, headers::set},
-};
+use crate::{request::Call, response::Buffered, syntax::headers::set};
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{
@@ -163,7 +159,7 @@ pub(crate) async fn content_hash(
     };
     let response = reader.stream((Method::GET, target), headers, Bytes::new(), consume).await?;
     let is_whole = response.status == StatusCode::OK && length <= max_bytes;
-    Ok((response, is_whole.then(|| hex(&hash.finalize()))))
+    Ok((response, is_whole.then(|| hex::encode(hash.finalize()))))
 }
 
 /// Compares the object with the body of a PUT. An `ETag` need not be a hash of the content.

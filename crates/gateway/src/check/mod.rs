@@ -105,11 +105,6 @@ pub(crate) trait Model: Sync {
         call.route.checks_stale_reads()
     }
 
-    /// Whether a read counts, or a write is checked, below feature level 10.
-    fn is_checked_at_level_9(&self, call: &Call<'_>) -> bool {
-        call.route.checks_stale_reads()
-    }
-
     /// Whether [`Self::observe`] needs the body of the response.
     fn needs_body(&self, _call: &Call<'_>) -> bool {
         false
@@ -135,7 +130,7 @@ pub(crate) trait Model: Sync {
         Ok(routes::rules(call))
     }
 
-    /// Returns the kind of a write for a cluster that has feature level 11.
+    /// Tells a create and a patch from the other writes of the kind that [`Self::rules`] has returned.
     fn finer_kind(&self, call: &Call<'_>, kind: WriteKind) -> WriteKind {
         if kind == WriteKind::Conditional && etag::chosen(call) == Some("") {
             WriteKind::Create

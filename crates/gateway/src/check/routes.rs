@@ -220,8 +220,8 @@ pub(crate) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec
     Some(words(["curl", &format!("{url}{target}")]))
 }
 
-/// Compares a write with the result of the route that reads the same path. A configuration of 0.1.2 has neither setting, and
-/// its upstream gets no request that the client did not make.
+/// Compares a write with the result of the route that reads the same path. Without `etag` or `unseen_changes`,
+/// the upstream gets no request that the client did not make.
 pub(crate) async fn preview(reader: Reader<'_>) -> Result<Review, Problem> {
     check_own_version(reader).await?;
     let (call, after) = (reader.call(), Content::of_request(reader));

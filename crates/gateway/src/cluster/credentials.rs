@@ -14,20 +14,12 @@ use tokio::time::Instant;
 
 const MAX_CREDENTIALS: usize = 10_000;
 const RETENTION: Duration = Duration::from_secs(60);
-/// The retention below feature level 10, so that a replica soon notices the end of an upgrade.
-const UPGRADE_RETENTION: Duration = Duration::from_secs(1);
 
 /// The run of an accepted credential.
 #[derive(Clone)]
 pub(crate) struct KnownRun {
     pub(crate) id: RunId,
     pub(crate) allow: Option<Arc<[Scope]>>,
-    /// Whether the cluster has feature level 10.
-    pub(crate) checks_objects: bool,
-    /// Whether it has feature level 11.
-    pub(crate) has_finer_kinds: bool,
-    /// Whether it has feature level 15.
-    pub(crate) tracks_positions: bool,
 }
 
 #[derive(Default)]
@@ -45,19 +37,12 @@ impl KnownCredentials {
         let status = cluster.wait(&request).await.map_err(|error| rejection(&error))?;
         let id =
             status.run.ok_or_else(|| Problem::new(ErrorCode::Internal, "the cluster returned no run"))?;
-        let run = KnownRun {
-            id,
-            allow: status.allow.map(Into::into),
-            checks_objects: status.checks_objects,
-            has_finer_kinds: status.has_finer_kinds,
-            tracks_positions: status.tracks_positions,
-        };
-        let retention = if run.checks_objects { RETENTION } else { UPGRADE_RETENTION };
+        let run = KnownRun { id, allow: status.allow.map(Into::into) };
         let mut known = known();
         if known.len() >= MAX_CREDENTIALS {
             known.clear();
         }
-        known.insert(hash, (Instant::now() + retention, run.clone()));
+        known.insert(hash, (Instant::now() + RETENTION, run.clone()));
         Ok(run)
     }
 }

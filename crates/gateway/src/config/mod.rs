@@ -333,9 +333,6 @@ pub(crate) struct Route {
     /// anything at or below the resource is enough. `write` is like `whole`, but the run must also have the authority
     /// to write, as for a request that prepares a write. `write_part` combines the two. Transparent mode only.
     pub(crate) access: ReadAccess,
-    /// Set on the routes that a preset supplies.
-    #[serde(skip)]
-    pub(crate) is_from_preset: bool,
     /// Set on the routes of a preset that `actions` leaves out.
     #[serde(skip)]
     pub(crate) is_disabled: bool,

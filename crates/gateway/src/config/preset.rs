@@ -88,7 +88,7 @@ impl Upstream {
                 .as_ref()
                 .is_some_and(|actions| !actions.iter().any(|it| it == action_of(&route)));
             if !self.routes.iter().any(|own| own.identity() == route.identity()) {
-                self.routes.push(Route { is_from_preset: true, is_disabled, ..route });
+                self.routes.push(Route { is_disabled, ..route });
             }
         }
         Ok(())

@@ -31,7 +31,7 @@ fn misspelled_method(route: &Route) -> Option<String> {
     })
 }
 
-/// Finds the settings from 0.1.2 under which a lost update passes.
+/// Finds the settings under which a lost update passes.
 fn unprotected(upstream: &Upstream) -> Option<&'static str> {
     if upstream.is_faithful() && upstream.unseen_changes.is_none() {
         return Some(

@@ -19,14 +19,12 @@ pub fn from_discovery(discovery: &Value, token_file: Option<&str>) -> Result<Val
         document["paths"][path][method][DECLARATION] = route.clone();
     }
     if !is_guarded(&super::endpoints(&document)) {
-        return Err(
-            "the guard publishes no route with an action; upgrade it to 0.1.6, and declare its routes".into(),
-        );
+        return Err("the guard publishes no route with an action; declare its routes".into());
     }
     Ok(document)
 }
 
-/// Guards before 0.1.6 publish too little to derive a route from.
+/// Whether the document has a guard's declarations, from which routes can be derived.
 pub(super) fn is_guarded(endpoints: &[Endpoint<'_>]) -> bool {
     endpoints.iter().any(|endpoint| endpoint.operation[DECLARATION]["action"].is_string())
 }

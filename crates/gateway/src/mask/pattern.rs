@@ -3,7 +3,6 @@ use super::{
     MARKER,
     spelling::{Input, Readings, Unit},
 };
-use crate::syntax::encoding::hex;
 use base64::{
     Engine,
     prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD},
@@ -39,7 +38,7 @@ impl Pattern {
     pub(super) fn all(secret: &str) -> Vec<Self> {
         let mut all = vec![
             Self { text: secret.to_owned(), encoding: Encoding::Plain },
-            Self { text: hex(secret.as_bytes()), encoding: Encoding::Hex },
+            Self { text: hex::encode(secret.as_bytes()), encoding: Encoding::Hex },
         ];
         for offset in 0..3 {
             for engine in [BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD] {
@@ -124,9 +123,9 @@ impl Pattern {
         let plain = format!("{MARKER}{}", "*".repeat(matched.len()));
         let mut mask = match self.encoding {
             Encoding::Hex if matched.iter().any(u8::is_ascii_uppercase) => {
-                hex(plain.as_bytes()).to_uppercase()
+                hex::encode_upper(plain.as_bytes())
             }
-            Encoding::Hex => hex(plain.as_bytes()),
+            Encoding::Hex => hex::encode(plain.as_bytes()),
             Encoding::Base64(offset) if self.text.len() >= MIN_BASE64_MARKER_BYTES => {
                 let encoded = BASE64_STANDARD_NO_PAD.encode("*".repeat(offset + 1) + &plain);
                 return keep_line_breaks(matched, encoded.bytes().skip(first_stable(offset)));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{syntax::encoding::hex, testing::check};
+use crate::testing::check;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use proptest::{collection::vec, prelude::*};
 
@@ -61,7 +61,7 @@ fn the_marker_survives_decoding() {
         assert!(contains_mask(output.as_bytes()), "{output}");
         assert!(contains_mask(&BASE64_STANDARD.decode(output).unwrap()));
     }
-    assert_eq!(masked(secret, &hex(secret.as_bytes()).to_uppercase()), hex(b"*rfmk***").to_uppercase());
+    assert_eq!(masked(secret, &hex::encode_upper(secret.as_bytes())), hex::encode_upper(b"*rfmk***"));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn the_filter_skips_no_match_at_any_offset_of_binary_data() {
         let secret: String = characters.iter().map(|(character, _)| character).collect();
         let spelled: String = characters.iter().map(|(character, style)| spell(*character, *style)).collect();
         let mask = Arc::new(Mask::new([&*secret]));
-        for form in [spelled, hex(secret.as_bytes()).to_uppercase(), BASE64_STANDARD.encode(&secret)] {
+        for form in [spelled, hex::encode_upper(secret.as_bytes()), BASE64_STANDARD.encode(&secret)] {
             let body = [&noise, form.as_bytes(), &noise].concat();
             let mut stream = StreamMask::new(Arc::clone(&mask));
             body.chunks(size).for_each(|chunk| drop(stream.scan(chunk, false)));

@@ -56,7 +56,7 @@ pub(crate) struct Description {
     pub(crate) has_refs: bool,
     /// Whether the facts can depend on the whole body of any method, and not only of a POST.
     pub(crate) parses_every_body: bool,
-    /// Whether the routes that 0.1.2 wrote out hide reads which the protocol now tracks.
+    /// Whether a stored configuration can have routes that hide reads which the protocol tracks.
     pub(crate) had_untracked_reads: bool,
     /// Whether the upstream gets the client's own idempotency key by default.
     pub(crate) forwards_keys: bool,

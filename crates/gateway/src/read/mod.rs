@@ -5,7 +5,7 @@ mod tracking;
 mod transparent;
 
 pub(crate) use routes::{allow_list, list_routes, list_upstreams, may_reach};
-pub(crate) use tracking::authorize;
+pub(crate) use tracking::{authorize, needs_observations};
 pub(crate) use transparent::has_secret;
 
 use crate::{

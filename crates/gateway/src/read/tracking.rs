@@ -1,6 +1,6 @@
 //! The record of a read at the cluster: its version is sampled before it, and what it showed is reported after it.
 use crate::{
-    check::{Summary, model_of},
+    check::Summary,
     cluster::{deliveries, rejection},
     request::Call,
     response::Buffered,
@@ -11,8 +11,7 @@ use ringfence_client::{Client, Error};
 use ringfence_protocol::{
     Problem, ResourceId, RunId,
     gateway::{
-        CheckStatus, GatewayDeliveries, GatewayObservations, GatewayRead, MAX_DELIVERIES, ObjectState,
-        Observation, ReadDelivery, ReadKind,
+        CheckStatus, GatewayObservations, GatewayRead, MAX_DELIVERIES, ObjectState, Observation, ReadKind,
     },
 };
 use tracing::debug;
@@ -25,17 +24,14 @@ pub(crate) struct Sample {
     pub(crate) resource: ResourceId,
     run: RunId,
     version: u64,
-    /// `None` below feature level 10.
-    status: Option<CheckStatus>,
-    /// Whether the cluster has feature level 15.
-    tracks_positions: bool,
+    /// The state in which the run has already read the resource.
+    known: Option<ObjectState>,
+    /// Whether the read can end the replay of one of the run's writes.
+    ends_replay: bool,
 }
 
 /// The message that must reach the cluster before the client has the end of a response, and can write.
-pub(crate) enum Record {
-    Observations(GatewayObservations),
-    Level9(ReadDelivery),
-}
+pub(crate) struct Record(GatewayObservations);
 
 /// Checks and audits a read. This samples the version, and must come first: a write during the read must make it stale.
 pub(crate) async fn authorize(
@@ -54,14 +50,12 @@ pub(crate) async fn authorize(
         drops_positions: false,
     };
     let status = cluster.call(&request).await.map_err(|error| rejection(&error))?;
-    let tracked = status.run.zip(status.read_version);
-    Ok(tracked.map(|(run, version)| Sample {
-        resource,
-        run,
-        version,
-        status: status.check,
-        tracks_positions: status.tracks_positions,
-    }))
+    let (Some(run), Some(version), Some(CheckStatus::Sampled { known, ends_replay })) =
+        (status.run, status.read_version, status.check)
+    else {
+        return Ok(None);
+    };
+    Ok(Some(Sample { resource, run, version, known, ends_replay }))
 }
 
 fn log_observations(call: &Call<'_>, items: &[Observation]) {
@@ -87,33 +81,24 @@ fn log_observations(call: &Call<'_>, items: &[Observation]) {
     }
 }
 
-impl Sample {
-    /// Whether the read can affect a basis.
-    pub(crate) fn needs_observations(&self, call: &Call<'_>) -> bool {
-        self.status.is_some() && call.route.stale_check != Some(false)
-    }
+/// Whether a read can affect a basis.
+pub(crate) fn needs_observations(call: &Call<'_>) -> bool {
+    call.route.stale_check != Some(false)
+}
 
+impl Sample {
     /// Returns the positions in a guard's response, which count whether or not the gateway checks the route.
     pub(crate) fn observe_positions(&self, call: &Call<'_>, response: &Buffered) -> Option<Observation> {
-        if !(self.tracks_positions && call.upstream.guarded) {
+        if !call.upstream.guarded {
             return None;
         }
         let kind = ReadKind::Positions { upstream: call.name.to_owned(), header: response.read_positions()? };
         Some(Observation::new(self.resource.clone(), kind, ObjectState::Unknown))
     }
 
-    /// Leaves out what the cluster knows. `is_partial` is whether the response lacks the beginning of the object.
-    pub(crate) fn into_record(
-        self,
-        call: &Call<'_>,
-        mut items: Vec<Observation>,
-        is_partial: bool,
-    ) -> Option<Record> {
-        let Self { resource, run, version, status, .. } = self;
-        let Some(CheckStatus::Sampled { known, ends_replay }) = status else {
-            let counts = call.method != Method::HEAD && model_of(call).is_checked_at_level_9(call);
-            return counts.then_some(Record::Level9(ReadDelivery { run, resource, version, is_partial }));
-        };
+    /// Leaves out what the cluster knows.
+    pub(crate) fn into_record(self, call: &Call<'_>, mut items: Vec<Observation>) -> Option<Record> {
+        let Self { resource, run, version, known, ends_replay } = self;
         log_observations(call, &items);
         items.retain(|item| {
             let is_own = item.resource == resource
@@ -128,27 +113,16 @@ impl Sample {
             let kind = if is_read { ReadKind::Unchecked } else { ReadKind::UncheckedProbe };
             items.push(Observation::new(resource, kind, ObjectState::Unknown));
         }
-        (!items.is_empty()).then_some(Record::Observations(GatewayObservations { run, version, items }))
+        (!items.is_empty()).then_some(Record(GatewayObservations { run, version, items }))
     }
 }
 
 impl Record {
     pub(crate) async fn send(self, client: &Client) -> Result<(), Error> {
-        match self {
-            Self::Observations(all) => {
-                for items in all.items.chunks(MAX_DELIVERIES) {
-                    deliveries::observe(client, &GatewayObservations { items: items.to_vec(), ..all })
-                        .await?;
-                }
-                Ok(())
-            }
-            Self::Level9(read) => {
-                deliveries::record(
-                    client,
-                    &GatewayDeliveries { reads: vec![read], ..GatewayDeliveries::default() },
-                )
-                .await
-            }
+        let Self(all) = self;
+        for items in all.items.chunks(MAX_DELIVERIES) {
+            deliveries::observe(client, &GatewayObservations { items: items.to_vec(), ..all }).await?;
         }
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 use super::{
     authorize,
     body::{BodyError, Filter, FilteredBody},
+    needs_observations,
 };
 use crate::{
     check::{Reader, model_of},
@@ -16,7 +17,7 @@ use crate::{
     upstream::{Context, Http},
 };
 use axum::response::{IntoResponse, Response};
-use http::{StatusCode, response::Parts};
+use http::StatusCode;
 use ringfence_protocol::{ErrorCode, Problem};
 use std::time::Duration;
 
@@ -32,15 +33,12 @@ pub(crate) fn has_secret(name: &str) -> Problem {
     )
 }
 
-/// Returns whether a response shows the client the state of the resource, and if so whether it lacks the beginning.
-fn shown_part(head: &Parts) -> Option<bool> {
-    match head.status {
-        StatusCode::PARTIAL_CONTENT => Some(
-            !head.headers.get("content-range").is_some_and(|range| range.as_bytes().starts_with(b"bytes 0-")),
-        ),
-        StatusCode::NOT_MODIFIED | StatusCode::NOT_FOUND | StatusCode::GONE => Some(false),
-        StatusCode::ACCEPTED => None,
-        status => status.is_success().then_some(false),
+/// Whether a response shows the client the state of the resource.
+fn shows_state(status: StatusCode) -> bool {
+    match status {
+        StatusCode::NOT_MODIFIED | StatusCode::NOT_FOUND | StatusCode::GONE => true,
+        StatusCode::ACCEPTED => false,
+        status => status.is_success(),
     }
 }
 
@@ -59,7 +57,7 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     let (others, sources) = call.further_resources();
     let sample = authorize(context, call.resource()?, [others, sources].concat()).await?;
     let (model, reader) = (model_of(call), Reader { context, http });
-    let is_observed = sample.as_ref().is_some_and(|sample| sample.needs_observations(call));
+    let is_observed = sample.is_some() && needs_observations(call);
     let mut observations = if is_observed { model.observe_before(reader).await? } else { Vec::new() };
     let needs_body = is_observed && model.needs_body(call);
     let (head, body) = http.forward(context).await?.into_parts();
@@ -100,9 +98,8 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     check_credential(call, &response)?;
     let is_failure = body.has_ended() && response.test(&call.route.status.body).is_some();
     let may_be_missing = head.status == StatusCode::FORBIDDEN && is_observed && model.hides_missing(call);
-    let shown =
-        shown_part(&head).or(may_be_missing.then_some(false)).filter(|_| error.is_none() && !is_failure);
-    if shown.is_none() {
+    let is_shown = (shows_state(head.status) || may_be_missing) && error.is_none() && !is_failure;
+    if !is_shown {
         tracing::debug!(
             status = head.status.as_u16(),
             "counts as nothing: the response is an error or is incomplete"
@@ -111,8 +108,7 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
         observations.extend(model.observe(reader, &response).await?);
     }
     observations.extend(sample.as_ref().and_then(|sample| sample.observe_positions(call, &response)));
-    let record =
-        sample.zip(shown).and_then(|(sample, is_partial)| sample.into_record(call, observations, is_partial));
+    let record = sample.filter(|_| is_shown).and_then(|sample| sample.into_record(call, observations));
     let client = cluster.client.clone();
     let record = async move { if let Some(record) = record { record.send(&client).await } else { Ok(()) } };
     let is_marked = headers.contains_key(MASKED_HEADER);

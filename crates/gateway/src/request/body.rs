@@ -6,7 +6,7 @@ use super::{
 use crate::{
     config::MAX_PARSED_BYTES,
     spool::{Payload, Spooled},
-    syntax::encoding::{hex, sha256},
+    syntax::encoding::sha256,
 };
 use bytes::Bytes;
 use ringfence_protocol::{ErrorCode, Problem, api::Json, json::value_from_slice};
@@ -60,9 +60,9 @@ pub(crate) struct Body {
     pub(crate) fields: Value,
     /// Whether different values always differ in `fields`.
     pub(crate) is_exact: bool,
-    /// Whether to read the body as 0.1.1 did: with rounded numbers in templates, and a boundary in the fingerprint.
-    pub(super) is_legacy: bool,
-    /// The digest as 0.1.1 computed it.
+    /// Whether to read the body for the legacy form of a claim, which only `upgrade` builds.
+    pub(crate) is_legacy: bool,
+    /// The body's share of the fingerprint, unless `parts_digest` replaces it.
     digest: String,
     /// The digest of the parts of a multipart body, and in transparent mode of any opaque body.
     pub(super) parts_digest: Option<String>,
@@ -150,10 +150,12 @@ impl Body {
         };
         let parts_digest = multipart::sections(content_type, &bytes).map(|sections| {
             let hash = Sha256::new_with_prefix("multipart\n");
-            hex(&sections
-                .iter()
-                .fold(hash, |hash, section| hash.chain_update(Sha256::digest(section)))
-                .finalize())
+            hex::encode(
+                sections
+                    .iter()
+                    .fold(hash, |hash, section| hash.chain_update(Sha256::digest(section)))
+                    .finalize(),
+            )
         });
         Ok(Self {
             parts_digest,
@@ -166,7 +168,7 @@ impl Body {
             fields,
             is_exact,
             is_legacy: false,
-            digest: hex(&digest.finalize()),
+            digest: hex::encode(digest.finalize()),
         })
     }
 
@@ -226,7 +228,7 @@ impl Body {
     }
 
     /// Whether `is_legacy` can make a difference.
-    pub(super) fn has_legacy_reading(&self) -> bool {
+    pub(crate) fn has_legacy_reading(&self) -> bool {
         self.parts_digest.is_some() || has_float(&self.fields)
     }
 

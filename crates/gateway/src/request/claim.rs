@@ -7,7 +7,7 @@ use super::{
     body::{self, Format},
     query,
 };
-use crate::syntax::{encoding::hex, headers::single, template::expand};
+use crate::syntax::{headers::single, template::expand};
 use ringfence_protocol::{
     ErrorCode, Fingerprint, Problem, READ_POSITION_HEADER, ReadPositions, ResourceId,
     api::{Json, Operation},
@@ -19,13 +19,13 @@ use sha2::{Digest, Sha256};
 const MAX_COMMAND_BYTES: usize = 32 << 10;
 
 fn digest(value: &Value) -> String {
-    hex(&Sha256::digest(Json::from(value).as_str()))
+    hex::encode(Sha256::digest(Json::from(value).as_str()))
 }
 
 /// Whether an operation was claimed for the same request as `claim`.
 pub(crate) fn is_same_request(operation: &Operation, claim: &GatewayClaim) -> bool {
     let identity = json!({MARKER: claim.command.value()[MARKER]});
-    // There is no digest if 0.1.1 claimed the operation, or if it belongs to another principal.
+    // There is no digest if the operation has the legacy form, or belongs to another principal.
     let stored = operation.command.as_ref().and_then(request_digest);
     Fingerprint::of(&operation.tenant, &claim.resource, &claim.action, &identity)
         == Some(operation.fingerprint)
@@ -116,18 +116,7 @@ impl Call<'_> {
         format!("sha256:{}", digest(&parts)).parse().expect("a SHA-256 digest")
     }
 
-    /// Returns the claim that 0.1.1 made for this request, if it has another resource, business key or fingerprint.
-    pub(crate) fn legacy_claim(&self, current: &GatewayClaim) -> Option<GatewayClaim> {
-        let mut call = self.body.has_legacy_reading().then(|| self.clone())?;
-        call.body.is_legacy = true;
-        call.read_arguments().ok()?;
-        let mut command = current.command.value();
-        command[MARKER] = call.fingerprint_input().ok()?;
-        let legacy = GatewayClaim { command: Json::from(&command), ..call.claim(&current.key).ok()? };
-        (legacy != *current).then_some(legacy)
-    }
-
-    fn fingerprint_input(&self) -> Result<Value, Problem> {
+    pub(crate) fn fingerprint_input(&self) -> Result<Value, Problem> {
         let request = format!("{} /{}{}", self.method, self.name, self.canonical);
         let mut input = json!({"request": request, "body_sha256": self.body.digest()});
         if self.route.is_faithful {
@@ -156,14 +145,17 @@ impl Call<'_> {
             // In a form, unlike in a query, `+` always means a space.
             (Format::Form, Some(text)) => content = query::normalize(&text.replace('+', "%20")),
             _ => {
-                content =
-                    self.body.parts_digest.clone().unwrap_or_else(|| hex(&Sha256::digest(&self.body.bytes)));
+                content = self
+                    .body
+                    .parts_digest
+                    .clone()
+                    .unwrap_or_else(|| hex::encode(Sha256::digest(&self.body.bytes)));
             }
         }
         digest(&json!([
             self.spelled_path,
             self.target.split_once('?').map(|(_, text)| query::normalize(text)),
-            accept.iter().map(|value| hex(value.as_bytes())).collect::<Vec<_>>(),
+            accept.iter().map(|value| hex::encode(value.as_bytes())).collect::<Vec<_>>(),
             self.headers.get("if-match").is_some_and(|tag| tag == "*"),
             self.headers.contains_key("content-type").then(|| {
                 let is_opaque = self.route.is_faithful && self.body.format == Format::Opaque;

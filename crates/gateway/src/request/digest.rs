@@ -1,5 +1,4 @@
 //! The hashes of a body, computed as it arrives.
-use crate::syntax::encoding::hex;
 use memchr::memmem;
 use sha2::{Digest, Sha256};
 
@@ -63,9 +62,9 @@ impl Digester {
     }
 
     pub(crate) fn finish(self) -> Digests {
-        let bytes = hex(&self.bytes.finalize());
+        let bytes = hex::encode(self.bytes.finalize());
         let content = self.sections.map(|Sections { tail, current, finished, .. }| {
-            hex(&finished.chain_update(current.chain_update(tail).finalize()).finalize())
+            hex::encode(finished.chain_update(current.chain_update(tail).finalize()).finalize())
         });
         Digests { content: content.unwrap_or_else(|| bytes.clone()), bytes }
     }

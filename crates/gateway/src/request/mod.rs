@@ -231,7 +231,7 @@ impl<'a> Call<'a> {
     }
 
     /// Reads the arguments of an SSH command.
-    fn read_arguments(&mut self) -> Result<(), Problem> {
+    pub(crate) fn read_arguments(&mut self) -> Result<(), Problem> {
         if self.route.exec.is_none() {
             return Ok(());
         }

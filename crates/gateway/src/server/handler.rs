@@ -250,11 +250,7 @@ impl Exchange<'_> {
             }
             Some(_) | None => call,
         };
-        if let Some(key) = upstream_key(&head.headers, &call)?
-            && shared.credentials.check(&cluster).await?.checks_objects
-        {
-            call.upstream_key = Some(key);
-        }
+        call.upstream_key = upstream_key(&head.headers, &call)?;
         call.base_url = Some(self.base_url(address)?);
         self.is_read = !call.is_operation();
         if wants_resource
@@ -318,14 +314,7 @@ impl Exchange<'_> {
         };
         let (shared, active) = (Arc::clone(self.shared), Arc::clone(self.active));
         let (upstream, credential) = (address.name.to_owned(), cluster.credential.to_owned());
-        let caller = mcp::Caller {
-            shared,
-            active,
-            upstream,
-            credential,
-            run: run.id,
-            checks_objects: run.checks_objects,
-        };
+        let caller = mcp::Caller { shared, active, upstream, credential, run: run.id };
         caller.serve(&self.head, upload.start().0, &self.abandoned).await
     }
 
@@ -384,8 +373,8 @@ impl Exchange<'_> {
         call: Call<'a>,
         cluster: &Cluster<'_>,
     ) -> Result<Call<'a>, Problem> {
-        let KnownRun { allow, checks_objects, .. } = self.shared.credentials.check(cluster).await?;
-        let Some(http) = self.active.backends[call.name].as_http().filter(|_| checks_objects) else {
+        let KnownRun { allow, .. } = self.shared.credentials.check(cluster).await?;
+        let Some(http) = self.active.backends[call.name].as_http() else {
             return Ok(call);
         };
         protocol

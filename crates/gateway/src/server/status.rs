@@ -147,10 +147,10 @@ impl<'a> Reporter<'a> {
         let mut configurations = shared.active.subscribe();
         loop {
             let reported = shared.condition(&self.url, &self.access);
-            // An older node does not have the route.
-            let error = self.send(TIMEOUT).await.err().filter(|error| {
-                error.problem().is_none_or(|problem| matches!(problem.status, 401 | 403 | 500..))
-            });
+            // A node that limits the rate of requests is reachable.
+            let is_limited =
+                |error: &ringfence_client::Error| error.problem().is_some_and(|it| it.status == 429);
+            let error = self.send(TIMEOUT).await.err().filter(|error| !is_limited(error));
             metrics::gauge!("ringfence_gateway_cluster_reachable").set(u8::from(error.is_none()));
             match &error {
                 Some(error) if failures.is_multiple_of(FAILURES_PER_LOG_LINE) => {

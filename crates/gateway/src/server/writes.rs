@@ -85,17 +85,11 @@ impl Writer<'_> {
             return Box::pin(write.run(&successor.map_or_else(|| key(headers, call), Ok)?, &shared.tasks))
                 .await;
         }
-        let (run, deliveries) = (shared.credentials.check(context.cluster).await?, &shared.deliveries);
+        shared.credentials.check(context.cluster).await?;
+        let deliveries = &shared.deliveries;
         let (protocol, lock_ttl_ms) =
             (call.upstream.preset.map(Preset::protocol), proxied.and_then(|it| it.lock_ttl_ms));
-        let pending = PendingWrite {
-            context: *context,
-            backend,
-            deliveries,
-            abandoned,
-            checks_objects: run.checks_objects,
-            lock_ttl_ms,
-        };
+        let pending = PendingWrite { context: *context, backend, deliveries, abandoned, lock_ttl_ms };
         if let Some(protocol) = protocol
             && let Some(response) = protocol.serve_locally(pending).await?
         {
@@ -103,18 +97,10 @@ impl Writer<'_> {
         }
 
         let key = successor.map(|key| key.as_str().to_owned()).or(client_key(headers, call)?);
-        let mut session = Session::new(
-            call,
-            key.as_deref(),
-            (*abandoned).clone(),
-            Arc::clone(deliveries),
-            run.checks_objects,
-        )
-        .await?;
-        if run.has_finer_kinds {
-            session.use_level_11(call);
-        }
-        if run.tracks_positions && call.upstream.guarded {
+        let mut session =
+            Session::new(call, key.as_deref(), (*abandoned).clone(), Arc::clone(deliveries)).await?;
+        session.record_changes(call);
+        if call.upstream.guarded {
             session.use_guard(call);
         }
         let lock = match protocol {

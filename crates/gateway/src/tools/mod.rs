@@ -37,8 +37,6 @@ use tracing::Instrument;
 pub(crate) struct Toolbox<'a> {
     pub(crate) cluster: &'a Cluster<'a>,
     pub(crate) run: RunId,
-    /// Whether the cluster has feature level 10.
-    pub(crate) checks_objects: bool,
     pub(crate) address: Address<'a>,
     pub(crate) backend: &'a Backend,
     pub(crate) secrets: &'a Secrets,
@@ -98,7 +96,7 @@ impl Toolbox<'_> {
     }
 
     const fn user(&self, era: Era) -> User<'_> {
-        User { cluster: self.cluster, run: self.run, has_records: self.checks_objects, era }
+        User { cluster: self.cluster, run: self.run, era }
     }
 
     fn requires_slot(&self) -> bool {

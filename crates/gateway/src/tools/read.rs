@@ -1,7 +1,7 @@
 //! The call of a read tool: authorized by the cluster, never altered, and recorded for the run's later writes.
 use crate::{
     cluster::rejection,
-    read::{authorize, has_secret},
+    read::{authorize, has_secret, needs_observations},
     request::Call,
     response::unavailable,
     syntax::{
@@ -57,8 +57,8 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     let records = reads.into_iter().flatten().filter_map(|sample| {
         let read = Observation::new(sample.resource.clone(), ReadKind::Read, ObjectState::Unknown);
         let read = Observation { tool: call.route.tool.clone(), covers_parts: true, ..read };
-        let observations = sample.needs_observations(call).then_some(read).into_iter().collect();
-        sample.into_record(call, observations, false)
+        let observations = needs_observations(call).then_some(read).into_iter().collect();
+        sample.into_record(call, observations)
     });
     let sends: Vec<_> = records.map(|record| record.send(cluster.client)).collect();
     let sent = stream::iter(sends).buffered(MAX_CONCURRENT_CHECKS).try_collect::<()>().await;

@@ -15,14 +15,8 @@ pub(super) async fn run(
     key: Option<&str>,
     host: &Host,
 ) -> Result<Outcome, Problem> {
-    let session = Session::new(
-        context.call,
-        key,
-        host.impatient.clone(),
-        Arc::clone(toolbox.deliveries),
-        toolbox.checks_objects,
-    )
-    .await?;
+    let session =
+        Session::new(context.call, key, host.impatient.clone(), Arc::clone(toolbox.deliveries)).await?;
     let write = Write { context, backend: toolbox.backend, session: Some(&session) };
     loop {
         let mut response = write.run_transparent(&session).await.unwrap_or_else(|it| response::problem(&it));

@@ -10,7 +10,7 @@ use crate::{
 };
 use axum::response::Response;
 use ringfence_protocol::{
-    ErrorCode, Problem,
+    Problem,
     gateway::{GatewayBegin, GatewayClaim},
 };
 use tokio_util::task::TaskTracker;
@@ -49,11 +49,6 @@ impl Write<'_> {
                     Cluster { client: &client, credential: &credential }.withdraw(&begin).await;
                 });
                 return Err(rejection(&error));
-            }
-            // A node of 0.1.1 does not have the route.
-            Err(error) if error.code() == Some(ErrorCode::NotFound) => {
-                drop(connection);
-                return self.claim_and_proceed(claim).await;
             }
             Err(error) => {
                 verdict::log_cluster_error(&error);

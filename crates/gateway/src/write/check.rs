@@ -43,7 +43,7 @@ struct Progress {
     ended_copies: u32,
 }
 
-/// The check of one request, from feature level 10.
+/// The check of one request.
 pub(super) struct Check {
     model: &'static dyn Model,
     pub(super) rules: CheckRules,
@@ -61,6 +61,7 @@ impl Check {
             undone_by: call.undone_by(model.is_checked(call)),
             ..model.rules(call)?
         };
+        rules.kind = model.finer_kind(call, rules.kind);
 
         // By default, the cluster takes the claimed resources as the objects. For a create, it would then record a
         // change below them instead.
@@ -142,9 +143,9 @@ fn pin_kind(call: &Call<'_>, pin: &str) -> String {
 }
 
 impl<'a> Write<'a> {
-    /// Returns `None` in explicit mode, below feature level 10, and for a backend other than HTTP.
+    /// Returns `None` in explicit mode, and for a backend other than HTTP.
     fn check_and_reader(&self) -> Option<(&'a Check, Reader<'a>)> {
-        let check = self.session?.check.as_ref()?;
+        let check = &self.session?.check;
         let http = self.backend.as_http()?;
         Some((check, Reader { context: self.context, http }))
     }
@@ -278,7 +279,7 @@ impl<'a> Write<'a> {
 
     /// Returns the effect on the objects that an attempt, or else a later read, has shown.
     pub(super) async fn effect(&self, sent: &Sent, is_attempt: bool) -> Option<AttemptEffect> {
-        let check = self.session?.check.as_ref()?;
+        let check = &self.session?.check;
         let call = self.context.call;
 
         let has_ended = sent.outcome != AttemptOutcome::Unknown

@@ -16,16 +16,15 @@ pub(crate) use transparent::Session;
 use crate::{
     cluster::rejection,
     config::VersionSource,
-    request::claim::is_same_request,
     response::{self, Buffered, set_etag},
     syntax::headers::set,
+    upgrade,
     upstream::{Backend, Context, Sent},
 };
 use attempt::{Begun, Started};
 use axum::response::Response;
 use decide::{Relation, Step};
 use responses::{Key, labelled, replay, without_body};
-use ringfence_client::OperationFilter;
 use ringfence_protocol::{
     ErrorCode, OperationState, Problem, REPLAYED_HEADER,
     api::Operation,
@@ -53,7 +52,7 @@ pub(crate) struct Write<'a> {
 impl Write<'_> {
     /// Runs a write to its end. Not cancel safe: the caller must keep polling even if the agent disconnects.
     pub(crate) async fn run(&self, key: &IdempotencyKey, tasks: &TaskTracker) -> Result<Response, Problem> {
-        let claim = self.claim(key).await?;
+        let claim = upgrade::claim_in_stored_form(self.context, key).await?;
         let deadline = Instant::now() + self.context.wait_limit();
         let mut pause = FIRST_PAUSE;
 
@@ -85,7 +84,7 @@ impl Write<'_> {
 
     /// Like [`Self::run`]. The cluster claims the write with its first attempt, and queues it while it is blocked.
     pub(crate) async fn run_transparent(&self, session: &Session) -> Result<Response, Problem> {
-        let check = session.check.as_ref();
+        let check = &session.check;
         let advise = |mut problem: Problem| {
             if matches!(
                 problem.error,
@@ -96,10 +95,7 @@ impl Write<'_> {
             }
             problem
         };
-        let explain = |problem: Problem| match check {
-            Some(check) => advise(check.explain(self.context.call, problem)),
-            None => problem,
-        };
+        let explain = |problem: Problem| advise(check.explain(self.context.call, problem));
 
         let result = loop {
             let result = match self.begin(session).await.map_err(explain)? {
@@ -109,12 +105,11 @@ impl Write<'_> {
 
             if session.take_met_demand() {
                 debug!("the write begins again: the cluster has taken the demand of its guard");
-                check.inspect(|check| check.clear_doubt());
+                check.clear_doubt();
                 continue;
             }
 
             // A write whose pin has failed had no effect, so it can begin again with a new inspection.
-            let Some(check) = check else { break result };
             if check.take_deferral() {
                 debug!("the write begins again: its pin failed");
                 continue;
@@ -134,9 +129,7 @@ impl Write<'_> {
         if let Some(warning) = session.warning() {
             tracing::warn!(upstream = self.context.call.name, warning, "sent a write over an unseen change");
             response::warn(response.headers_mut(), &warning);
-        } else if let Some(warning) =
-            session.check.as_ref().and_then(|check| check.warning(self.context.call))
-        {
+        } else if let Some(warning) = check.warning(self.context.call) {
             tracing::warn!(upstream = self.context.call.name, "{warning}");
             response::warn(response.headers_mut(), &warning);
         }
@@ -144,36 +137,6 @@ impl Write<'_> {
             response.extensions_mut().insert(delivery);
         }
         Ok(response)
-    }
-
-    /// Builds the claim. If 0.1.1 recorded the same write in another form, the claim must have that form too.
-    async fn claim(&self, key: &IdempotencyKey) -> Result<GatewayClaim, Problem> {
-        let current = self.context.call.claim(key.as_str())?;
-        let Some(legacy) = self.context.call.legacy_claim(&current) else { return Ok(current) };
-
-        let filter =
-            OperationFilter { resource: Some(legacy.resource.clone()), ..OperationFilter::default() };
-        let by_key = self
-            .context
-            .cluster
-            .operations(&OperationFilter { key: Some(key.clone()), ..filter.clone() })
-            .await?;
-        let mut is_recorded = by_key.iter().any(|operation| {
-            operation.business_key == legacy.business_key && is_same_request(operation, &legacy)
-        });
-
-        // The same write may have been recorded under another idempotency key.
-        if !is_recorded && legacy.business_key.is_some() {
-            let filter = OperationFilter { business_key: legacy.business_key.clone(), ..filter };
-            is_recorded = self.context.cluster.operations(&filter).await?.iter().any(|operation| {
-                operation.action == legacy.action
-                    && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
-                    // Rounding can give different numbers the same business key.
-                    && (self.context.call.body.is_exact || is_same_request(operation, &legacy))
-            });
-        }
-
-        Ok(if is_recorded { legacy } else { current })
     }
 
     fn has_gateway_version(&self) -> bool {

@@ -72,12 +72,10 @@ pub(crate) struct Session {
     pub(super) sends_positions: bool,
     /// Whether the cluster can extend the lease, or request an approval, as the upstream's guard demands.
     pub(super) takes_demands: bool,
-    /// `None` below feature level 10.
-    pub(super) check: Option<Check>,
-    /// `None` below feature level 11.
+    pub(super) check: Check,
     pub(super) recording: Option<Recording>,
-    /// The amount that `claim` states. `None` below feature level 10.
-    depth: Option<ReviewDepth>,
+    /// The amount that `claim` states.
+    depth: ReviewDepth,
     identity: Fingerprint,
     request: u64,
     arrived: Instant,
@@ -93,15 +91,14 @@ impl Session {
         key: Option<&str>,
         abandoned: CancellationToken,
         deliveries: Arc<Deliveries>,
-        checks_objects: bool,
     ) -> Result<Self, Problem> {
         let mut claim = call.claim(key.unwrap_or(ringfence_client::fresh_key().as_str()))?;
-        let mut depth = checks_objects.then_some(ReviewDepth::Targets);
-        if checks_objects && !call.route.is_read() {
+        let mut depth = ReviewDepth::Targets;
+        if !call.route.is_read() {
             let reach = model_of(call).reach(call)?;
             claim.reach.targets = reach.targets;
             if reach.needs_lookup {
-                depth = Some(ReviewDepth::Request);
+                depth = ReviewDepth::Request;
             }
         }
 
@@ -117,22 +114,19 @@ impl Session {
             takes_demands: false,
             request: random_id(),
             arrived: Instant::now(),
-            check: if checks_objects { Some(Check::new(call).await?) } else { None },
+            check: Check::new(call).await?,
             abandoned,
             deliveries,
             progress: Mutex::default(),
         })
     }
 
-    /// Uses what a cluster with feature level 11 offers.
-    pub(crate) fn use_level_11(&mut self, call: &Call<'_>) {
+    /// Records the states that the write replaces, if its upstream keeps them for an undo.
+    pub(crate) fn record_changes(&mut self, call: &Call<'_>) {
         self.recording = Recording::of(call, None);
-        if let Some(check) = &mut self.check {
-            check.rules.kind = model_of(call).finer_kind(call, check.rules.kind);
-        }
     }
 
-    /// Uses what a cluster with feature level 15 offers for a guarded upstream.
+    /// Lets the upstream's guard check the write's read positions, and make demands.
     pub(crate) fn use_guard(&mut self, call: &Call<'_>) {
         // A client that sends positions of its own knows best what it has read.
         self.sends_positions = call.read_positions.is_none();
@@ -153,10 +147,9 @@ impl Session {
         expected: u64,
         pin: Option<String>,
     ) -> Option<Self> {
-        self.use_level_11(call);
         self.recording = Some(Recording::of(call, Some(expected))?);
-        self.check.as_mut()?.pin_to(pin);
-        Some(Self { claim, depth: Some(ReviewDepth::Preview), ..self })
+        self.check.pin_to(pin);
+        Some(Self { claim, depth: ReviewDepth::Preview, ..self })
     }
 
     /// Returns the operation, unless it has ended.
@@ -377,17 +370,11 @@ impl Write<'_> {
         let commits = session.progress().commits.clone().filter(|_| depth.is_some());
         // The plan of an undo has examined what its push drops, and the push adds no commit.
         let commits = commits.or_else(|| {
-            claim
-                .undo
-                .and(session.check.as_ref()?.rules.repository.as_ref())
-                .map(|_| PushedCommits::default())
+            claim.undo.and(session.check.rules.repository.as_ref()).map(|_| PushedCommits::default())
         });
         let model = model_of(call);
-        let check = session.check.as_ref();
-        let is_checked =
-            if check.is_some() { model.is_checked(call) } else { model.is_checked_at_level_9(call) };
-        let permits_resend = check.is_none() || model.permits_resend(call, inspection.as_ref());
-        let mut rules = call.write_rules(is_checked && !session.ignores_basis);
+        let permits_resend = model.permits_resend(call, inspection.as_ref());
+        let mut rules = call.write_rules(model.is_checked(call) && !session.ignores_basis);
         // An undo reads its object itself.
         if claim.undo.is_some() && rules.read_check == ReadCheck::Required {
             rules.read_check = ReadCheck::IfRead;
@@ -396,7 +383,7 @@ impl Write<'_> {
             claim,
             commits,
             has_key: session.has_key,
-            review: depth.or(session.depth),
+            review: Some(depth.unwrap_or(session.depth)),
             identity: session.identity,
             route: call.route_name(),
             rules,
@@ -409,11 +396,11 @@ impl Write<'_> {
             needs_grant: call.upstream.guarded,
             withdrawal: withdrawal.map(Reason::shortened),
             deliveries: session.deliveries.take(),
-            check: check.map(|check| check.rules.clone()),
+            check: Some(session.check.rules.clone()),
             upstream_key: call.upstream_key.clone(),
             positions_of: session.sends_positions.then(|| call.name.to_owned()),
-            lock: check.and(call.facts.lock.as_ref()).map(|id| Reason::shortened(id)),
-            inspection: inspection.or_else(|| check?.stated.clone()),
+            lock: call.facts.lock.as_ref().map(|id| Reason::shortened(id)),
+            inspection: inspection.or_else(|| session.check.stated.clone()),
         };
 
         let result = self.context.cluster.call(&write).await;

@@ -43,7 +43,7 @@ pub fn is_greeting(request: &Message) -> bool {
 }
 
 /// Adds the gateway's capabilities and a server's instructions to the result of such a request.
-pub fn introduce(result: Object, instructions: Option<&str>) -> Object {
+fn introduce(result: Object, instructions: Option<&str>) -> Object {
     let capabilities =
         result.object("capabilities").with("tools", json!({"listChanged": true})).with("logging", "{}");
     let own = result.value("instructions");

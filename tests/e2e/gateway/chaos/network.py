@@ -1,5 +1,6 @@
 """HTTP proxies on a replica's connections, which can hold, drop or leave unfinished one chosen message."""
 
+import json
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -63,6 +64,14 @@ def end_to_end(headers: httpx.Headers) -> dict[str, str]:
     return {name: value for name, value in headers.items() if name not in HOP_HEADERS}
 
 
+def claim_of(begin: Received) -> Received:
+    """Leave out the start of a write, so that the replica starts it in a second step."""
+    message = begin.json()
+    body = json.dumps(message | {"request": message["request"]["claim"]}).encode()
+    headers = httpx.Headers({**begin.headers, "content-length": str(len(body))})
+    return replace(begin, path="/v1/gateway/claim", headers=headers, body=body)
+
+
 class Network:
     def __init__(self, cleanup: ExitStack) -> None:
         self.breakpoint: Breakpoint | None = None
@@ -99,8 +108,7 @@ class Network:
         if len(request.body) < int(request.headers.get("content-length", 0)):
             return DROP
         if request.path == BEGIN and (stop := self.breakpoint) and stop.point.endswith(" claim"):
-            # The node responds like one of 0.1.1, so the replica claims and starts in two steps.
-            request = replace(request, path="/v1/gateway/absent")
+            request = claim_of(request)
         attempt = self._attempts.get(request.headers.get("ringfence-operation", ""))
         step, resource = self._classify(request)
         if step == "send" and (reply := self._leave_unfinished(url, request, resource, attempt)):

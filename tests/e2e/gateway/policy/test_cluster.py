@@ -1,4 +1,4 @@
-"""Rules and budgets under parallel replicas, across a restart, and below their feature level."""
+"""Rules and budgets under parallel replicas, and across a restart."""
 
 from dataclasses import replace
 
@@ -7,10 +7,9 @@ import pytest
 from approvals.rules.tenant import Tenant
 from compat.replication import append_entries, snapshots
 from harness import wait_until
-from harness.selection import first_in_ci
 
 from ..http_support import PENDING, result
-from .support import DENIED, HELD, budget
+from .support import DENIED, budget
 
 
 @pytest.mark.matrix
@@ -37,23 +36,3 @@ def test_rules_and_counts_survive_a_snapshot_and_a_restart(make_cluster, under):
     wait_until("the gateway reaches the node", lambda: writer.get("team/a").is_success)
     assert [result(writer.put(f"team/{name}")) for name in "cd"] == [200, PENDING]
     assert result(writer.delete("team/a")) == DENIED
-
-
-@pytest.mark.parametrize(
-    "rule",
-    first_in_ci(
-        {"scope": "docs/**", "deny": True},
-        {**HELD, "when": ["conflict"]},
-        budget(0),
-        {**HELD, "scope": "docs/*/a"},
-    ),
-)
-def test_the_new_fields_are_rejected_below_feature_level_10(make_cluster, under, upstream, rule):
-    tenant = Tenant(make_cluster(1, config={"cluster.max_feature_level": 9}))
-    writer = under(HELD, tenant=tenant)
-    before = tenant.admin.call("GET", "/v1/policies")
-    response = tenant.try_set_rules(rule)
-    assert response.is_error and "level 10" in response.text
-    assert tenant.admin.call("GET", "/v1/policies") == before
-    writer.approve(writer.put("team/a"))
-    assert result(writer.put("team/a")) == 200 and len(upstream.requests) == 1

@@ -14,7 +14,7 @@ WAITS = "trap 'exit 0' TERM; echo $RINGFENCE_FENCE; while :; do sleep 0.05; done
 
 @pytest.fixture
 def job(tenant):
-    body = {"job": "deploy 1.4", "write_set": [{"scope": RELEASE, "mode": "exclusive"}]}
+    body = {"job": "deploy 1.4", "strict": True, "write_set": [{"scope": RELEASE, "mode": "exclusive"}]}
     return tenant.orchestrator.call("POST", "/v1/assignments", body)["id"]
 
 
@@ -25,22 +25,15 @@ def work(launch, job):
 
 def test_only_a_success_finishes_the_job(work, tenant):
     output(work("exit 7"), 7)
-    interrupted = work(WAITS)
+    interrupted = work(WAITS, "--resume")
     wait_until("the command has started", lambda: interrupted.stdout)
     interrupted.stop(signal.SIGTERM)
     output(interrupted, 3)
-    assert "may already be done" in interrupted.stderr
-    assert output(work("echo $RINGFENCE_JOB")) == "deploy 1.4\n"
+    assert output(work("echo $RINGFENCE_JOB", "--resume")) == "deploy 1.4\n"
     again = work("echo again")
     assert output(again) == "" and "already finished" in again.stderr
     assert [run["state"] for run in runs(tenant)] == ["ended"] * 4
     assert Run(tenant).api.acquire(RELEASE)["previous"] == []
-
-
-def test_a_second_delivery_stops_the_first_command(work):
-    first = work(WAITS)
-    wait_until("the command has started", lambda: first.stdout)
-    assert int(output(work("echo $RINGFENCE_FENCE"))) > int(output(first, 3))
 
 
 def test_a_foreign_or_canceled_assignment_runs_nothing(work, launch, tenant, job):
@@ -48,10 +41,3 @@ def test_a_foreign_or_canceled_assignment_runs_nothing(work, launch, tenant, job
     assert output(launch(None, ["echo", "ran"], "--assignment", Run(tenant).id), 4) == ""
     tenant.orchestrator.call("POST", f"/v1/runs/{job}/end", {"reason": "test"})
     assert output(work("echo ran"), 3) == ""
-
-
-def test_a_job_that_is_not_strict_gets_a_warning_and_cannot_resume(work):
-    resumed = work("echo ran", "--resume")
-    assert output(resumed, 2) == "" and "is not strict" in resumed.stderr
-    plain = work("echo ${RINGFENCE_HISTORY_FILE-unset}")
-    assert output(plain) == "unset\n" and plain.stderr.count("can skip or repeat a write") == 1

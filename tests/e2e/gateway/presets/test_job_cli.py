@@ -49,13 +49,12 @@ def test_assign_reserves_the_write_set_once(cli, tenant):
 
 
 def test_list_has_the_open_jobs_first(cli, tenant):
-    body = {"job": "lenient", "write_set": [{"scope": "orders/6", "mode": "exclusive"}]}
-    tenant.orchestrator.call("POST", "/v1/assignments", body)
+    cli("assign", "open", "--scope", "orders/6")
     for name in ("older", "newer"):
         finish(tenant.orchestrator, cli("assign", name, "--scope", "orders/7"))
 
     assert [line.split()[1:5] for line in cli("list").splitlines()[1:]] == [
-        ["lenient", "reserved", "no", "0"],
+        ["open", "reserved", "yes", "0"],
         ["newer", "finished", "yes", "1"],
         ["older", "finished", "yes", "1"],
     ]

@@ -286,7 +286,7 @@ def test_a_stopping_gateway_finishes_a_write_before_it_stops_the_child(make_site
 
 
 def test_a_draft_uses_and_keeps_its_start_timeout(make_mock, binaries):
-    slow, init = make_mock(holds_start=True), ("gateway", "init", "--mcp", "--start-timeout-ms")
-    assert "start_timeout_ms" in binaries.cli(*init, 1000, "--", *slow.command, check=False).stderr
+    slow, init = make_mock(holds_start=True), ("gateway", "init", "--mcp", "--start-timeout")
+    assert "start_timeout_ms" in binaries.cli(*init, "1s", "--", *slow.command, check=False).stderr
     slow.release()
-    assert "mcp.start_timeout_ms = 90000" in binaries.cli(*init, 90000, "--", *slow.command).stdout
+    assert "mcp.start_timeout_ms = 90000" in binaries.cli(*init, "90s", "--", *slow.command).stdout

@@ -43,12 +43,10 @@ def test_a_reload_is_announced_and_a_stream_keeps_neither_a_child_nor_the_gatewa
         assert site.gateway.process.stop() == 0 and list(stream) == []
 
 
-@pytest.mark.parametrize(
-    ("modern", "has_own_tools"), [(False, False), *first_in_ci((True, True), (True, False), (False, True))]
-)
-def test_the_relay_passes_on_a_change(make_site, make_mock, make_relay, tmp_path, modern, has_own_tools):
+@pytest.mark.parametrize("modern", [False, True])
+def test_the_relay_passes_on_a_change(make_site, make_mock, make_relay, modern):
     site = make_site(make_mock(announces=True, tools=TOOLS[:1]))
-    relay = make_relay(site, *(["--intent-store", tmp_path / "intents"] * has_own_tools), modern=modern)
+    relay = make_relay(site, modern=modern)
     assert relay.greeting["capabilities"]["tools"] == {"listChanged": True} and "write" not in relay.names()
     subscription = relay.request(LISTEN, notifications={"toolsListChanged": True}) if modern else None
     site.server.update(tools=TOOLS)

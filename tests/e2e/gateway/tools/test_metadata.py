@@ -48,11 +48,9 @@ def test_the_relay_passes_on_meta_and_log_messages(make_site, make_relay, modern
 
 
 @pytest.mark.parametrize("modern", first_in_ci(False, True))
-def test_the_relay_has_the_instructions_of_its_upstreams(make_site, make_mock, make_relay, tmp_path, modern):
+def test_the_relay_has_the_instructions_of_its_upstreams(make_site, make_mock, make_relay, modern):
     site = make_site(more=make_mock(instructions="Be brief.").table(name="other"))
     assert site.raw().tools() and site.raw(upstream="other").tools()
     assert make_relay(site, "--upstream", "notes", modern=modern).greeting["instructions"] == INSTRUCTIONS
-    for options in ([], ["--intent-store", tmp_path / "intents"]):
-        instructions = make_relay(site, *options, modern=modern).greeting["instructions"]
-        assert INSTRUCTIONS in instructions and "Be brief." in instructions
-        assert ("lease" in instructions) == bool(options)
+    instructions = make_relay(site, modern=modern).greeting["instructions"]
+    assert INSTRUCTIONS in instructions and "Be brief." in instructions

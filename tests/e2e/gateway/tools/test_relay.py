@@ -125,15 +125,6 @@ def test_shared_and_long_names_are_changed_and_reach_their_own_tools(make_site, 
     assert (len(site.server.calls), code(relay.use("write", path="a"))) == (3, -32602)
 
 
-def test_an_intent_store_adds_the_lease_and_operation_tools(make_site, make_mock, make_relay, tmp_path):
-    mock = make_mock(tools=[*TOOLS, tool("http_request")])
-    site = make_site(mock, more=tool_table("notes", "http_request", "notes/all"))
-    relay = make_relay(site, "--intent-store", tmp_path / "intents")
-    assert {"write", "list_routes", "http_request", "notes__http_request"} < set(relay.names())
-    assert code(relay.use("notes__http_request", path="a")) == code(relay.use("list_routes")) == OK
-    assert [call["message"]["params"]["name"] for call in mock.calls] == ["http_request"]
-
-
 def test_a_canceled_write_is_retried_and_a_canceled_read_is_stopped(make_site, make_relay):
     site = make_site()
     relay, server = make_relay(site), site.server

@@ -58,8 +58,6 @@ pub(crate) struct Locker<'a> {
     pub(crate) backend: &'a Backend,
     pub(crate) deliveries: &'a Arc<Deliveries>,
     pub(crate) abandoned: &'a CancellationToken,
-    /// Whether the cluster keeps a record of each lock, as it does from feature level 10.
-    pub(crate) has_records: bool,
 }
 
 /// The lease on which a lock rests.
@@ -77,8 +75,8 @@ async fn record_lock_change(context: Context<'_>, id: &str, change: LockChange) 
 
 impl<'a> Locker<'a> {
     pub(super) const fn new(write: PendingWrite<'a>) -> Self {
-        let PendingWrite { context, backend, deliveries, abandoned, checks_objects, .. } = write;
-        Self { context, backend, deliveries, abandoned, has_records: checks_objects }
+        let PendingWrite { context, backend, deliveries, abandoned, .. } = write;
+        Self { context, backend, deliveries, abandoned }
     }
 
     /// Serves a route with the action `lock`. `ttl_ms` is set if the client will renew the lease.
@@ -91,18 +89,13 @@ impl<'a> Locker<'a> {
         if matches!(call.method.as_str(), "UNLOCK" | "DELETE") || call.route.path.ends_with("/unlock") {
             release_lock(context, &info).await?;
             // A freeze rejects this, but must not leave the client with an error.
-            if self.has_records {
-                record_lock_change(context, id, LockChange::Release).await.ok();
-            }
+            record_lock_change(context, id, LockChange::Release).await.ok();
             return Ok(().into_response());
         }
 
         let held = acquire_lock(context, &info, ttl_ms).await?;
-        let mut response = if self.has_records {
-            self.approve_and_record(id, &info, held).await.unwrap_or_else(|it| response::problem(&it))
-        } else {
-            ().into_response()
-        };
+        let mut response =
+            self.approve_and_record(id, &info, held).await.unwrap_or_else(|it| response::problem(&it));
 
         if held.is_for_lock && response.status().is_success() {
             set(response.headers_mut(), LOCK_LEASE, &held.lease);
@@ -130,8 +123,7 @@ impl<'a> Locker<'a> {
         let mut call = own.standing_for(&route, format!("{}, by {}", own.resource()?, info["Who"]), &fields);
         call.method = Method::from_bytes(b"LOCK").unwrap_or_default();
 
-        let session =
-            Session::new(&call, None, self.abandoned.clone(), Arc::clone(self.deliveries), true).await?;
+        let session = Session::new(&call, None, self.abandoned.clone(), Arc::clone(self.deliveries)).await?;
         let writes = (info["Operation"] == APPLY).then(|| Box::new(session.claim.clone()));
         let take = |approved| {
             let change = LockChange::Take {
@@ -327,7 +319,7 @@ impl Locker<'_> {
         }
 
         // The lock's lease has ended. It may be acquired again, unless the store has a later state.
-        if self.has_records && !self.is_save_outdated().await? {
+        if !self.is_save_outdated().await? {
             match record_lock_change(context, id, LockChange::Resume).await {
                 Ok(()) if let Some(holder) = usable(holders(context).await?) => {
                     debug!("the lock is resumed: the cluster still has its record");

@@ -15,10 +15,7 @@ use crate::{
     config::{Route, VersionSource},
     preset::{Facts, Request},
     spool::Payload,
-    syntax::{
-        encoding::{hex, sha256},
-        headers::single,
-    },
+    syntax::{encoding::sha256, headers::single},
 };
 use http::{HeaderName, HeaderValue, Method, request::Parts};
 use ringfence_protocol::{
@@ -243,7 +240,8 @@ impl<'a> Call<'a> {
             .keys()
             .filter(|name| !NOT_IN_FINGERPRINT.contains(&name.as_str()) && !is_key(name.as_str()))
             .filter(|name| !is_for_caches(name.as_str()));
-        let text = |value: HeaderValue| value.to_str().map_or_else(|_| hex(value.as_bytes()), str::to_owned);
+        let text =
+            |value: HeaderValue| value.to_str().map_or_else(|_| hex::encode(value.as_bytes()), str::to_owned);
         let joined = |name| {
             let values = self.headers.get_all(name).iter().map(|value| text(recorded_value(name, value)));
             values.collect::<Vec<_>>().join("\n")

@@ -3,7 +3,7 @@ use crate::{
     config::{Parameter, ParameterType, Route},
     preset::Facts,
     request::path::{best_route, no_route, normalize, normalize_escapes},
-    syntax::{encoding::hex, query::name_of, template::split_parameter},
+    syntax::{query::name_of, template::split_parameter},
 };
 use http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -142,7 +142,7 @@ pub(crate) fn resource_id(name: &str) -> Result<ResourceId, Problem> {
     }
     let mut id = segments.join("/");
     if segments.len() > MAX_SEGMENTS || id.len() > MAX_BYTES {
-        let hash = hex(&Sha256::digest(&id)[..16]);
+        let hash = hex::encode(&Sha256::digest(&id)[..16]);
         let ends = id.match_indices('/').map(|(end, _)| end).take(MAX_SEGMENTS - 1);
         let end = ends.filter(|end| *end <= MAX_BYTES - HASHED_END_BYTES).last().unwrap_or_default();
         id = format!("{}/~~{hash}", &id[..end]);

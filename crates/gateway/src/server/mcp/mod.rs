@@ -48,7 +48,6 @@ pub(super) struct Caller {
     pub(super) upstream: String,
     pub(super) credential: String,
     pub(super) run: RunId,
-    pub(super) checks_objects: bool,
 }
 
 fn json(status: StatusCode, line: String) -> Response {
@@ -107,7 +106,6 @@ impl Caller {
         Toolbox {
             cluster,
             run: self.run,
-            checks_objects: self.checks_objects,
             address: Address { name, upstream: &config.upstreams[name], via: Via::Prefix },
             backend: &backends[name],
             secrets: &secrets[name],

@@ -198,14 +198,9 @@ impl Undo<'_> {
 
         let mut is_approved = false;
         loop {
-            let session = Session::new(
-                call,
-                Some(&claim.key),
-                self.stop.clone(),
-                Arc::clone(&self.shared.deliveries),
-                true,
-            )
-            .await?;
+            let session =
+                Session::new(call, Some(&claim.key), self.stop.clone(), Arc::clone(&self.shared.deliveries))
+                    .await?;
             let session = session.for_undo(call, claim.clone(), step.state, step.write.pin.clone());
             let mut session = session
                 .ok_or_else(|| impossible("its routes have changed, so the write cannot be checked"))?;

@@ -25,16 +25,12 @@ const MAX_SHARING_RUNS: usize = 100_000;
 pub(crate) struct User<'a> {
     pub(crate) cluster: &'a Cluster<'a>,
     pub(crate) run: RunId,
-    /// Whether the cluster stores sessions, as it does from feature level 10.
-    pub(crate) has_records: bool,
     /// The era of its host.
     pub(crate) era: Era,
 }
 
 #[derive(Default)]
 struct Record {
-    /// The description of the session, if the cluster could not store it.
-    local: Option<String>,
     /// The description of the session of the latest call.
     bound: Option<String>,
     /// The time of the last report of a loss. A call that began before it was meant for the lost state.
@@ -70,16 +66,9 @@ impl Mcp {
     async fn swap(
         &self,
         user: User<'_>,
-        record: &mut Record,
         old: Option<String>,
         new: Option<String>,
     ) -> Result<Option<String>, Problem> {
-        if !user.has_records || record.local.is_some() {
-            if record.local == old {
-                record.local = new;
-            }
-            return Ok(record.local.clone());
-        }
         let request = GatewaySession { upstream: Reason::shortened(&self.name), old, new };
         Ok(user.cluster.call(&request).await.map_err(|error| rejection(&error))?.session)
     }
@@ -145,10 +134,10 @@ impl Mcp {
         if record.reported > Some(began) {
             return Ok(lost());
         }
-        let mut stored = self.swap(user, &mut record, None, None).await?;
+        let mut stored = self.swap(user, None, None).await?;
         if stored.is_none() {
             let Some(server) = self.start_own().await? else { return Ok(Arc::clone(&self.shared)) };
-            let swapped = self.swap(user, &mut record, None, server.description()).await;
+            let swapped = self.swap(user, None, server.description()).await;
             if swapped.as_ref().is_ok_and(|stored| *stored != server.description())
                 || swapped.as_ref().is_err_and(|it| !it.retryable)
             {
@@ -169,7 +158,7 @@ impl Mcp {
         let Some(slot) = locked(&self.runs.slots).get(&user.run).cloned() else { return };
         let mut record = slot.record.lock().await;
         let lost = record.bound.clone();
-        if record.reported <= Some(began) && self.swap(user, &mut record, lost, None).await.is_ok() {
+        if record.reported <= Some(began) && self.swap(user, lost, None).await.is_ok() {
             (record.reported, *locked(&slot.server)) = (Some(Instant::now()), None);
         }
     }
@@ -205,10 +194,11 @@ impl Mcp {
         let own = async {
             let limit = self.own_limit(user).await.ok()??;
             let known = locked(&self.runs.slots).get(&user.run).cloned();
-            let stored = match &known {
-                Some(slot) => self.swap(user, &mut *slot.record.lock().await, None, None).await,
-                None => self.swap(user, &mut Record::default(), None, None).await,
-            };
+            // A call in progress may be about to store its session.
+            if let Some(slot) = known {
+                drop(slot.record.lock().await);
+            }
+            let stored = self.swap(user, None, None).await;
             let (stored, slot) = (stored.ok()??, self.slot(user, limit).await.ok()?);
             let _turn = slot.record.lock().await;
             let server = self.resume(&slot, &stored).await.ok()?;
@@ -235,7 +225,7 @@ impl Mcp {
             runs.insert(user.run, current.clone())
         };
         // The run's earlier calls may have gone to another process.
-        if last.is_none() && user.has_records {
+        if last.is_none() {
             let request = GatewaySession {
                 upstream: Reason::shortened(&format!("shared {}", self.name)),
                 old: None,

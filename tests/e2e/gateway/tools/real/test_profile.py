@@ -63,19 +63,3 @@ def test_two_hosts_with_the_same_entry_are_two_agents(profile, connect, notes):
     first.succeed("read_text_file", path=plan)
     second.succeed("write_file", path=plan, content="theirs\n")
     assert rejection(first.call("write_file", {"path": plan, "content": "mine\n"})) == "stale_version"
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "python-new"))
-def test_an_intent_store_adds_the_lease_tools_for_the_same_run(profile, connect, notes, tmp_path, client):
-    host = connect(profile.entry("--intent-store", tmp_path / "intents"), client)
-    assert {"acquire_lease", "http_request", "write_file"} <= host.tools().keys()
-    scopes = ["notes/all", "notes/paths/**"]
-    host.succeed("acquire_lease", write_set=[{"scope": each, "mode": "exclusive"} for each in scopes])
-    host.succeed("write_file", path=str(notes / "plan.txt"), content="mine\n")
-    [run], [lease] = profile.runs("active"), profile.admin.items("/v1/leases", state="held")
-    [operation] = profile.admin.items("/v1/operations")
-    assert lease["run"] == operation["run"] == run["id"] and operation["state"] == "succeeded"
-    host.close()
-    wait_until("the run has ended", lambda: not profile.runs("active"), 10)
-    assert profile.admin.items("/v1/leases", state="held") == []

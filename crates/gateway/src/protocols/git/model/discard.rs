@@ -13,7 +13,7 @@ use crate::{
 };
 use gix_hash::ObjectId;
 use ringfence_protocol::{
-    ErrorCode, Problem,
+    Problem,
     gateway::{GatewayCommits, MAX_COMMITS, PushedCommits},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,12 +35,9 @@ fn digests(commits: &[ObjectId]) -> Vec<u64> {
 
 /// Returns the digests of those commits that the agent owns, or `None` if the cluster records no owners.
 async fn own_commits(reader: Reader<'_>, commits: &[ObjectId]) -> Result<Option<BTreeSet<u64>>, Problem> {
-    match reader.context.cluster.call(&GatewayCommits { commits: digests(commits) }).await {
-        Ok(status) => Ok(status.own_commits.map(BTreeSet::from_iter)),
-        // An older node does not have the route.
-        Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
-        Err(error) => Err(rejection(&error)),
-    }
+    let request = GatewayCommits { commits: digests(commits) };
+    let status = reader.context.cluster.call(&request).await.map_err(|error| rejection(&error))?;
+    Ok(status.own_commits.map(BTreeSet::from_iter))
 }
 
 impl Trace<'_> {

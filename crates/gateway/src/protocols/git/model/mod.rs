@@ -99,7 +99,7 @@ impl Model for Git {
             return call.route.checks_stale_reads();
         }
 
-        // The routes that 0.1.2 wrote out hide the listing of refs, without which a rejection could not be cleared.
+        // Stored routes can hide the listing of refs, without which a rejection could not be cleared.
         let is_off = |route: &crate::config::Route| {
             route.path.ends_with("/info/refs") && route.stale_check == Some(false)
         };
@@ -108,10 +108,6 @@ impl Model for Git {
             return false;
         }
         true
-    }
-
-    fn is_checked_at_level_9(&self, call: &Call<'_>) -> bool {
-        call.route.checks_stale_reads() && !call.route.is_from_preset
     }
 
     fn needs_body(&self, call: &Call<'_>) -> bool {

@@ -80,7 +80,7 @@ fn routes_allow_check(call: &Call<'_>) -> bool {
         return is_on;
     }
 
-    // The routes that 0.1.2 wrote out hide every read, without which the rejection of a create could not be cleared.
+    // Stored routes can hide every read, without which the rejection of a create could not be cleared.
     let hides_reads = |route: &Route| {
         route.method == "GET" && route.resource == call.route.resource && route.stale_check == Some(false)
     };
@@ -191,10 +191,6 @@ impl Model for Kubernetes {
             return false;
         }
         true
-    }
-
-    fn is_checked_at_level_9(&self, call: &Call<'_>) -> bool {
-        call.route.checks_stale_reads() && !call.route.is_from_preset
     }
 
     fn needs_body(&self, call: &Call<'_>) -> bool {

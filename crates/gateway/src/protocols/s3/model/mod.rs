@@ -298,11 +298,6 @@ impl Model for S3 {
         true
     }
 
-    fn is_checked_at_level_9(&self, call: &Call<'_>) -> bool {
-        call.route.checks_stale_reads()
-            && (!call.route.is_read() || (replaces_content(call) && !call.facts.has(Fact::Upload)))
-    }
-
     fn needs_body(&self, call: &Call<'_>) -> bool {
         call.method == Method::GET && settings::resource(call).is_some()
     }
