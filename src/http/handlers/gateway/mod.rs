@@ -186,13 +186,12 @@ pub(crate) async fn read(
     Json(body): Json<ForRun<GatewayRead>>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let run = run_of(&call, &body.credential).await?;
-    let tracks_positions = call.app.consensus.read(|state, _| state.tracks_positions());
     let mut read = body.request;
-    read.drops_positions = tracks_positions && read.is_tracked && !call.reports_positions;
+    read.drops_positions = read.is_tracked && !call.reports_positions;
 
     let mut response = write(&call, GatewayRequest::Read(run, read)).await?;
     response.body.run = response.body.read_version.and(Some(run));
-    response.body.tracks_positions = tracks_positions;
+    response.body.tracks_positions = true;
     Ok(response)
 }
 
