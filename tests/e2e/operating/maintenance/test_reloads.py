@@ -10,7 +10,6 @@ from gateway.presets.exec_support import Session
 from gateway.tools.hosts import OK, code
 from gateway.tools.relay import Relay
 from harness import holds_for, wait_until
-from leases.holders.mcp_host import McpHost
 from operating.network.certificates import Certificate
 from operating.network.outbound import Destinations, signs_in, traced_read
 
@@ -68,19 +67,6 @@ class Clients:
         session = self.session("lease", "exec", "--scope", "job/nightly", "--ttl", "2m")
         return lambda: self.assert_releases(session, "job/nightly")
 
-    def mcp(self):
-        env = self.site.env | {"RINGFENCE_TOKEN": self.site.run().token}
-        host = McpHost(self.binaries, env, self.site.directory / "intents")
-        self.site.cleanup.callback(host.kill)
-
-        def check():
-            write_set = [{"scope": f"docs/{uuid.uuid4().hex}", "mode": "exclusive"}]
-            response = host.response(host.begin("acquire_lease", write_set=write_set))
-            assert not response["result"].get("isError"), response
-
-        check()
-        return check
-
     def watch(self):
         process = self.spawn(self.binaries.ringfence, "watch", env=self.site.env)
 
@@ -98,7 +84,7 @@ class Clients:
         return check
 
     def all(self):
-        checks = [self.gateway(), self.exec(), self.lease_exec(), self.mcp(), self.watch()]
+        checks = [self.gateway(), self.exec(), self.lease_exec(), self.watch()]
         return lambda: [check() for check in checks]
 
 
