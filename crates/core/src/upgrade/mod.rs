@@ -37,10 +37,4 @@ impl State {
     pub const fn features(&self) -> Features {
         Features::at(self.level)
     }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn tracks_positions(&self) -> bool {
-        self.features().tracks_positions()
-    }
 }
