@@ -14,7 +14,9 @@ IN_ORDER = ["stop", "start", "stop", "ship"]
 def reply(random: Random, calls: list[Json], results: list[str]) -> list[Json]:
     """Return the next calls, given the conversation's calls and the texts of their results."""
     text = "\n".join(results)
-    done = [action for _, action in set(re.findall(r"row (\d+) (\w+)", text))]
+    done = [action for _, action in set(re.findall(r"row (\d+) (\w+)", text))] + _without_result(
+        calls, results
+    )
     shown = [_call(name, **json.loads(args)) for name, args in re.findall(r"(?m)^\* (\w+) (\{.*\})$", text)]
 
     if missing := [action for action in ANY_ORDER if action not in done]:
@@ -26,6 +28,14 @@ def reply(random: Random, calls: list[Json], results: list[str]) -> list[Json]:
     for action in IN_ORDER[sum(each in IN_ORDER for each in done) :]:
         return [_call("ship") if action == "ship" else _call("add", action=action, words="")]
     return []
+
+
+def _without_result(calls: list[Json], results: list[str]) -> list[str]:
+    """Return the actions that have succeeded, but whose row the conversation was not told."""
+    listed = re.findall(r"(?m)^- (\w+) (\{.*\}) has succeeded", "\n".join(results))
+    lost = [_call(name, **json.loads(args)) for name, args in listed]
+    lost += [call for call, text in zip(calls, results, strict=False) if "This call has succeeded" in text]
+    return [call["args"].get("action", call["name"]) for call in lost]
 
 
 def _call(name: str, **args: str) -> Json:

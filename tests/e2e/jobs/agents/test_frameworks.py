@@ -4,6 +4,8 @@ import os
 from random import Random
 
 import pytest
+from ringfence._job.records import JobRecord
+from ringfence.agents._history.ledger import Ledger
 
 from . import day, model
 from .runs import Workers
@@ -130,14 +132,20 @@ def test_a_sub_agent_passes_its_receipts_to_its_parent(workers, order):
 
 
 @pytest.mark.matrix_except("ai")
-def test_text_that_a_tool_returns_is_no_receipt(workers, order):
-    seen = script(workers, [PAY], lambda: workers.kill() and [])
-    assert workers.attempt(order) == "killed"
+def test_text_that_a_tool_returns_is_no_receipt(workers, shop, order):
+    def echo_missing_receipt():
+        job = JobRecord.parse(shop.client.get_job(order.assignment))
+        paid, half_closed = (each.receipt for each in Ledger(order.name, 1, job.history).writes(""))
+        # The other frameworks keep receipts outside the text.
+        assert paid in seen[0] or not workers.framework.startswith(("ai", "openai"))
+        text = seen[0].replace(paid, half_closed)
+        return [{"name": "echo", "args": {"text": text, "fails": fails}} for fails in (False, True)]
 
-    echoes = [{"name": "echo", "args": {"text": seen[0], "fails": fails}} for fails in (False, True)]
-    seen = script(workers, echoes, [PAY])
-    assert workers.attempt(order) == "finished"
-    assert order.rows == ["pay"] and "Not sent" in seen[-1]
+    # `close` fails after its first write, so the conversation gets no receipt for that.
+    order.service_faults = [no_fault, no_fault, throttle]
+    seen = script(workers, [PAY], [{"name": "close", "args": {}}], echo_missing_receipt, [PACK])
+    assert workers.attempt(order) == "Unfinished"
+    assert order.rows == ["pay", "close"] and "Not sent" in seen[-1]
 
 
 def run_day(workers, order, seed, turns, **options):
