@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [basic, rust, e2e, postgres, undo, alerts, systemd, simulation, instructions, chaos, shop, features, api, upgrade]
+        suite: [basic, rust, e2e, postgres, undo, alerts, systemd, simulation, instructions, chaos, shop, features, upgrade]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

@@ -1,10 +1,7 @@
 # shellcheck shell=bash
 # The earlier releases, from tests/fixtures/releases. Source it from the repository root, after env.sh.
 
-release_commits() { awk '!/^#/ { print $2 }' tests/fixtures/releases; }
-
-# release_version COMMIT
-release_version() { awk -v commit="$1" '$2 == commit { print $1 }' tests/fixtures/releases; }
+previous_commit() { awk 'END { print $2 }' tests/fixtures/releases; }
 
 # release_commit VERSION
 release_commit() {

@@ -10,20 +10,15 @@ import pytest
 
 from harness import Binaries, Cluster, wait_until
 
-from .clock import SOON_AFTER_S, backdated
 from .levels import HOLD, levels
-from .releases import RELEASES, Release
+from .releases import PREVIOUS, RELEASES, Release
 from .replication import CONFIG
 from .shop import Shop
 from .stored import SharedNodes, unpack_into
+from .tree import extract_with_own_sdks
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    _select_release(config, items)
-    _group_by_release(items)
-
-
-def _group_by_release(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the users of each release's shared nodes in a row, and after the other tests of this directory."""
 
     def shared_release(item: Any) -> str:
@@ -34,38 +29,32 @@ def _group_by_release(items: list[pytest.Item]) -> None:
         items[index] = item
 
 
-def _select_release(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect the cases of other releases than RINGFENCE_RELEASE, which scripts/upgrade-test can set."""
-    if not (version := os.environ.get("RINGFENCE_RELEASE")):
-        return
-
-    def is_selected(item: pytest.Item) -> bool:
-        return not hasattr(item, "callspec") or str(item.callspec.params.get("release", version)) == version
-
-    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
-    items[:] = filter(is_selected, items)
-
-
 @pytest.fixture(params=RELEASES, ids=str)
 def release(request: pytest.FixtureRequest) -> Any:
     return request.param
 
 
-@pytest.fixture
-def old(release: Release) -> Binaries:
-    """The binaries of the release."""
+@pytest.fixture(scope="session")
+def old() -> Binaries:
+    """The binaries of the previous release."""
     if not (directory := os.environ.get("RINGFENCE_RELEASES_DIR")):
-        pytest.skip("needs the binaries of earlier releases; run scripts/upgrade-test")
-    return Binaries(Path(directory, release.commit))
+        pytest.skip("needs the binaries of the previous release; run scripts/upgrade-test")
+    return Binaries(Path(directory, PREVIOUS.commit))
+
+
+@pytest.fixture(scope="session")
+def old_source(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The source tree of the previous release."""
+    return extract_with_own_sdks(PREVIOUS, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture
-def old_cluster(make_cluster: Callable[..., Cluster], old: Binaries, release: Release) -> Cluster:
-    """Three nodes of the release."""
+def old_cluster(make_cluster: Callable[..., Cluster], old: Binaries) -> Cluster:
+    """Three nodes of the previous release, which hold its feature level."""
     # Under load the state grows to megabytes, which a debug build is slow to encode.
-    config = CONFIG | {"raft.snapshot_every": 500, "raft.compare_every_ms": 1000}
+    config = CONFIG | {"raft.snapshot_every": 500, "raft.compare_every_ms": 1000, HOLD: PREVIOUS.level}
     cluster = make_cluster(binaries=old, config=config)
-    wait_until(f"{release} has reached its feature level", lambda: levels(cluster) == {release.level})
+    wait_until(f"{PREVIOUS} has reached its feature level", lambda: levels(cluster) == {PREVIOUS.level})
     return cluster
 
 
@@ -99,15 +88,9 @@ def opened(shared_nodes: SharedNodes, release: Release) -> Cluster:
 
 
 @pytest.fixture
-def recent(request: pytest.FixtureRequest, shared_nodes: SharedNodes, release: Release) -> Cluster:
-    """Like `opened`, at a time when nothing has expired. With `at_both_levels`, also at the old level."""
-    if getattr(request, "param", None) != "held":
-        return shared_nodes.get(release, is_backdated=True)
-
-    cluster: Cluster = request.getfixturevalue("stored")
-    cluster.nodes[0].env |= backdated(SOON_AFTER_S)
-    cluster.nodes[0].config[HOLD] = release.level
-    return cluster.start()
+def recent(shared_nodes: SharedNodes, release: Release) -> Cluster:
+    """Like `opened`, at a time when nothing has expired."""
+    return shared_nodes.get(release, is_backdated=True)
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 
-from harness import Api, Binaries, wait_until
+from harness import Api, wait_until
 from harness.gateway import Gateway
 
 from .shop import Write, assert_replays, error_code, ordinary_writes, summary
@@ -15,9 +15,6 @@ from .workload import Json
 
 PAUSE_S = 0.02
 RETRYABLE = ("busy", "no_leader", "overloaded", "operation_in_progress")
-# 0.1.1 spells these numbers differently in a business key, so it rejects the retry of a write that a later
-# release claimed.
-RESPELLED = ("-decimal", "-exponent", "-long")
 
 
 class GatewayLoad:
@@ -26,10 +23,9 @@ class GatewayLoad:
     `acknowledged` has each write and its first response.
     """
 
-    def __init__(self, replicas: Sequence[Gateway], run: Api, binaries_0_1_1: Binaries | None) -> None:
+    def __init__(self, replicas: Sequence[Gateway], run: Api) -> None:
         self.acknowledged: list[tuple[Write, Json]] = []
         self._replicas, self._run = replicas, run
-        self._binaries_0_1_1 = binaries_0_1_1
         self._rounds = [0] * len(replicas)
         self._stopping = threading.Event()
         self._pool = ThreadPoolExecutor(len(replicas))
@@ -74,11 +70,7 @@ class GatewayLoad:
         turns = itertools.count(preferred)
 
         def attempt() -> httpx.Response | None:
-            replica = self._replicas[next(turns) % len(self._replicas)]
-            may_conflict = replica.binaries == self._binaries_0_1_1 and write.path.endswith(RESPELLED)
-            response = write.send(replica, run)
-            if may_conflict and error_code(response) == "fingerprint_conflict":
-                return None
+            response = write.send(self._replicas[next(turns) % len(self._replicas)], run)
             return None if error_code(response) in RETRYABLE else response
 
         return wait_until(f"a replica serves {write}", attempt)

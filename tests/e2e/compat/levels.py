@@ -4,8 +4,10 @@ import re
 
 from harness import REPOSITORY, Cluster, wait_until
 
-_SOURCE = (REPOSITORY / "crates/core/src/level.rs").read_text()
+_SOURCE = (REPOSITORY / "crates/core/src/upgrade/level.rs").read_text()
 NEWEST_LEVEL = max(map(int, re.findall(r"const \w+: u32 = (\d+);", _SOURCE)))
+# Below this level, a node only replays its log.
+MIN_SERVED_LEVEL = 16
 HOLD = "cluster.max_feature_level"
 
 

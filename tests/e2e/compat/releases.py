@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from harness import REPOSITORY
-from harness.selection import in_ci
 
 FIXTURES = REPOSITORY / "tests/fixtures"
 
@@ -50,9 +49,8 @@ def _read_releases() -> list[Release]:
 
 # Oldest first.
 RELEASES = _read_releases()
-oldest_and_newest_in_ci = pytest.mark.parametrize(
-    "release", in_ci(RELEASES, RELEASES[0], RELEASES[-1]), ids=str
-)
+# Only this release's programs, protocols and binaries must work with the current build.
+PREVIOUS = RELEASES[-1]
 
 
 def releases_since(version: str) -> list[Release]:
@@ -78,11 +76,6 @@ def _matrix(releases: list[Release]) -> pytest.MarkDecorator:
     *earlier, newest = releases
     cases = [pytest.param(release, marks=pytest.mark.matrix) for release in earlier]
     return pytest.mark.parametrize("release", [*cases, newest], ids=str)
-
-
-def below_level(level: int) -> pytest.MarkDecorator:
-    """Limit a test's `release` fixture to the releases that do not support this feature level."""
-    return pytest.mark.parametrize("release", [each for each in RELEASES if each.level < level], ids=str)
 
 
 def only(version: str) -> pytest.MarkDecorator:

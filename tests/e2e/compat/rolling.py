@@ -3,14 +3,23 @@
 from harness import Binaries, Cluster, Node, holds_for
 from harness.gateway import Gateway
 
+from .levels import HOLD, wait_level_raised
+
 # Nodes poll each other's feature levels and state digests once a second.
 SEVERAL_POLLS_S = 3
 
 
-def upgrade_node(cluster: Cluster, node: Node, binaries: Binaries) -> None:
+def replace_node(cluster: Cluster, node: Node, binaries: Binaries) -> None:
     assert node.stop() == 0, node.log
     node.binaries = binaries
     cluster.wait_caught_up(node.start().wait_ready())
+
+
+def lift_hold(cluster: Cluster) -> None:
+    for node in cluster.nodes:
+        del node.config[HOLD]
+        replace_node(cluster, node, node.binaries)
+    wait_level_raised(cluster)
 
 
 def upgrade_replica(gateway: Gateway, binaries: Binaries) -> None:

@@ -5,13 +5,10 @@ from contextlib import ExitStack, closing
 import pytest
 
 from harness import Binaries, Cluster
-from harness.selection import first_in_ci
 
 from .clock import SOON_AFTER_S, backdated
 from .levels import wait_level_raised
 from .releases import Release
-
-at_both_levels = pytest.mark.parametrize("recent", first_in_ci("raised", "held"), indirect=True)
 
 
 def unpack_into(cluster: Cluster, release: Release, name: str) -> Cluster:

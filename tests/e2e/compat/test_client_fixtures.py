@@ -1,9 +1,9 @@
-"""The current build reads each release's guard databases, intent stores, signed tokens and client frames."""
+"""The current build reads each release's guard databases, intent stores, step digests and signed tokens."""
 
 import json
 import sqlite3
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 
 import jwt
 import pytest
@@ -13,8 +13,7 @@ from harness import REPOSITORY, Api, wait_until
 
 from . import client_frames
 from .clock import SOON_AFTER_S
-from .mcp import Mcp
-from .releases import matrix_since, oldest_and_newest_in_ci, only
+from .releases import PREVIOUS, matrix_since, only
 from .sdks import SDKS, run_agent, run_worker
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
@@ -33,7 +32,6 @@ def unexpired(cluster, token, now=None):
     return jwt.encode(claims, key, "EdDSA", jwt.get_unverified_header(token))
 
 
-@oldest_and_newest_in_ci
 @pytest.mark.parametrize("store", TARGETS)
 def test_a_guard_keeps_its_fences_and_keys(
     store, cluster, expected, make_service, postgres, tmp_path, release
@@ -107,14 +105,6 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
     assert_statement_admits_write(service, signed["key"], grant, statement)
 
 
-@matrix_since("0.1.0")
-def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path, release):
-    responses = json.loads((release.unpack("notebook.tar.xz", tmp_path) / "responses.json").read_text())
-    run = Api(cluster.urls, expected["tokens"]["default"]["holder"])
-    with closing(Mcp(binaries, run, tmp_path / "notebook")) as mcp:
-        mcp.assert_resumes(responses)
-
-
 @matrix_since("0.1.1")
 @pytest.mark.parametrize("sdk", SDKS)
 def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, tmp_path):
@@ -151,29 +141,7 @@ def test_a_python_intent_store_is_not_replayed_on_another_cluster(make_cluster, 
         assert calls == [] and {operation["state"] for operation in client.operations()} == {"canceled"}
 
 
-@matrix_since("0.1.1")
-def test_the_python_sdk_of_a_release_shares_a_current_intent_store(make_cluster, release, tmp_path):
-    source = tmp_path / "release/sdk/python/src"
-    source.parent.mkdir(parents=True)
-    source.symlink_to(release.unpack("sdk-api.tar.xz", tmp_path / "api") / "python")
-    orchestrator, store = make_cluster(1).role("orchestrator"), tmp_path / "store"
-    with ringfence.Client(orchestrator.urls, orchestrator.token) as client:
-
-        @client.once("app/python/{number}", "deploy", slot="{slot}", store=store)
-        def deploy(number, slot):
-            if slot == "größer":
-                return "current"
-            raise {"large": ringfence.NoEffect, "failed": ringfence.Failed, "crashed": KeyError}[slot]("no")
-
-        for number, slot in enumerate(["größer", "large", "failed", "crashed"]):
-            with suppress(ringfence.NoEffect, ringfence.Failed, KeyError):
-                deploy(number, slot)
-        old = run_agent("python", tmp_path / "release", orchestrator, store)
-        assert old["executed"] == ["large"] and deploy(1, "large") == old["outcomes"]["large"]
-    others = [old["outcomes"][slot] for slot in ("größer", "failed", "crashed")]
-    assert others == ["current", "Failed", "OutcomeUnknown"]
-
-
+@only(PREVIOUS.version)
 def test_client_frames_get_the_same_responses(cluster, release):
     exchanges = release.read_json("client-frames.json")
     new = client_frames.exchange(cluster.urls[0], [bytes.fromhex(each["sent"]) for each in exchanges])

@@ -1,6 +1,5 @@
 """The current gateway continues the writes of each release's gateway."""
 
-import json
 from contextlib import closing
 
 import pytest
@@ -10,10 +9,8 @@ from harness import Api
 from harness.gateway import Gateway
 
 from . import ssh
-from .mcp import Mcp
 from .releases import matrix_since
 from .shop import Write, assert_replays
-from .stored import at_both_levels
 from .unfinished import Parties, Unfinished
 
 pytestmark = matrix_since("0.1.1")
@@ -43,7 +40,6 @@ def start_gateway(recent, records, shop, sshd, cleanup, tmp_path):
     return start
 
 
-@at_both_levels
 def test_old_keys_replay_and_unfinished_writes_finish(recent, expected, records, start_gateway, shop, sshd):
     for tenant, record in records.items():
         gateway, before = start_gateway(tenant), shop.effects
@@ -68,15 +64,3 @@ def test_old_keys_replay_and_unfinished_writes_finish(recent, expected, records,
         ]
         assert shop.effects - before == {write.effect: 1 for write in sent}
     assert {file.name for file in sshd.home.iterdir()} == set(records)
-
-
-def test_mcp_replays_the_gateway_keys_in_its_intent_store(
-    recent, expected, start_gateway, shop, binaries, release, tmp_path
-):
-    first = json.loads((release.unpack("mcp-gateway-intents.tar.xz", tmp_path) / "results.json").read_text())
-    run = Api(recent.urls, expected["tokens"]["default"]["holder"])
-    with closing(Mcp(binaries, run, tmp_path / "intents", start_gateway("default").url)) as mcp:
-        for before, after in zip(first, mcp.write_through_gateway(), strict=True):
-            assert after["outcome"] == "replayed", after
-            assert all(after[name] == before[name] for name in ("operation", "status", "body")), after
-    assert shop.requests == []

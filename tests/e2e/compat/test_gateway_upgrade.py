@@ -1,13 +1,11 @@
-"""A three-node cluster and its two gateway replicas upgrade in place, under write load."""
+"""A three-node cluster and then two explicit gateways upgrade in place, under write load."""
 
 import pytest
 
 from harness.gateway import Gateway
 
 from .gateway_load import GatewayLoad
-from .levels import levels, wait_level_raised
-from .releases import since
-from .rolling import assert_nodes_agree, upgrade_node, upgrade_replica
+from .rolling import assert_nodes_agree, lift_hold, replace_node, upgrade_replica
 from .shop import SCOPE, SECRETS, assert_replays, summary
 from .unfinished import Parties
 from .workload import HOUR_MS
@@ -28,38 +26,28 @@ def replicas(cluster, shop, cleanup, tmp_path):
     return [start("first"), start("second")]
 
 
-@since("0.1.1")
-@pytest.mark.parametrize("first", ["nodes", "gateways"])
-def test_every_key_replays_after_an_upgrade_under_load(
-    first, cluster, replicas, shop, binaries, release, cleanup
-):
+def test_every_key_replays_after_an_upgrade_under_load(cluster, replicas, shop, binaries, cleanup):
     run = cluster.run()
     run.acquire(SCOPE, ttl_ms=HOUR_MS)
     parties = Parties(shop, run, cluster.role("approver"))
     # One set is finished while both versions of the gateway serve, and one after the upgrade.
     early, late = (parties.leave_unfinished(replicas[1], prefix) for prefix in ("early", "late"))
-    load = GatewayLoad(replicas, run, cluster.binaries if release.version == "0.1.1" else None)
+    load = GatewayLoad(replicas, run)
     cleanup.callback(load.stop)
     load.wait_progress()
 
-    def upgrade_nodes():
-        for node in [*cluster.followers(), cluster.leader()]:
-            assert levels(cluster) == {release.level}
-            upgrade_node(cluster, node, binaries)
-            load.wait_progress()
-        wait_level_raised(cluster)
+    for node in [*cluster.followers(), cluster.leader()]:
+        replace_node(cluster, node, binaries)
         load.wait_progress()
+    lift_hold(cluster)
+    load.wait_progress()
 
-    def upgrade_gateways():
-        upgrade_replica(replicas[0], binaries)
-        load.wait_progress()
-        for each in early:
-            parties.finish(replicas[0], each)
-        upgrade_replica(replicas[1], binaries)
-        load.wait_progress()
-
-    for step in (upgrade_nodes, upgrade_gateways)[:: 1 if first == "nodes" else -1]:
-        step()
+    upgrade_replica(replicas[0], binaries)
+    load.wait_progress()
+    for each in early:
+        parties.finish(replicas[0], each)
+    upgrade_replica(replicas[1], binaries)
+    load.wait_progress()
     for each in late:
         parties.finish(replicas[1], each)
     load.stop()

@@ -8,7 +8,7 @@ import pytest
 from harness import Api, wait_until
 
 from .clock import SOON_AFTER_S, backdated
-from .levels import HOLD, wait_level_raised
+from .levels import wait_level_raised
 from .releases import matrix_since, matrix_with
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
@@ -79,11 +79,11 @@ def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, reco
 
 @pytest.mark.matrix
 @matrix_with("renewed-jobs.tar.xz")
-def test_jobs_that_the_log_renews_are_listed_and_continue(unpack_node, release, resume):
+def test_jobs_that_the_log_renews_are_listed_and_continue(unpack_node, resume):
     cluster = unpack_node("renewed-jobs.tar.xz")
     cluster.nodes[0].env |= backdated(SOON_AFTER_S)
-    cluster.nodes[0].config[HOLD] = release.level
-    resume(cluster.start(), [(WaitingJobs, json.loads((cluster.directory / "jobs.json").read_text()))])
+    wait_level_raised(cluster.start())
+    resume(cluster, [(WaitingJobs, json.loads((cluster.directory / "jobs.json").read_text()))])
 
 
 @pytest.mark.matrix

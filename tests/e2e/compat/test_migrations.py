@@ -6,7 +6,7 @@ import pytest
 
 from harness import REPOSITORY
 
-from .releases import RELEASES
+from .releases import PREVIOUS
 
 
 def git(*args):
@@ -15,7 +15,7 @@ def git(*args):
 
 @pytest.mark.parametrize("directory", ["crates/guard/sql", "crates/guard/src/store/sqlite"])
 def test_released_migrations_are_unchanged(directory):
-    commit = RELEASES[-1].commit
+    commit = PREVIOUS.commit
     files = [name for name in git("ls-tree", "--name-only", commit, f"{directory}/") if name.endswith(".sql")]
     assert files
     assert git("hash-object", *files) == git("rev-parse", *(f"{commit}:{name}" for name in files))

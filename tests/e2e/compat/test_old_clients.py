@@ -1,7 +1,6 @@
-"""Each release's CLI, MCP server and guard work against a current cluster at its highest feature level."""
+"""The previous release's CLI and guard work against a current cluster at its highest feature level."""
 
 import json
-from contextlib import closing
 
 import pytest
 
@@ -9,7 +8,6 @@ from guard.sql.support import claims_of, set_rules
 from harness import wait_until
 
 from .levels import wait_level_raised
-from .mcp import Mcp
 from .targets import APPROVED, TARGETS, approve_release, assert_statement_admits_write
 from .workload import COMMAND, Workload
 
@@ -91,16 +89,6 @@ def test_the_cli_exports_verifies_and_decrypts_the_audit_journal(cli, cluster, w
     records = cli("auditor", "audit", "decrypt", export, "--key-file", cluster.directory / "audit.key")
     assert workload.lease["id"] in records
     assert workload.lease["id"] in cli("auditor", "audit", "list")
-
-
-@pytest.mark.parametrize("writer", ["old", "current"])
-def test_both_mcp_servers_resume_a_task(writer, workload, old, binaries, tmp_path):
-    run, notebook = workload.api("holder"), tmp_path / "notebook"
-    with closing(Mcp(old if writer == "old" else binaries, run, notebook)) as mcp:
-        responses = mcp.run_task()
-    for build in (binaries, old):
-        with closing(Mcp(build, run, notebook)) as mcp:
-            mcp.assert_resumes(responses)
 
 
 def test_the_guard_accepts_an_approval_statement(cluster, workload, old, make_service, postgres):

@@ -1,13 +1,12 @@
 """The current SDKs continue a job whose routes 0.1.5 has recorded, with parts that no longer count."""
 
-import subprocess
 from contextlib import closing
 
 import pytest
 import ringfence
 
 from approvals.rules.tenant import Tenant
-from harness import REPOSITORY, Cluster
+from harness import Cluster
 from harness.gateway import DROP, MockUpstream, Reply
 from jobs.workers.driver import Driver, Lease
 from jobs.workers.order import Order
@@ -15,6 +14,7 @@ from jobs.workers.sdks import SDKS
 from jobs.workers.shop import GuardedShop
 
 from .releases import RELEASES
+from .tree import extract_with_own_sdks
 
 pytestmark = pytest.mark.long
 [RELEASE] = (each for each in RELEASES if each.version == "0.1.5")
@@ -31,15 +31,7 @@ def tenant(binaries, tmp_path_factory):
 @pytest.fixture(scope="module", params=["python", "typescript"])
 def drivers(request, binaries, tmp_path_factory):
     """The driver of one SDK in the release, and the current one."""
-    tree, sdk = tmp_path_factory.mktemp("release"), request.param
-    files = subprocess.check_output(
-        ["git", "archive", RELEASE.commit, "--", ":!tests/fixtures"], cwd=REPOSITORY
-    )
-    subprocess.run(["tar", "-x"], cwd=tree, input=files, check=True)
-    if sdk == "typescript":
-        (tree / "sdk/typescript/node_modules").symlink_to(REPOSITORY / "sdk/typescript/node_modules")
-        subprocess.run(["node", "build.js"], cwd=tree / "sdk/typescript", check=True)
-
+    tree, sdk = extract_with_own_sdks(RELEASE, tmp_path_factory.mktemp("release")), request.param
     program, script = SDKS[sdk].command(binaries)
     drivers = tree / "tests/e2e/jobs/drivers"
     released = ["env", f"PYTHONPATH={tree}/sdk/python/src", program, drivers / script.name]

@@ -12,7 +12,7 @@ from harness.selection import first_in_ci
 from operating.data_files.damage import is_compressed
 
 from .levels import HOLD, levels, wait_level_raised
-from .releases import RELEASES, matrix_since, matrix_with, oldest_and_newest_in_ci, since
+from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
@@ -25,9 +25,19 @@ def assert_same_state(cluster, expected):
 
 def assert_retries_replay(cluster, release):
     for request in release.read_json("keyed-requests.json.xz"):
+        if request["body"].get("steps"):
+            assert_saga_is_not_claimed_again(cluster, request)
+            continue
         if request["body"].get("resource") == "deploy/eu/superseded":
             del request["retry"]["body"]["approval"]  # This retry requests a new approval, with a random ID.
         assert_preserved(request["retry"], replay(cluster.urls, request), request["path"])
+
+
+def assert_saga_is_not_claimed_again(cluster, request):
+    response = Api(cluster.urls, request["token"]).send(
+        "POST", request["path"], request["body"], request["key"]
+    )
+    assert (response.status_code, response.json().get("field")) == (400, "steps"), response.text
 
 
 def assert_chain_continues(cluster, old_head):
@@ -50,14 +60,22 @@ def assert_export_is_readable(binaries, directory):
     assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
 
 
-@oldest_and_newest_in_ci
-def test_the_log_replays_to_the_same_state_at_the_old_level(stored, expected, release):
-    stored.nodes[0].config[HOLD] = release.level
+def test_the_log_replays_to_the_same_state_and_journal(stored, expected, release):
+    node = stored.nodes[0]
+    node.config[HOLD] = PREVIOUS.level
+    # A node discards the journal after its last snapshot, and writes that part again from the log.
+    segments = {file: file.read_bytes().rstrip(b"\0") for file in node.data_dir.glob("a*/*.wal")}
     stored.start()
     assert_same_state(stored, expected)
-    assert_preserved(expected["metrics"], stored.nodes[0].metrics())
+    # A raise of the level can move more operations to the archive.
+    expected["metrics"].pop("ringfence_archived_operations", None)
+    assert_preserved(expected["metrics"], node.metrics())
+    assert_chain_continues(stored, expected["audit_head"])
+    assert levels(stored) == {PREVIOUS.level}
+    assert (
+        segments and [file for file, old in segments.items() if not file.read_bytes().startswith(old)] == []
+    )
     assert_retries_replay(stored, release)
-    assert levels(stored) == {release.level}
 
 
 @matrix_since("0.1.0")
@@ -77,16 +95,16 @@ def test_the_state_survives_a_snapshot_at_the_new_level(stored, expected, releas
     assert_retries_replay(stored, release)
 
 
-def test_the_keyed_requests_cover_every_route_that_takes_a_key(release):
+def test_the_keyed_requests_cover_every_route_that_takes_a_key():
     def route(path):
         return tuple(part for part in path.split("/") if part.isalnum())
 
     keyed = {
         route(path)
-        for path, item in release.read_json("openapi.json")["paths"].items()
+        for path, item in PREVIOUS.read_json("openapi.json")["paths"].items()
         if any(p.get("name") == "Idempotency-Key" for p in item.get("post", {}).get("parameters", []))
     }
-    assert {route(request["path"]) for request in release.read_json("keyed-requests.json.xz")} == keyed
+    assert {route(request["path"]) for request in PREVIOUS.read_json("keyed-requests.json.xz")} == keyed
 
 
 @matrix_since("0.1.0")
@@ -146,7 +164,7 @@ def test_a_redacted_audit_export_verifies_and_decrypts(binaries, tmp_path, relea
 @pytest.mark.parametrize(
     ("release", "source"),
     [
-        *first_in_ci(*((release, "backup") for release in reversed(RELEASES))),
+        *((release, "backup") for release in RELEASES),
         *first_in_ci(*((release, "data-directory") for release in reversed(RELEASES))),
     ],
     ids=str,

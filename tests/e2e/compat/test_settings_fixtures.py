@@ -1,4 +1,4 @@
-"""The current build accepts the gateway configurations, Helm values and deployment of each release."""
+"""The current build accepts each release's gateway configurations and deployment, and Helm's values."""
 
 import json
 import re
@@ -14,16 +14,14 @@ from harness import reserve_port
 from operating.helm.chart import CHART
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import matrix_since
+from .releases import PREVIOUS, matrix_since
 from .state import assert_preserved
-
-pytestmark = matrix_since("0.1.1")
 
 
 @pytest.fixture
-def overrides(release, tmp_path):
-    """Sets of values for the release's chart, which is unpacked into `tmp_path`."""
-    return json.loads((release.unpack("helm.tar.xz", tmp_path) / "overrides.json").read_text())
+def overrides(tmp_path):
+    """Sets of values for the previous release's chart, which is unpacked into `tmp_path`."""
+    return json.loads((PREVIOUS.unpack("helm.tar.xz", tmp_path) / "overrides.json").read_text())
 
 
 def merge(defaults, values):
@@ -46,6 +44,7 @@ def immutable_fields(resource):
     return {name: resource.get("spec", {}).get(name) for name in names}
 
 
+@matrix_since("0.1.1")
 def test_a_gateway_configuration_handles_requests_as_before(binaries, release, tmp_path):
     checks = json.loads((release.unpack("gateway-configs.tar.xz", tmp_path) / "checks.json").read_text())
     assert {check["config"] for check in checks} == {file.name for file in tmp_path.glob("*.toml")}
@@ -79,6 +78,7 @@ def test_helm_upgrade_keeps_every_object_and_its_immutable_fields(overrides, tmp
             assert all(immutable_fields(old[name]) == immutable_fields(new[name]) for name in old)
 
 
+@matrix_since("0.1.1")
 def test_a_deployment_starts_and_issues_a_node(binaries, release, spawn, tmp_path):
     directory = release.unpack("deployment.tar.xz", tmp_path / "deployment")
     ports = {"7101": str(reserve_port()), "7201": str(reserve_port())}

@@ -8,9 +8,8 @@ from gateway.tools.hosts import RawHost, code
 from harness import Api
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import matrix_since, only
+from .releases import matrix_since, matrix_with, only
 from .shop import Write
-from .stored import at_both_levels
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
 from .transparent.history import History
@@ -42,7 +41,6 @@ def resume(recent, written, tmp_path, cleanup):
 
 
 @matrix_since("0.1.2")
-@at_both_levels
 def test_keys_replay_and_stale_reads_and_unknown_writes_still_block(resume, written):
     resume(History, written["tenants"])
 
@@ -59,33 +57,29 @@ def test_strict_jobs_keep_their_histories_and_continue(resume, release):
 
 @pytest.mark.matrix
 @matrix_since("0.1.5")
-@at_both_levels
 def test_paused_and_stuck_jobs_continue(resume, release):
     resume(WaitingJobs, release.read_json("waiting-jobs.json.xz"))
 
 
 @pytest.mark.matrix
 @matrix_since("0.1.6")
-@at_both_levels
 def test_jobs_keep_their_ids_budgets_approvals_and_private_scopes(resume, release):
     resume(ContinuedJobs, release.read_json("continued-jobs.json.xz"))
 
 
 @pytest.mark.matrix
 @matrix_since("0.1.7")
-@at_both_levels
 def test_ready_jobs_keep_their_options_and_approvals_keep_their_positions(resume, release):
     resume(ReadyJobs, release.read_json("ready-jobs.json.xz"))
 
 
 @matrix_since("0.1.8")
-@at_both_levels
 def test_read_positions_summaries_and_unapplied_calls_are_kept(resume, release):
     resume(GuardedWrites, release.read_json("guarded-writes.json.xz"))
 
 
 @pytest.mark.matrix
-@matrix_since("0.1.8")
+@matrix_with("run-without-positions.json")
 def test_a_run_from_before_positions_still_gets_none(recent, release, written, tmp_path, cleanup):
     run = release.read_json("run-without-positions.json")
     upstreams = Upstreams(recent, cleanup, tmp_path)

@@ -1,4 +1,4 @@
-"""Run-once functions of the TypeScript SDK, together with earlier releases and with the Python SDK."""
+"""Run-once functions of the TypeScript SDK, with a release's intent store and with the Python SDK."""
 
 import json
 import subprocess
@@ -9,18 +9,17 @@ import ringfence
 from harness import REPOSITORY
 from harness.process import environment
 
-from .releases import only, since
+from .releases import only
 from .sdks import run_agent
 
 PRELUDE = """
-import { Client, NoEffect } from "ringfence";
+import { Client } from "ringfence";
 const [client, outcomes] = [new Client(), []];
 const call = (options, work, input) =>
   client.once(options, work)(input).then(
     (result) => outcomes.push(result),
     (error) => outcomes.push(error.code),
   );
-const noEffect = () => Promise.reject(new NoEffect());
 """
 
 
@@ -68,49 +67,3 @@ def test_python_and_typescript_share_slots_and_their_successors(make_cluster):
         """
         assert run_current(orchestrator, script) == ["python", "node"]
         assert deploy("second", "1.0") == "node"
-
-
-@pytest.mark.long
-@since("0.1.1")
-def test_the_sdk_of_a_release_shares_a_current_store(make_cluster, release, tmp_path):
-    archive = subprocess.run(["git", "archive", release.commit], cwd=REPOSITORY, capture_output=True)
-    if archive.returncode != 0:
-        pytest.skip("needs the Git history")
-    subprocess.run(["tar", "x", "-C", tmp_path, "sdk/typescript"], input=archive.stdout, check=True)
-    (tmp_path / "sdk/typescript/node_modules").symlink_to(REPOSITORY / "sdk/typescript/node_modules")
-    subprocess.run(["node_modules/.bin/tsc", "--noCheck"], cwd=tmp_path / "sdk/typescript", check=True)
-    orchestrator, store = make_cluster(1).role("orchestrator"), tmp_path / "store"
-    script = f"""
-    const works = {{
-      größer: () => "current",
-      large: noEffect,
-      failed: () => new Response(),
-      crashed: () => Promise.reject(new RangeError()),
-    }};
-    const base = {{ action: "deploy", store: {json.dumps(str(store))} }};
-    for (const [number, [slot, work]] of Object.entries(works).entries())
-      await call({{ ...base, resource: `app/typescript/${{number}}`, slot }}, work, {{ number, slot }});
-    """
-    assert run_current(orchestrator, script) == ["current", "no_effect", {}, "outcome_unknown"]
-    old = run_agent("typescript", tmp_path, orchestrator, store)
-    assert old["executed"] == ["large"]
-    # A result that was not recorded is an error, not `null`.
-    others = [old["outcomes"][slot] for slot in ("größer", "failed", "crashed")]
-    # 0.1.1 cannot read the format of such a record.
-    unrecorded = "RingfenceError" if release.version == "0.1.1" else "Gone"
-    assert others == ["current", unrecorded, "OutcomeUnknown"]
-    again = run_current(orchestrator, script)
-    assert again == ["current", old["outcomes"]["large"], "answer_too_large", "outcome_unknown"]
-
-
-@only("0.1.1")
-def test_a_cluster_of_a_release_leaves_an_attempt_without_effect_unknown(make_cluster, old):
-    script = """
-    const options = { resource: "app/old", action: "deploy", slot: "old" };
-    await call(options, noEffect);
-    await call(options, () => "ran");
-    await call({ ...options, idempotent: true }, () => "retried");
-    await call(options, () => "ran");
-    """
-    outcomes = run_current(make_cluster(1, binaries=old).role("orchestrator"), script)
-    assert outcomes == ["no_effect", "outcome_unknown", "retried", "retried"]

@@ -1,13 +1,13 @@
-"""Rolling upgrade and rollback between the real build of each release and the current build, under load."""
+"""Rolling upgrade and rollback between the previous release and the current build, under load."""
 
 import pytest
 
 from harness import Api, holds_for, reserve_node_ports, wait_until
 
-from .levels import HOLD, NEWEST_LEVEL, levels, wait_level_raised
+from .levels import HOLD, MIN_SERVED_LEVEL, levels, wait_level_raised
 from .load import FencingLoad
 from .peer_traffic import received_snapshot, recorded_frames, start_recording
-from .releases import RELEASES, below_level
+from .releases import PREVIOUS
 from .replication import CONFIG, ENTRIES_UNTIL_PURGE, append_entries, snapshots, transfer_leadership
 from .state import assert_preserved, replay, visible_state
 from .targets import TARGETS
@@ -18,9 +18,9 @@ SEVERAL_POLLS_S = 4
 
 
 @pytest.fixture
-def cluster(make_cluster, old, release):
+def cluster(make_cluster, old):
     cluster = make_cluster(binaries=old, config=CONFIG, proxied=True)
-    wait_until(f"{release} has reached its feature level", lambda: levels(cluster) == {release.level})
+    wait_until(f"{PREVIOUS} has reached its feature level", lambda: levels(cluster) == {PREVIOUS.level})
     return cluster
 
 
@@ -88,7 +88,7 @@ def assert_consistent(cluster, workloads):
     holds_for("all nodes agree", agree, SEVERAL_POLLS_S)
 
 
-def test_a_cluster_upgrades_node_by_node(cluster, load, binaries, release):
+def test_a_cluster_upgrades_node_by_node(cluster, load, binaries):
     first, second, last = cluster.nodes
     workloads = [Workload(cluster.operator, "before").run()]
     restart(cluster, first, binaries)
@@ -107,7 +107,7 @@ def test_a_cluster_upgrades_node_by_node(cluster, load, binaries, release):
         transfer_leadership(cluster, leader)
         load.wait_progress()
     restart(cluster, first, binaries)
-    holds_for("the old node holds the level", lambda: levels(cluster) == {release.level}, SEVERAL_POLLS_S)
+    holds_for("the old node holds the level", lambda: levels(cluster) == {PREVIOUS.level}, SEVERAL_POLLS_S)
 
     restart(cluster, last, binaries)
     wait_level_raised(cluster)
@@ -116,38 +116,35 @@ def test_a_cluster_upgrades_node_by_node(cluster, load, binaries, release):
     assert_consistent(cluster, workloads)
 
 
-def test_all_nodes_roll_back_while_one_holds_the_level(cluster, load, old, binaries, release):
+def test_all_nodes_roll_back_while_one_holds_the_level(cluster, load, old, binaries):
     for node in cluster.nodes:
-        restart(cluster, node, binaries, hold=release.level if node.id == 1 else None)
+        restart(cluster, node, binaries, hold=PREVIOUS.level if node.id == 1 else None)
     transfer_leadership(cluster, cluster.nodes[1])
     workloads = [Workload(cluster.operator, "snapshot").run()]
     write_snapshots(cluster)
     workloads.append(Workload(cluster.operator, "log").run())
-    assert levels(cluster) == {release.level}
+    assert levels(cluster) == {PREVIOUS.level}
     # A restarted node offers the oldest version until it has applied its log.
-    assert [max(peer_versions(node)) for node in cluster.nodes] == [release.peer_version] * 3
+    assert [max(peer_versions(node)) for node in cluster.nodes] == [PREVIOUS.peer_version] * 3
 
     cluster.nodes[0].kill()
     for node in cluster.nodes:
         restart(cluster, node, old)
         load.wait_progress()
-    assert levels(cluster) == {release.level}
+    assert levels(cluster) == {PREVIOUS.level}
     assert_consistent(cluster, workloads)
 
 
-@below_level(NEWEST_LEVEL)
 @pytest.mark.parametrize("raised_in", ["log", "snapshot"])
-def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(
-    raised_in, cluster, load, old, binaries, release
-):
+def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(raised_in, cluster, load, old, binaries):
     for node in cluster.nodes:
         node.config["raft.snapshot_every"] = 100 if raised_in == "snapshot" else 200_000
-        restart(cluster, node, binaries, hold=release.level if node.id == 1 else None)
-    holds_for("the level is held", lambda: levels(cluster) == {release.level}, SEVERAL_POLLS_S)
+        restart(cluster, node, binaries, hold=PREVIOUS.level if node.id == 1 else None)
+    holds_for("the level is held", lambda: levels(cluster) == {PREVIOUS.level}, SEVERAL_POLLS_S)
     restart(cluster, cluster.nodes[0], binaries)
     wait_level_raised(cluster)
     # Nodes learn which peer version to offer at their next status poll.
-    holds_for("the level stays raised", lambda: min(levels(cluster)) > release.level, SEVERAL_POLLS_S)
+    holds_for("the level stays raised", lambda: min(levels(cluster)) > PREVIOUS.level, SEVERAL_POLLS_S)
     load.wait_progress()
     if raised_in == "snapshot":
         write_snapshots(cluster)
@@ -162,12 +159,52 @@ def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(
 
     restart(cluster, node, binaries)
     load.wait_progress()
-    assert max(peer_versions(node)) >= RELEASES[-1].peer_version
+    assert max(peer_versions(node)) >= PREVIOUS.peer_version
     assert_consistent(cluster, [])
 
 
-def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, old, tmp_path, release):
-    held = make_cluster(1, config={HOLD: release.level})
+def test_a_leader_of_the_old_release_adds_a_new_node(cluster, load, binaries):
+    cluster.binaries = binaries
+    cluster.wait_caught_up(cluster.add_member())
+    load.wait_progress()
+    assert_consistent(cluster, [])
+    assert levels(cluster) == {PREVIOUS.level}
+
+
+@pytest.mark.parametrize("last_node", ["started", "removed"])
+def test_a_stopped_cluster_at_a_lower_level_serves_once_every_member_has_reported(
+    last_node, make_cluster, old, binaries, tmp_path
+):
+    level = MIN_SERVED_LEVEL - 1
+    cluster = make_cluster(binaries=old, config=CONFIG | {HOLD: level})
+    wait_until("the cluster has reached its feature level", lambda: levels(cluster) == {level})
+    run, admin = cluster.run(), cluster.role("admin")
+    lease = run.acquire("app/held")
+    *first, last = cluster.nodes
+    for node in cluster.nodes:
+        node.kill()
+        node.binaries = binaries
+        del node.config[HOLD]
+
+    for node in first:
+        node.start().wait_listening()
+    cluster.cli("cluster", "backup", tmp_path / "backup")
+    rejected = admin.at(cluster.leader().url).request("GET", "/v1/leases")
+    assert rejected.status_code == 503 and f"feature level {level}" in rejected.json()["detail"], (
+        rejected.text
+    )
+    assert [node.get("/readyz").status_code for node in first] == [503, 503]
+
+    if last_node == "started":
+        last.start().wait_ready()
+    else:
+        cluster.cli("cluster", "remove", last.id)
+    wait_level_raised(cluster)
+    assert run.call("POST", f"/v1/leases/{lease['id']}/renew", {})["fence"] == lease["fence"]
+
+
+def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, old, tmp_path):
+    held = make_cluster(1, config={HOLD: PREVIOUS.level})
     admin = Workload(held.operator, "default").run().api("admin")
     policies = admin.call("GET", "/v1/policies")
     held.cli("cluster", "backup", tmp_path / "backup")
@@ -178,10 +215,10 @@ def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, ol
     assert_preserved(Api([node.url], admin.token).call("GET", "/v1/policies"), policies)
 
 
-def test_up_rolls_back_under_the_hold(old, binaries, spawn, tmp_path, release):
+def test_up_rolls_back_under_the_hold(old, binaries, spawn, tmp_path):
     directory, port = tmp_path / "up", reserve_node_ports(3)
     for runs, (build, *args) in enumerate(
-        [(old,), (binaries, "--max-feature-level", release.level), (old,)], 1
+        [(old,), (binaries, "--max-feature-level", PREVIOUS.level), (old,)], 1
     ):
         up = spawn(build.ringfence, "up", "--dir", directory, "--port", port, *args)
         wait_until("up is ready or exits", lambda up=up: "ready" in up.stdout or not up.running)

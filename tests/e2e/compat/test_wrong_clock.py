@@ -1,4 +1,4 @@
-"""The current build restores what a release wrote during or after a wrong clock."""
+"""The current build restores what the previous release wrote during or after a wrong clock."""
 
 import pytest
 

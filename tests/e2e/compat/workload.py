@@ -1,4 +1,4 @@
-"""A workload with every kind of write request in 0.1.0, with and without optional fields."""
+"""A workload with every kind of write request, with and without optional fields."""
 
 import uuid
 from contextlib import suppress
@@ -71,55 +71,10 @@ class Workload:
         self._operations()
         self._approvals()
         self._rejections()
-        return self
-
-    def recover(self) -> "Workload":
-        """Add the keyed requests of level 9, which `run` leaves out."""
-        under_lease = {"lease": self.lease["id"]}
-        for verb in ("preempt", "requeue", "resume"):
-            path = f"/v1/operations/{self._claim(f'app/eu/{verb}', business_key=verb)['id']}"
-            if verb != "preempt":
-                self._post("holder", f"{path}/start", under_lease)
-            if verb == "resume":
-                self._post("holder", f"{path}/unknown", {})
-            self._record("holder", f"{path}/{verb}", under_lease)
-        return self
-
-    def assign(self) -> "Workload":
-        """Add the keyed request of level 10."""
-        body = {"job": "migrate", "write_set": lease_request("app/assigned")["write_set"]}
-        assignment = self._post("orchestrator", "/v1/assignments", body)["id"]
-        terms = {"ttl_ms": HOUR_MS, "max_hold_ms": 2 * HOUR_MS, "stall_ms": HOUR_MS}
-        self._record("orchestrator", f"/v1/assignments/{assignment}/take", terms)
-        return self
-
-    def replace(self) -> "Workload":
-        """Add the operation request of level 11."""
-        path = f"/v1/operations/{self._claim('app/eu/replaced')['id']}/cancel"
-        assert self._post("holder", path, {"replaced": True})["cancel_reason"] == "replaced"
-        return self
-
-    def resolve(self) -> "Workload":
-        """Add the keyed request of level 12."""
-        body = {"job": "review", "strict": True, "write_set": lease_request("app/reviewed")["write_set"]}
-        path = f"/v1/assignments/{self._post('orchestrator', '/v1/assignments', body)['id']}"
-        taken = self._post("orchestrator", f"{path}/take", {"strict": True, "ttl_ms": HOUR_MS})
-        worker = Api(self._urls, taken["token"])
-        events = [{"begin": {"step": "pay", "arguments": f"sha256:{0:064}"}}, {"end": {"step": "pay"}}]
-        for sequence, event in enumerate(events, 1):
-            worker.call("POST", f"{path}/history", {"sequence": sequence, "event": event})
-        worker.call("POST", f"{path}/pause", {})
-
-        decision = {"step": "pay", "outcome": "done", "evidence": "ticket 4711", "result": "7"}
-        self._record("approver", f"{path}/resolve", decision)
-        return self
-
-    def extend(self) -> "Workload":
-        """Add the keyed request of level 16, and a lease on a member of a pool."""
-        self._record("orchestrator", f"/v1/runs/{self._holder}/extend", {"by_ms": HOUR_MS})
-        pool = lease_request("app/rival", "app/pool/b")["write_set"]
-        lease = self._record("holder", "/v1/leases", lease_request("app/pool/fixed", pool=pool))
-        assert lease["chosen"] == "app/pool/b", lease
+        self._recoveries()
+        self._taken_job()
+        self._resolved_job()
+        self._pools_and_extensions()
         return self
 
     def api(self, actor: str) -> Api:
@@ -247,11 +202,6 @@ class Workload:
         running = self._claim("app/eu/running", lease=self.lease["id"])
         self._record("holder", f"/v1/operations/{running['id']}/start", {})
         self._claim("app/eu/succeeded", action="rollback", undoes=succeeded["id"])
-        undo = {"action": "rollback", "command": {"artifact": "1.4.1"}}
-        steps = [
-            operation_request(f"app/eu/{name}", compensation=undo, expected_version="1") for name in "ab"
-        ]
-        self._claim("app/eu/steps", command=None, steps=steps)
 
     def _approvals(self) -> None:
         def approve(name: str, **fields: Any) -> Any:
@@ -299,3 +249,41 @@ class Workload:
         first = self.keyed[0]
         changed = first["body"] | {"name": "other"}
         self._reject("fingerprint_conflict", "operator", first["path"], changed, first["key"])
+
+    def _recoveries(self) -> None:
+        under_lease = {"lease": self.lease["id"]}
+        for verb in ("preempt", "requeue", "resume"):
+            path = f"/v1/operations/{self._claim(f'app/eu/{verb}', business_key=verb)['id']}"
+            if verb != "preempt":
+                self._post("holder", f"{path}/start", under_lease)
+            if verb == "resume":
+                self._post("holder", f"{path}/unknown", {})
+            self._record("holder", f"{path}/{verb}", under_lease)
+
+        path = f"/v1/operations/{self._claim('app/eu/replaced')['id']}/cancel"
+        assert self._post("holder", path, {"replaced": True})["cancel_reason"] == "replaced"
+
+    def _taken_job(self) -> None:
+        body = {"job": "migrate", "strict": True, "write_set": lease_request("app/assigned")["write_set"]}
+        assignment = self._post("orchestrator", "/v1/assignments", body)["id"]
+        terms = {"strict": True, "ttl_ms": HOUR_MS, "max_hold_ms": 2 * HOUR_MS, "stall_ms": HOUR_MS}
+        self._record("orchestrator", f"/v1/assignments/{assignment}/take", terms)
+
+    def _resolved_job(self) -> None:
+        body = {"job": "review", "strict": True, "write_set": lease_request("app/reviewed")["write_set"]}
+        path = f"/v1/assignments/{self._post('orchestrator', '/v1/assignments', body)['id']}"
+        taken = self._post("orchestrator", f"{path}/take", {"strict": True, "ttl_ms": HOUR_MS})
+        worker = Api(self._urls, taken["token"])
+        events = [{"begin": {"step": "pay", "arguments": f"sha256:{0:064}"}}, {"end": {"step": "pay"}}]
+        for sequence, event in enumerate(events, 1):
+            worker.call("POST", f"{path}/history", {"sequence": sequence, "event": event})
+        worker.call("POST", f"{path}/pause", {})
+
+        decision = {"step": "pay", "outcome": "done", "evidence": "ticket 4711", "result": "7"}
+        self._record("approver", f"{path}/resolve", decision)
+
+    def _pools_and_extensions(self) -> None:
+        self._record("orchestrator", f"/v1/runs/{self._holder}/extend", {"by_ms": HOUR_MS})
+        pool = lease_request("app/rival", "app/pool/b")["write_set"]
+        lease = self._record("holder", "/v1/leases", lease_request("app/pool/fixed", pool=pool))
+        assert lease["chosen"] == "app/pool/b", lease

@@ -11,10 +11,10 @@ from harness import REPOSITORY
 
 PROGRAMS = "scripts/setup target/python/bin/python bin/cargo bin/npm bin/apt-get bin/ringfence-chaos"
 PROGRAM = """#!/bin/sh
-echo "ran ${0##*/} $* for $RINGFENCE_RELEASE"
+echo "ran ${0##*/} $*"
 case "$*" in *"$FAILING"*) exit 1 ;; esac
 """
-STAGES = ["soak", "smoke", "last-upgrade", "last-programs"]
+STAGES = ["soak", "smoke", "upgrade", "programs"]
 
 
 def check_release(clone: Path, failing: str) -> subprocess.CompletedProcess[str]:
@@ -42,9 +42,9 @@ def check_release(clone: Path, failing: str) -> subprocess.CompletedProcess[str]
         ("no command", None),
         ("-m shop_soak", "soak"),
         (" smoke", "smoke"),
-        ("pytest tests/e2e/compat ", "last-upgrade"),
-        ("upgrade --from", "last-upgrade"),
-        ("pytest tests/e2e/compat/programs", "last-programs"),
+        ("pytest tests/e2e/compat ", "upgrade"),
+        ("upgrade --from", "upgrade"),
+        ("pytest tests/e2e/compat/programs", "programs"),
     ],
 )
 def test_each_stage_runs_on_the_given_builds(tmp_path: Path, failing: str, stage: str | None) -> None:
@@ -54,5 +54,4 @@ def test_each_stage_runs_on_the_given_builds(tmp_path: Path, failing: str, stage
     assert result.returncode == (1 if stage else 0)
 
     assert f"{tmp_path}/bin/ringfence upgrade --from {tmp_path}/releases/bbb/ringfence" in result.stdout
-    assert re.findall(r"-m pytest .* for (.*)", result.stdout) == ["0.1.1", "0.1.1"]
     assert "ran cargo" not in result.stdout

@@ -9,10 +9,10 @@ const interruption = new Error("interrupted");
 const executed = [];
 const results = {};
 const client = new Client();
-const options = { strict: true, expiresInMs: 3_600_000 };
+const options = { expiresInMs: 3_600_000 };
 
 try {
-  await client.take(await client.assign("typescript", "app/jobs/typescript", options), async (lease) => {
+  await client.take(await client.assignJob("typescript", "app/jobs/typescript", options), async (lease) => {
     for (const [step, value] of Object.entries(steps))
       results[step] = await lease.step(step, value, () => {
         executed.push(step);

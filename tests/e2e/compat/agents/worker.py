@@ -19,7 +19,7 @@ def main() -> None:
         return [value, unit]
 
     with ringfence.Client() as client:
-        assignment = client.assign("python", "app/jobs/python", strict=True, expires_in=3600)
+        assignment = client.assign_job("python", "app/jobs/python", expires_in=3600)
         with suppress(InterruptedError), client.take(assignment) as lease:
             for step, value in ARGUMENTS.items():
                 results[step] = lease.step(step, echo, step, value=value)

@@ -1,4 +1,4 @@
-"""Uses the features of levels 5 to 8 that `Workload` leaves out, because 0.1.0 must be able to run that."""
+"""Uses sessions, a freeze and the admission of runs, which `Workload` leaves out."""
 
 from harness import Api, Cluster, wait_until
 from harness.api import HTTP

@@ -9,11 +9,10 @@ from harness import Cluster
 from harness.gateway import Gateway, Reply
 
 from .. import ssh
-from ..mcp import Mcp
 from ..shop import SCOPE, Shop, Write, assert_executes, ordinary_writes, summary
 from ..unfinished import Parties
 from ..workload import HOUR_MS, Json, Workload
-from .files import pack, write_json
+from .files import write_json
 
 
 class GatewayFixtures:
@@ -23,13 +22,10 @@ class GatewayFixtures:
         self._cluster, self._stack = cluster, stack
         self._shop = stack.enter_context(closing(Shop()))
         self._sshd = stack.enter_context(closing(Sshd(cluster.directory / "sshd"))).start()
-        self._gateways: dict[str, Gateway] = {}
         self._tenants: Json = {}
 
     def run(self, tenant: str, workload: Workload) -> None:
-        gateway = self._gateways[tenant] = Gateway(
-            self._cluster.directory / f"gateway-{tenant}", self._cluster, "", tenant=tenant
-        )
+        gateway = Gateway(self._cluster.directory / f"gateway-{tenant}", self._cluster, "", tenant=tenant)
         ssh.configure(gateway, self._shop, self._sshd, self._stack)
         self._stack.callback(gateway.kill)
         gateway.start()
@@ -54,13 +50,5 @@ class GatewayFixtures:
             "unfinished": [asdict(each) for each in unfinished],
         }
 
-    def write(self, tenant: str, workload: Workload, output: Path) -> None:
-        """Write the records of all tenants, and an MCP intent store of this one."""
+    def write(self, output: Path) -> None:
         write_json(output / "gateway-writes.json.xz", self._tenants)
-        store, results = (self._cluster.directory / name for name in ("intents", "results.json"))
-        url = self._gateways[tenant].url
-        with closing(Mcp(self._cluster.binaries, workload.api("holder"), store, url)) as mcp:
-            written = mcp.write_through_gateway()
-        assert all(result["outcome"] == "created" for result in written), written
-        write_json(results, written)
-        pack(output / "mcp-gateway-intents.tar.xz", [store, results])

@@ -9,15 +9,13 @@ from harness.gateway import MockUpstream
 
 from .. import client_frames
 from ..framing import frame, varint
-from ..levels import HOLD, levels
-from ..mcp import Mcp
 from ..replication import CONFIG, append_entries, snapshots
 from ..sdks import SDKS, run_agent, run_worker
 from ..state import replay, visible_state
 from ..targets import approve_release
 from ..waiters import Waiters
 from ..webhooks import send_webhooks
-from ..workload import HOUR_MS, Workload
+from ..workload import Workload
 from . import features, guards
 from .build import Build
 from .files import pack, pack_node, write_bytes, write_json
@@ -32,10 +30,10 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         gateways, transparent = GatewayFixtures(cluster, stack), TransparentFixtures(cluster, stack)
         node = cluster.nodes[0]
         send_webhooks(node, receiver)
-        _write_run_without_positions(cluster, output)
+        cluster.start()
         write_bytes(output / "openapi.json.xz", node.get("/openapi.json").content)
         # The workload runs twice, so that its results are in the snapshot and in the log.
-        in_snapshot = _run_workload(cluster, "snapshot")
+        in_snapshot = Workload(cluster.operator, "snapshot").run()
         gateways.run("snapshot", in_snapshot)
         _write_audit_export(cluster, in_snapshot.api("auditor"), output / "audit-export.tar.xz")
         # With a second tenant, an export hides the records of the other one.
@@ -52,11 +50,11 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         member = cluster.add_member()
         cluster.cli("cluster", "remove", member.id)
         member.kill()
-        in_log = _run_workload(cluster, "default")
-        _write_client_files(cluster, in_log, output)
+        in_log = Workload(cluster.operator, "default").run()
+        _write_signed_tokens(in_log, output)
         _write_sdk_stores(build, cluster, in_log, output)
         gateways.run("default", in_log)
-        gateways.write("default", in_log, output)
+        gateways.write(output)
         transparent.run("log")
         transparent.write(output)
         guards.write(cluster, in_log, output)
@@ -81,26 +79,8 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         cluster.cli("cluster", "backup", output / "cluster.backup")
 
 
-def _run_workload(cluster: Cluster, tenant: str) -> Workload:
-    return Workload(cluster.operator, tenant).run().recover().assign().replace().resolve().extend()
-
-
 def wait_signed(node: Node) -> None:
     wait_until("all audit records are signed", lambda: node.metric("ringfence_audit_unsigned_records") == 0)
-
-
-def _write_run_without_positions(cluster: Cluster, output: Path) -> None:
-    """Start the cluster with a run that was active when level 15 began."""
-    [node], tenant = cluster.nodes, "snapshot-transparent"
-    node.config[HOLD] = 14
-    body = {"name": "earlier", "lifetime_ms": 24 * HOUR_MS}
-    run = cluster.start().role("orchestrator", tenant=tenant).call("POST", "/v1/runs", body)
-    write_json(output / "run-without-positions.json", {"tenant": tenant, "token": run["token"]})
-
-    node.stop()
-    del node.config[HOLD]
-    node.start().wait_ready()
-    wait_until("the level has risen", lambda: min(levels(cluster)) > 14)
 
 
 def _write_audit_export(cluster: Cluster, auditor: Api, archive: Path) -> None:
@@ -115,12 +95,8 @@ def _write_audit_export(cluster: Cluster, auditor: Api, archive: Path) -> None:
     pack(archive, files)
 
 
-def _write_client_files(cluster: Cluster, workload: Workload, output: Path) -> None:
-    run, notebook = workload.api("holder"), cluster.directory / "notebook"
-    responses = cluster.directory / "responses.json"
-    with closing(Mcp(cluster.binaries, run, notebook)) as mcp:
-        write_json(responses, mcp.run_task())
-    pack(output / "notebook.tar.xz", [notebook, responses])
+def _write_signed_tokens(workload: Workload, output: Path) -> None:
+    run = workload.api("holder")
     signed = {"credential": run.token, **approve_release(run, workload.api("approver"))}
     write_json(output / "signed-tokens.json", signed)
 

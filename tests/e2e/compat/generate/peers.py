@@ -40,7 +40,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
 
 
 def _exercise(cluster: Cluster) -> None:
-    run = Workload(cluster.operator.at(cluster.followers()[0].url), "default").run().extend().api("holder")
+    run = Workload(cluster.operator.at(cluster.followers()[0].url), "default").run().api("holder")
     transfer_leadership(cluster, cluster.followers()[0])
 
     # An election, then a new leader whose first append conflicts with the log of the restarted node.

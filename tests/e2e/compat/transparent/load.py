@@ -17,7 +17,7 @@ class TransparentLoad(GatewayLoad):
 
     def __init__(self, replicas: Sequence[Gateway], run: Api, rival: Api) -> None:
         self._rival = rival
-        super().__init__(replicas, run, None)
+        super().__init__(replicas, run)
 
     def _round(self, writer: int, number: int) -> None:
         self._stopping.wait(ROUND_PAUSE_S)

@@ -12,7 +12,7 @@ import httpx
 from gateway.tools.hosts import OK, code
 from harness.gateway import Reply
 
-from ..shop import FORM, Write, assert_executes, assert_replays, error_code, summary
+from ..shop import FORM, Write, assert_executes, assert_replays, error_code
 from ..state import assert_preserved, stable
 from ..workload import HOUR_MS, Json
 from .actors import Actors
@@ -39,7 +39,6 @@ class Protections(Actors):
         self._leave_fields_and_refs()
         self._leave_diffs()
         self._leave_aliases()
-        self._leave_assignments()
         self._leave_shared_run()
         self._leave_lock()
         self._leave_session_and_key()
@@ -52,7 +51,9 @@ class Protections(Actors):
         self._resume_fields_and_refs()
         self._resume_diffs()
         self._resume_aliases()
-        self._resume_assignments()
+        # Only releases up to 0.1.9 could create non-strict assignments.
+        if "assignments" in self._record:
+            self._resume_assignments()
         self._resume_shared_run()
         self._resume_lock()
         self._resume_session_and_key()
@@ -133,19 +134,7 @@ class Protections(Actors):
         comment = self._prepare_comment()
         assert_executes(self._send("writer", comment), comment)
 
-    def _leave_assignments(self) -> None:
-        for actor in ("worker-1", "worker-2", "stranger"):
-            token = self._actor("admin").call("POST", "/v1/tokens", {"name": actor, "role": "orchestrator"})
-            self._record["tokens"][actor] = token["secret"]
-        self._record["assignments"] = {job: self._assign(job) for job in ("reserved", "taken", "finished")}
-
-        self._take("worker-1", "finished", "finisher")
-        self._actor("finisher").call("POST", self._assignment("finished", "finish"), {})
-        self._record["fence"] = self._take("worker-1", "taken", "predecessor")
-        self._record["ticket"] = summary(self._execute("predecessor", self._ticket("taken")))
-
     def _resume_assignments(self) -> None:
-        assert self._assign("reserved") == self._record["assignments"]["reserved"]
         self._expect("write_set_conflict", "rival", self._ticket("reserved"))
         for actor, job, error in [
             ("stranger", "reserved", "foreign_assignment"),
@@ -210,16 +199,6 @@ class Protections(Actors):
         """Let an actor read an object with this content."""
         self._change(path, content)
         self._gateway.request(self._actor(actor), method, path).raise_for_status()
-
-    def _assign(self, job: str) -> Any:
-        body = {
-            "job": f"{self._prefix}-{job}",
-            "write_set": [{"scope": self._ticket(job).path[1:], "mode": "exclusive"}],
-            "workers": ["worker-*"],
-            "allow": ["docs/**"],
-            "expires_in_ms": HOUR_MS,
-        }
-        return self._actor("orchestrator").call("POST", "/v1/assignments", body)["id"]
 
     def _assignment(self, job: str, verb: str) -> str:
         return f"/v1/assignments/{self._record['assignments'][job]}/{verb}"

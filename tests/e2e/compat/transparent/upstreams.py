@@ -11,14 +11,10 @@ from gateway.undo.stores import Branches, Documents, Store
 from harness import Binaries, Cluster
 from harness.gateway import Gateway
 
-from ..levels import levels
 from ..network import route_hosts
 from ..shop import SECRETS, Shop
 from .presets import PRESETS, SECRET_FILES
 
-STATEFUL_LEVEL = 11
-GUARDED_LEVEL = 14
-SUMMARIES_LEVEL = 15
 # The fixtures pin the digest of `write`, so its definition must not change.
 TOOLS = [
     {"name": "read", "inputSchema": {"type": "object"}},
@@ -54,7 +50,7 @@ class Upstreams:
 
     @cached_property
     def stores(self) -> dict[str, Store]:
-        """The servers of `stateful.toml`."""
+        """The upstreams whose objects change with each write."""
         return {"wiki": Documents(self._stack), "forge": Branches(self._stack, self._directory)}
 
     @property
@@ -66,12 +62,6 @@ class Upstreams:
     def new_config(self, tenant: str = "default") -> str:
         """Return a configuration with the presets and the tool digest that the cluster's build prints."""
         binaries, config = self._cluster.binaries, Path(__file__).with_name("gateway.toml").read_text()
-        if min(levels(self._cluster)) >= STATEFUL_LEVEL:
-            config += Path(__file__).with_name("stateful.toml").read_text()
-        if min(levels(self._cluster)) >= GUARDED_LEVEL:
-            config += Path(__file__).with_name("guarded.toml").read_text()
-        if min(levels(self._cluster)) >= SUMMARIES_LEVEL:
-            config += Path(__file__).with_name("summaries.toml").read_text()
         for preset in PRESETS:
             text = preset_config(binaries, preset)
             config += text[text.index("\n[upstreams.") :]

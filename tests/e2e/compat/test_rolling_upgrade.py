@@ -1,16 +1,16 @@
-"""A three-node cluster and its transparent gateway upgrade in place, under load and a running `exec`."""
+"""The documented upgrade from the previous release, while its gateway, guards, clients and `exec` work."""
 
 import os
 import sys
 
-import pytest
-
+from guard.sql.support import set_rules
 from harness import wait_until
 
-from .levels import levels, wait_level_raised
-from .releases import since
+from .client_load import LANGUAGES, RULE, ClientLoad
+from .levels import levels
+from .releases import PREVIOUS
 from .replication import transfer_leadership
-from .rolling import assert_nodes_agree, upgrade_node, upgrade_replica
+from .rolling import assert_nodes_agree, lift_hold, replace_node, upgrade_replica
 from .sdks import AGENTS
 from .shop import assert_replays
 from .transparent.actors import new_record
@@ -26,18 +26,18 @@ from .transparent.undos import Undos
 from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import WaitingJobs
 
-# The feature level that each kind of history needs.
-KINDS = {
-    History: 9,
-    Protections: 10,
-    StrictJobs: 11,
-    Undos: 11,
-    Owners: 11,
-    WaitingJobs: 12,
-    ContinuedJobs: 13,
-    ReadyJobs: 14,
-    GuardedWrites: 15,
-}
+# Together they have a write that passes and one that is rejected for each of the gateway's checks.
+KINDS = [
+    History,
+    Protections,
+    StrictJobs,
+    Undos,
+    Owners,
+    WaitingJobs,
+    ContinuedJobs,
+    ReadyJobs,
+    GuardedWrites,
+]
 
 
 class LongExec:
@@ -77,61 +77,78 @@ class LongExec:
         assert (again.wait(), again.stdout) == (0, ""), again.stderr
 
 
-@since("0.1.2")
-@pytest.mark.parametrize("first", ["nodes", "gateways"])
-def test_reads_keys_and_a_running_exec_survive_an_upgrade_under_load(
-    first, old_cluster, binaries, release, cleanup, spawn, tmp_path
+def test_no_check_is_lost_and_no_write_is_repeated(
+    old_cluster, old, old_source, binaries, postgres, cleanup, spawn, tmp_path
 ):
     cluster, upstreams = old_cluster, Upstreams(old_cluster, cleanup)
+    set_rules(cluster, RULE)
     config, run, records = upstreams.new_config(), cluster.run(), {}
-    kinds = [kind for kind, level in KINDS.items() if level <= release.level]
     replicas = [upstreams.gateway(name, config).start() for name in ("first", "second")]
     command = LongExec(cluster, replicas[0], spawn, tmp_path / "home")
     load = TransparentLoad(replicas, run, cluster.run())
     cleanup.callback(load.stop)
+    clients = [
+        cleanup.enter_context(
+            ClientLoad(language, old_source, cluster, replicas[1], upstreams.shop, postgres)
+        )
+        for language in LANGUAGES
+    ]
 
     def wait_progress():
-        load.wait_progress()
-        command.wait_progress()
+        for each in (load, command, *clients):
+            each.wait_progress()
 
-    def leave_history(prefix, kinds=kinds):
+    def leave(prefix, gateway, kinds=KINDS):
         print(f"writing the history {prefix}", flush=True)
         for kind in kinds:
             record = new_record(cluster, "default", f"{prefix}-{kind.__name__.lower()}")
-            records[prefix, kind] = kind(cluster, replicas[0], upstreams, record).leave()
+            records[prefix, kind] = kind(cluster, gateway, upstreams, record).leave()
 
-    def upgrade_nodes():
-        one, two, last = *cluster.followers(), cluster.leader()
-        upgrade_node(cluster, one, binaries)
-        wait_progress()
-        # Both versions apply each kind of rejection, under a leader of either version.
-        leave_history("old-leader", [History])
-        transfer_leadership(cluster, one)
-        upgrade_node(cluster, two, binaries)
-        wait_progress()
-        leave_history("new-leader")
-        assert_nodes_agree(cluster)
-        assert levels(cluster) == {release.level}
-        transfer_leadership(cluster, last)
-        upgrade_node(cluster, last, binaries)
-        wait_level_raised(cluster)
-        wait_progress()
-        leave_history("raised", [History])
+    def resume(prefix, gateway):
+        print(f"checking the history {prefix}", flush=True)
+        for kind in KINDS:
+            kind(cluster, gateway, upstreams, records.pop((prefix, kind))).resume()
 
-    def upgrade_gateways():
-        upgrade_replica(replicas[0], binaries)
-        wait_progress()
-        # The old replica continues the work of the new one.
-        leave_history("mixed")
-        for kind in kinds:
-            kind(cluster, replicas[1], upstreams, records.pop(("mixed", kind))).resume()
-        upgrade_replica(replicas[1], binaries)
+    def replace(node, build):
+        replace_node(cluster, node, build)
         wait_progress()
 
     wait_progress()
-    leave_history("before")
-    for step in (upgrade_nodes, upgrade_gateways)[:: 1 if first == "nodes" else -1]:
-        step()
+    leave("before", replicas[0])
+
+    # Both versions apply each kind of command, under a leader of either version.
+    one, two, last = *cluster.followers(), cluster.leader()
+    replace(one, binaries)
+    leave("old-leader", replicas[0], [History])
+    transfer_leadership(cluster, one)
+    replace(two, binaries)
+    leave("new-leader", replicas[0])
+    assert_nodes_agree(cluster)
+
+    # With only new nodes, the hold still permits a rollback.
+    replace(last, binaries)
+    leave("held", replicas[0])
+    resume("held", replicas[1])
+    replace(one, old)
+    assert_nodes_agree(cluster)
+    assert levels(cluster) == {PREVIOUS.level}
+    replace(one, binaries)
+
+    lift_hold(cluster)
+    wait_progress()
+    resume("before", replicas[1])
+    leave("raised", replicas[0])
+    resume("raised", replicas[1])
+
+    # The old replica continues the work of the new one.
+    upgrade_replica(replicas[0], binaries)
+    wait_progress()
+    leave("mixed", replicas[0])
+    resume("mixed", replicas[1])
+    for client in clients:
+        client.close()
+    upgrade_replica(replicas[1], binaries)
+    load.wait_progress()
     load.stop()
     command.finish()
     command.assert_does_not_run_again(binaries)
