@@ -11,7 +11,7 @@ permissions:
 
 env:
   # The library crates and the internal crates that they need, each after its dependencies.
-  CRATES: protocol platform input connect messages client guard audit collide mcp
+  CRATES: protocol platform input connect messages client guard audit collide
 
 defaults:
   run:
