@@ -135,7 +135,7 @@ def test_a_python_intent_store_is_not_replayed_on_another_cluster(make_cluster, 
     with ringfence.Client(orchestrator.urls, orchestrator.token) as client:
         for slot in ["größer", "failed", "crashed"] * 2:
             deploy = client.once("app/other", "deploy", slot=slot, store=store, idempotent=True)
-            with pytest.raises(ringfence.Conflict, match=r"release 0\.1\.1") as raised:
+            with pytest.raises(ringfence.Conflict, match="not through this cluster") as raised:
                 deploy(lambda: calls.append(1))()
             assert raised.value.code == "store_mismatch"
         assert calls == [] and {operation["state"] for operation in client.operations()} == {"canceled"}

@@ -15,7 +15,9 @@ from .openapi_compat import breaking_changes
 EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
 # Reported changes that break no supported client, as {glob pattern: reason}.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED = {
+    "POST /v1/operations body * .steps: maxItems changed*": "Sagas are gone. An empty list is valid.",
+}
 
 
 def baseline():
