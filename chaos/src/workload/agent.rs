@@ -5,7 +5,7 @@ use crate::{
     target::Write,
 };
 use rand::{RngExt, rngs::SmallRng};
-use ringfence_client::{ApiResponse, Client, Error, fresh_key};
+use ringfence_client::{ApiResponse, Call, Client, Error, fresh_key};
 use ringfence_protocol::{
     ErrorCode, Fence, Mode, ResourceId, RunId, Scope,
     api::{AcquireLease, Actions, Lease, LeaseState, RenewLease, WriteSetEntry},
@@ -124,13 +124,15 @@ impl Agent {
         if run != spec.run {
             return None;
         }
+        let key = IdempotencyKey::from_text(&spec.key).ok()?;
         let op = self.record_invocation(Invocation::Acquire(spec.clone()));
         let mut body = AcquireLease::new(spec.write_set.clone());
         body.pool.clone_from(&spec.pool);
         body.ttl_ms = Some(spec.ttl_ms);
         body.wait_ms = (spec.wait_ms > 0).then_some(spec.wait_ms);
-        let key = IdempotencyKey::from_text(&spec.key).ok();
-        let response = client.api().acquire(&body, key).await;
+        // `Api::acquire` would queue again under another key, whose lease the checkers would take for a duplicate.
+        let call = Call::renewal("/v1/leases", &body).key(key).waiting(Duration::from_millis(spec.wait_ms));
+        let response = client.ask::<Lease>(call).await;
         let held = response.as_ref().ok().and_then(|response| held(&response.body));
         self.complete(op, &response, lease_outcome);
         held

@@ -76,6 +76,8 @@ pub(crate) struct Attempts {
     newest_node: usize,
     /// Time of the next attempt, if any.
     next_at: Option<Instant>,
+    /// The longest wait for a node before trying the next, unless the request is a long poll.
+    max_attempt_timeout: Duration,
     backoff: Backoff,
     tries: u32,
     /// Number of attempts that ended without a response and may have taken effect.
@@ -95,12 +97,18 @@ impl Attempts {
             oldest_first: VecDeque::new(),
             newest_node: 0,
             next_at: Some(Instant::now()),
+            max_attempt_timeout: MAX_ATTEMPT_TIMEOUT,
             backoff,
             tries: 0,
             unanswered: 0,
             last_problem: None,
             last: "no attempt was made".to_owned(),
         }
+    }
+
+    /// Tries the next node after at most this time, however distant the deadline is.
+    pub(crate) const fn limit_attempt_timeout(&mut self, max: Duration) {
+        self.max_attempt_timeout = max;
     }
 
     fn is_running(&self) -> bool {
@@ -183,7 +191,7 @@ impl Attempts {
     /// Returns how long to wait for a node before trying the next.
     fn attempt_timeout(&self, left: Duration) -> Duration {
         match self.request.waits {
-            Duration::ZERO => (left / 4).min(MAX_ATTEMPT_TIMEOUT),
+            Duration::ZERO => (left / 4).min(self.max_attempt_timeout),
             wait => left.min(wait.saturating_add(MAX_ATTEMPT_TIMEOUT).saturating_add(WAIT_SLACK)),
         }
     }

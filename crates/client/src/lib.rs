@@ -49,9 +49,9 @@
 //! - A lease expires locally no later than on the cluster, if their monotonic clock rates differ by at most
 //!   500 ppm. The deadline counts from the *send time* of the last acknowledged request, plus its queue wait,
 //!   minus a margin. The clock advances during suspend.
-//! - A queued request (`wait_ms`, up to 30 days) keeps its position if its connection breaks or its node stops, by
-//!   failing over within the cluster's grace period. A node that hangs is detected within 7 s, which can cost a
-//!   wait of up to five minutes its position. A client polls all its longer waits together.
+//! - A queued request (`wait_ms`, up to 30 days) keeps its position if a poll is lost, its connection breaks or its
+//!   node stops. A client polls all its waits together. If no poll arrives for about six seconds, as when the process
+//!   is suspended, the request joins the queue again at the back, with a warning.
 //! - A run that the client has created without a lifetime is extended by the time that its leases wait.
 //! - Loss of a lease is final and is reported once, with its reason ([`Lost`]). A lease survives an outage
 //!   shorter than its remaining time ([`Status::Unreachable`]).

@@ -1,5 +1,6 @@
 //! Long waits, pools and extension from the command line.
 use crate::harness::{local::Local, ringfence, stderr, stdout, wait_for};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     fs,
@@ -68,6 +69,24 @@ fn a_command_waits_for_a_pool_and_reports_each_holder() {
 
     local.json(&["lease", "release", id(&second)]);
     assert_eq!(finish(&local, waiter), "staging/b");
+}
+
+#[test]
+fn a_suspended_command_is_told_that_it_lost_its_place() {
+    let local = Local::start();
+    let (held, run) = (hold(&local, "nightly", "staging/a"), local.json(&["run", "create", "deploy"]));
+    let acquire = ["lease", "acquire", "--run", id(&run), "--scope", "staging/a", "--wait", "30m"];
+    let waiter = start_waiting(&local, &acquire, "nightly");
+    let is_queued = || local.json(&["lease", "list", "--state", "waiting"])["items"][0].is_object();
+
+    kill_process(Pid::from_child(&waiter), Signal::STOP).unwrap();
+    wait_for("the cluster drops the waiter", || !is_queued());
+    kill_process(Pid::from_child(&waiter), Signal::CONT).unwrap();
+    wait_for("the command queues again", is_queued);
+
+    local.json(&["lease", "release", id(&held)]);
+    finish(&local, waiter);
+    assert_eq!(notes(&local).matches("lost its place").count(), 1, "{}", notes(&local));
 }
 
 #[test]

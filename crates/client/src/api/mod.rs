@@ -204,9 +204,9 @@ impl Api<'_> {
     /// Acquires a lease without keeping it alive. Use [`hold`](Client::hold) for automatic renewal.
     ///
     /// A conflict returns `409 write_set_conflict` and is not retried. With `wait_ms`, the request joins the
-    /// wait queue. If the connection breaks or the node stops, it fails over to another node and keeps its
-    /// position. A wait of more than 30 days is shortened to that. If a wait of more than five minutes loses its
-    /// position, it joins the queue again with a new key, which dropping the future always cancels.
+    /// wait queue, is polled, and is renewed once when it is granted. If the connection breaks or the node stops, it
+    /// fails over to another node and keeps its position. A wait of more than 30 days is shortened to that. If a wait
+    /// loses its position, it joins the queue again with a new key, which dropping the future always cancels.
     ///
     /// With a `pool`, the lease also has one of its members, which is in `chosen`.
     ///

@@ -17,16 +17,15 @@ impl Client {
         call: impl Fn(Option<u64>) -> Call,
     ) -> Result<ApiResponse<Assignment>, Error> {
         let limit = clamped(wait_ms);
-        let permit = self.blocking_permit(limit);
-        if limit.is_zero() || permit.is_some() {
-            self.ask(call(wait_ms).waiting(limit)).await
-        } else {
-            let wait = Wait::new(self, limit);
-            tokio::select! {
-                biased;
-                result = Box::pin(wait.for_job(limit, &call)) => result,
-                never = Box::pin(wait.report()) => match never {},
-            }
+        if limit.is_zero() {
+            return self.ask(call(wait_ms)).await;
+        }
+
+        let wait = Wait::new(self, limit);
+        tokio::select! {
+            biased;
+            result = Box::pin(wait.for_job(limit, &call)) => result,
+            never = Box::pin(wait.report()) => match never {},
         }
     }
 }
@@ -42,7 +41,7 @@ impl Wait<'_> {
                 Err(error) if self.has_lost_position(&error) => error,
                 result => return result,
             };
-            limit = self.next_limit().await.ok_or(error)?;
+            limit = self.next_limit(&error).await.ok_or(error)?;
         }
     }
 
@@ -51,7 +50,7 @@ impl Wait<'_> {
         limit: Duration,
         call: &impl Fn(Option<u64>) -> Call,
     ) -> Result<ApiResponse<Assignment>, Error> {
-        let blocking = call(Some(millis(limit))).waiting(limit);
+        let blocking = call(Some(millis(limit)));
         let reply = self.submit(blocking.clone().prefer(BATCH_POLL)).await?;
         let mut response = decode::<Assignment>(reply.response)?;
         if response.status != QUEUED {

@@ -5,9 +5,7 @@
 //! once that has used half of what the run had left.
 use super::{Poller, is_transient, millis};
 use crate::{api::extension, call::fresh_key, client::Client, error::Error, token::Token};
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ringfence_protocol::{RunId, api::Run, idempotency::IdempotencyKey};
-use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -112,11 +110,9 @@ impl Client {
     }
 
     /// Awaits `wait`, and extends the run by that time. Also returns the task of the last extension.
-    ///
-    /// Without `run`, the run is that of the client's credential.
     pub(super) async fn credit_wait<T>(
         &self,
-        run: Option<RunId>,
+        run: RunId,
         wait: impl Future<Output = T>,
     ) -> (T, Option<JoinHandle<()>>) {
         let started = Instant::now();
@@ -124,8 +120,7 @@ impl Client {
         if let Ok(result) = timeout(MIN_WAIT, &mut wait).await {
             return (result, None);
         }
-        let Some(run) = run.or_else(|| self.run_of_credential()).and_then(|run| self.created_runs.get(run))
-        else {
+        let Some(run) = self.created_runs.get(run) else {
             return (wait.await, None);
         };
 
@@ -137,17 +132,6 @@ impl Client {
         };
         drop(waiting);
         (result, start_extension(self, &run, MIN_CREDIT))
-    }
-
-    fn run_of_credential(&self) -> Option<RunId> {
-        #[derive(Deserialize)]
-        struct Claims {
-            sub: RunId,
-        }
-
-        let header = self.token.as_ref()?.header();
-        let payload = BASE64_URL_SAFE_NO_PAD.decode(header.to_str().ok()?.split('.').nth(1)?).ok()?;
-        serde_json::from_slice::<Claims>(&payload).ok().map(|claims| claims.sub)
     }
 }
 

@@ -57,20 +57,16 @@ impl Client {
         key: IdempotencyKey,
     ) -> Result<Acquired, Error> {
         let limit = clamped(request.wait_ms);
-        let reply = if limit.is_zero() {
-            self.exchange(Call::renewal(PATH, request).key(key)).await
-        } else if let Some(_permit) = self.blocking_permit(limit) {
-            let call = Call::renewal(PATH, request).key(key).waiting(limit);
-            self.credit_wait(request.run, self.exchange(call)).await.0
-        } else {
-            let wait = Wait::new(self, limit);
-            return tokio::select! {
-                biased;
-                acquired = Box::pin(wait.for_lease(request, key, limit)) => acquired,
-                never = Box::pin(wait.report()) => match never {},
-            };
-        };
-        Acquired::read(reply?)
+        if limit.is_zero() {
+            return Acquired::read(self.exchange(Call::renewal(PATH, request).key(key)).await?);
+        }
+
+        let wait = Wait::new(self, limit);
+        tokio::select! {
+            biased;
+            acquired = Box::pin(wait.for_lease(request, key, limit)) => acquired,
+            never = Box::pin(wait.report()) => match never {},
+        }
     }
 }
 
@@ -84,8 +80,10 @@ impl Wait<'_> {
         let started = self.client.link.clock.now();
         let mut result = self.request_lease(request, &key, limit, started).await;
 
-        while result.as_ref().is_err_and(|error| self.has_lost_position(error)) {
-            let Some(limit) = self.next_limit().await else { break };
+        while let Err(error) = &result
+            && self.has_lost_position(error)
+            && let Some(limit) = self.next_limit(error).await
+        {
             // The first key would replay its outcome. The caller does not know this one, and cannot cancel it.
             let key = fresh_key();
             let unwanted = CancelOnDrop::new(self.client, request.run, key.clone());
@@ -106,7 +104,7 @@ impl Wait<'_> {
     ) -> Result<Acquired, Error> {
         let mut request = request.clone();
         request.wait_ms = Some(millis(limit));
-        let blocking = Call::renewal(PATH, &request).key(key.clone()).waiting(limit);
+        let blocking = Call::renewal(PATH, &request).key(key.clone());
         let reply = self.submit(blocking.clone().respond_async().prefer(BATCH_POLL)).await?;
         if reply.response.status != QUEUED {
             return Acquired::read(reply);
@@ -115,7 +113,7 @@ impl Wait<'_> {
         let queued = decode::<Lease>(reply.response)?;
         let (lease, run) = (queued.body.id, queued.body.run);
         let (followed, extension) =
-            self.client.credit_wait(Some(run), self.follow(lease, run, blocking, Some(key))).await;
+            self.client.credit_wait(run, self.follow(lease, run, blocking, Some(key))).await;
         if let Err(error) = followed {
             self.leave_if_overdue(lease, &error).await;
             return Err(error);
@@ -124,7 +122,8 @@ impl Wait<'_> {
             drop(timeout(MAX_EXTENSION_DELAY, extension).await);
         }
 
-        // A deadline that counted from the request would have to allow for the drift of the clocks during the wait.
+        // Only the first renewal gives the whole TTL. A deadline that counts from it is also free of the clocks' drift
+        // during the wait.
         let mut renewal = RenewLease::new(None);
         renewal.grant = request.grant;
         let call = Call::renewal(format!("{PATH}/{lease}/renew"), &renewal);

@@ -1,8 +1,8 @@
 //! Requests that wait in the queue for a write set.
 //!
-//! A short wait is one blocking request, which is the fastest way to receive a lease. Any other is queued with an
-//! immediate response, and keeps its position through the [batched polls](poller) of its credential. If the position
-//! is lost anyway, the client asks again for the time that is left.
+//! A request is queued with an immediate response, and keeps its position through the [batched polls](poller) of its
+//! credential. A blocking request would be granted even if this process were suspended, and would then block the write
+//! set for a whole TTL. If the position is lost, the client asks again for the time that is left.
 mod assignment;
 mod created_runs;
 mod lease;
@@ -22,13 +22,13 @@ use ringfence_protocol::{
 };
 use std::{convert::Infallible, fmt, future::pending, sync::Arc, time::Duration};
 use tokio::{
-    sync::{SemaphorePermit, watch},
+    sync::watch,
     time::{Instant, sleep, timeout_at},
 };
 
 const MAX_WAIT: Duration = Duration::from_millis(api::MAX_WAIT_MS);
-/// A longer wait is polled, so that it keeps its position if a node hangs or a proxy limits a request.
-const MAX_BLOCKING_WAIT: Duration = Duration::from_secs(300);
+/// Time after which a request is repeated. If only its response was lost, the first poll must still come in time.
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a request joins the queue again.
 const REQUEUE_DELAY: Duration = Duration::from_millis(100);
 /// A wait that ends within this time is not reported.
@@ -58,14 +58,6 @@ impl Client {
         let mut client = self.clone();
         client.wait_observer = Some(WaitObserver(Arc::new(report)));
         client
-    }
-
-    /// Returns a permit if the wait may be one blocking request. That has no lease ID to describe to an observer.
-    fn blocking_permit(&self, wait: Duration) -> Option<SemaphorePermit<'_>> {
-        if wait > MAX_BLOCKING_WAIT || self.wait_observer.is_some() {
-            return None;
-        }
-        self.poller.blocking.try_acquire().ok()
     }
 }
 
@@ -127,7 +119,9 @@ impl<'a> Wait<'a> {
     /// Sends a request for the write set, which replaces the waiter of any earlier one.
     async fn submit(&self, call: Call) -> Result<Reply, Error> {
         self.waiter.send_replace(None);
-        self.client.exchange(call).await
+        let mut attempts = self.client.attempts(call)?;
+        attempts.limit_attempt_timeout(SUBMIT_TIMEOUT);
+        attempts.outcome(self.until + self.client.deadline).await
     }
 
     /// Waits until a queued request is granted.
@@ -179,10 +173,24 @@ impl<'a> Wait<'a> {
         self.waiter().is_some() && error.problem().is_some_and(is_lost)
     }
 
-    /// Pauses before another request, and returns its wait. Returns `None` if the time is up.
-    async fn next_limit(&self) -> Option<Duration> {
+    /// Pauses before the request that follows `error`, and returns its wait. Returns `None` if the time is up.
+    async fn next_limit(&self, error: &Error) -> Option<Duration> {
         let limit = self.left().checked_sub(REQUEUE_DELAY).filter(|limit| *limit >= REQUEUE_DELAY)?;
-        tracing::debug!(?limit, "the request has left the queue, and joins it again");
+        let lease = self.waiter().map(tracing::field::display);
+        if error.problem().is_some_and(|problem| problem.abandoned) {
+            tracing::warn!(
+                lease,
+                "the wait lost its place in the queue, because no poll arrived for about 6 s (the process was \
+                 suspended, its runtime was blocked, or the network failed); it has queued again at the back"
+            );
+        } else if error.code() == Some(ErrorCode::LeaseEnded) {
+            tracing::warn!(
+                lease,
+                "the lease expired before its first renewal; the wait has queued again at the back"
+            );
+        } else {
+            tracing::debug!(lease, ?limit, "the request has left the queue, and joins it again");
+        }
         sleep(REQUEUE_DELAY).await;
         Some(limit)
     }

@@ -15,22 +15,21 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
+    sync::{mpsc, oneshot},
     task::JoinSet,
     time::{Instant, sleep_until},
 };
 use tokio_util::task::TaskTracker;
 
 pub(super) const PATH: &str = "/v1/leases/poll";
-/// Number of waits of one credential that may each block a connection.
-const MAX_BLOCKING: usize = 64;
 const CHUNK_SIZE: usize = 100;
 /// Number of polls in flight beyond which waiters that fill no chunk share one brief poll.
 const MAX_POLLS: usize = 16;
-/// With [`RESPONSE_TIMEOUT`], this is well below the time for which the waiters of a hung node keep their positions.
-const POLL_WAIT: Duration = Duration::from_millis(4500);
+/// A waiter keeps its position for 5.5 s after a poll has ended. If the next poll is lost, the one after it must arrive
+/// in that time, so this, [`RESPONSE_TIMEOUT`] and [`RETRY_DELAY`] add up to well below it.
+const POLL_WAIT: Duration = Duration::from_secs(3);
 const BRIEF_POLL_WAIT: Duration = Duration::from_millis(250);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a poll that has timed out waits for the others.
 const REGROUP_DELAY: Duration = Duration::from_millis(50);
 /// Short enough to try several nodes before a waiter loses its position.
@@ -64,17 +63,10 @@ impl PollOutcome {
 }
 
 /// The waits of one credential.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Poller {
-    pub(super) blocking: Semaphore,
     /// The channel to the task that polls. It is closed while nothing waits.
     arrivals: Mutex<Option<mpsc::UnboundedSender<Waiter>>>,
-}
-
-impl Default for Poller {
-    fn default() -> Self {
-        Self { blocking: Semaphore::new(MAX_BLOCKING), arrivals: Mutex::new(None) }
-    }
 }
 
 impl Poller {

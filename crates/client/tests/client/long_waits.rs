@@ -9,7 +9,7 @@ use ringfence_protocol::{
     api::{AcquireLease, CreateAssignment, MAX_WAIT_MS},
 };
 use serde_json::{from_value, json};
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fs, time::Duration};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
@@ -60,16 +60,19 @@ async fn a_wait_of_hours_is_one_request_and_its_lease_is_renewed_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_wait_stays_one_request() {
+async fn a_short_wait_is_polled_and_its_lease_renewed_even_without_a_grant() {
     let (cluster, client) = PolledCluster::start();
-    let request = request(300_000);
+    let mut request = request(2000);
+    request.grant = false;
     let grant = async {
-        sleep(ms(3000)).await;
+        sleep(ms(1000)).await;
         cluster.settle(0, Ok(()));
     };
     let api = client.api();
     let (lease, ()) = tokio::join!(api.acquire(&request, None), grant);
-    assert_eq!((lease.unwrap().status, cluster.received("").len()), (201, 1));
+    assert_eq!(lease.unwrap().status, 201);
+    let paths: Vec<_> = cluster.received("").into_iter().map(|request| request.path).collect();
+    assert_eq!(paths, ["/v1/leases", POLL, &format!("/v1/leases/{}/renew", lease_id(0))]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,7 +100,7 @@ async fn polls_continue_through_a_hung_node_a_proxy_and_an_outage() {
     cluster.state().hung_node = None;
     cluster.state().proxy_limit = Some(ms(2000));
     sleep(MINUTE).await;
-    assert!(longest_gap(&cluster) < ms(12_000), "{:?}", longest_gap(&cluster));
+    assert!(longest_gap(&cluster) < ms(8000), "{:?}", longest_gap(&cluster));
 
     cluster.state().is_down = true;
     sleep(MINUTE * 10).await;
@@ -125,7 +128,7 @@ async fn a_thousand_waiters_share_a_few_polls() {
     let before = cluster.received(POLL).len();
     sleep(MINUTE).await;
     let idle = cluster.received(POLL).len();
-    assert!(idle - before <= 150, "{} polls in a minute", idle - before);
+    assert!(idle - before <= 225, "{} polls in a minute", idle - before);
 
     cluster.settle(0, Ok(()));
     let _first = waiters.remove(0).await.unwrap().unwrap();
@@ -154,6 +157,35 @@ async fn a_lost_position_is_requested_again_and_cancelled_with_its_own_key() {
     let polls = cluster.received(POLL).len();
     sleep(MINUTE).await;
     assert_eq!(cluster.received(POLL).len(), polls);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_abandoned_wait_warns_when_it_queues_again() {
+    for (is_job, abandons) in [(false, true), (true, true), (false, false), (true, false)] {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _default = tracing::subscriber::set_default(subscriber);
+
+        let (cluster, client) = PolledCluster::start();
+        cluster.state().abandons = abandons;
+        let wait = async {
+            if is_job {
+                client.assign_job(&assignment()).await.map(drop)
+            } else {
+                client.api().acquire(&request(DAY_MS), None).await.map(drop)
+            }
+        };
+        let settle = async {
+            sleep(MINUTE).await;
+            cluster.settle(0, Err(ErrorCode::WriteSetConflict));
+            sleep(MINUTE).await;
+            cluster.settle(1, Ok(()));
+        };
+        tokio::join!(wait, settle).0.unwrap();
+
+        let log = fs::read_to_string(log.path()).unwrap();
+        assert_eq!(log.matches("lost its place").count(), usize::from(abandons), "{log}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -241,7 +273,7 @@ async fn a_run_is_extended_in_time_and_overlapping_waits_count_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_blocking_wait_extends_only_a_run_with_the_default_lifetime() {
+async fn a_wait_extends_only_a_run_with_the_default_lifetime() {
     for (lifetime_ms, expected) in [(None, vec![120]), (Some(3_600_000), vec![])] {
         let (cluster, client) = PolledCluster::start();
         let waiter = hold(&create_run(&client, lifetime_ms).await, request(300_000));

@@ -1,6 +1,6 @@
 //! Elections, black holes and slow nodes: a lease survives outages shorter than its TTL.
-use crate::support::{Act, What, assert_honest, hold, hold_renewing, ms, patient, problem, world};
-use ringfence_protocol::ErrorCode;
+use crate::support::{Act, What, assert_honest, hold, hold_renewing, ms, problem, world};
+use ringfence_protocol::{ErrorCode, LeaseId};
 use tokio::time::{Instant, sleep};
 
 #[tokio::test(start_paused = true)]
@@ -85,7 +85,6 @@ async fn hung_node_fails_only_one_call_even_with_a_short_deadline() {
     let world = world();
     world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Respond });
     let hasty = world.client_with(ms(2000));
-    let request = patient("svc/orders", 5000, 1000);
-    assert!(hasty.api().acquire(&request, None).await.is_err());
-    hasty.api().acquire(&request, None).await.unwrap();
+    let poll = async || hasty.api().lease_wait(LeaseId::from_bits(1), ms(1000)).await.unwrap_err().code();
+    assert_eq!((poll().await, poll().await), (None, Some(ErrorCode::NotFound)));
 }

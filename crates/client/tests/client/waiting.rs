@@ -1,5 +1,5 @@
 //! Queued acquires: the position survives disconnects, cancelling leaves the queue, and the TTL starts at the
-//! grant.
+//! first renewal.
 use crate::support::{
     Act, What, World, assert_honest, hold, hold_of, lease_spec, ms, patient, problem, world,
 };
@@ -38,7 +38,7 @@ async fn queued_lease_deadline_is_neither_already_past_nor_too_late() {
     let world = world();
     let holder = held(&world).await;
     world.cluster.script(|seen| match seen.what {
-        What::Acquire => Act::Slow { there: ms(0), back: ms(1500) },
+        What::Renew => Act::Slow { there: ms(0), back: ms(1500) },
         _ => Act::Respond,
     });
     let waiter = waiter(&world, 5000).await;
@@ -53,9 +53,9 @@ async fn queued_lease_deadline_is_neither_already_past_nor_too_late() {
 
 #[tokio::test(start_paused = true)]
 async fn queue_position_survives_a_disconnect_or_node_shutdown() {
-    let stopping = |code| Act::RefuseAfter(ms(3000), Box::new(Problem::new(code, "stopping")));
+    let stopping = |code| Act::RefuseAfter(ms(2000), Box::new(Problem::new(code, "stopping")));
     let endings = [
-        Act::BreakAfter(ms(3000)),
+        Act::BreakAfter(ms(2000)),
         stopping(ErrorCode::ShuttingDown),
         stopping(ErrorCode::NoLeader),
         stopping(ErrorCode::OutcomeUncertain),
@@ -67,7 +67,7 @@ async fn queue_position_survives_a_disconnect_or_node_shutdown() {
         let holder = held(&world).await;
         let acts = ending.clone();
         world.cluster.script(move |seen| match seen.what {
-            What::Acquire if seen.nth == 2 => acts.clone(),
+            What::Poll if seen.nth == 1 => acts.clone(),
             _ => Act::Respond,
         });
         let (first, second) = (waiter(&world, 2000).await, waiter(&world, 2000).await);
@@ -77,10 +77,9 @@ async fn queue_position_survives_a_disconnect_or_node_shutdown() {
         let first = timeout(ms(1000), first).await.expect("the first to come is the first").unwrap().unwrap();
         assert!(first.remaining() > ms(1500), "{:?}", first.remaining());
         assert_eq!((world.cluster.waiting(), second.is_finished()), (1, false));
-        let sent = world.cluster.seen(What::Acquire);
-        let again: Vec<_> = sent.iter().filter(|seen| seen.key == sent[1].key).collect();
-        assert_eq!(again.len(), 2, "the same request with the same key");
-        assert!(again[1].at - again[0].at <= ms(3001), "at once");
+        let polls = world.cluster.seen(What::Poll);
+        let is_prompt = |at: Instant| (ms(2000)..ms(2500)).contains(&(at - polls[0].at));
+        assert!(polls.iter().any(|poll| is_prompt(poll.at)), "{ending:?}");
     }
 }
 
@@ -89,7 +88,7 @@ async fn queue_position_survives_repeated_disconnects() {
     let world = world();
     let holder = held(&world).await;
     world.cluster.script(|seen| match seen.what {
-        What::Acquire => Act::BreakAfter(ms(1500)),
+        What::Poll => Act::BreakAfter(ms(1500)),
         _ => Act::Respond,
     });
     let first = waiter(&world, 2000).await;
@@ -97,8 +96,6 @@ async fn queue_position_survives_repeated_disconnects() {
     for _ in 0..900 {
         sleep(ms(100)).await;
         assert_eq!(world.cluster.waiting(), 2);
-        let away = world.memory.being_served();
-        assert!(away >= 1, "not even one is attached");
     }
     holder.release().await.unwrap();
     drop(timeout(ms(1000), first).await.expect("still the first").unwrap().unwrap());
@@ -111,9 +108,9 @@ async fn queue_position_survives_an_election() {
     let holder = held(&world).await;
     let (breaks, elected) = (Instant::now() + ms(5000), Instant::now() + ms(5900));
     world.cluster.script(move |seen| match seen.what {
-        What::Acquire if seen.at < breaks => Act::BreakAfter(breaks - seen.at),
-        What::Acquire if seen.at < elected && seen.node == 1 => Act::Closed,
-        What::Acquire if seen.at < elected => problem(ErrorCode::NoLeader),
+        What::Poll if seen.at < breaks => Act::BreakAfter(breaks - seen.at),
+        What::Poll if seen.at < elected && seen.node == 1 => Act::Closed,
+        What::Poll if seen.at < elected => problem(ErrorCode::NoLeader),
         _ => Act::Respond,
     });
     let first = waiter(&world, 2000).await;
@@ -128,35 +125,46 @@ async fn queue_position_survives_an_election() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unresponsive_node_is_detected_well_before_the_wait_times_out() {
-    let world = world();
-    let holder = held(&world).await;
-    world
-        .cluster
-        .script(|seen| if seen.node == 0 && seen.what != What::Renew { Act::Hang } else { Act::Respond });
-    let (client, started) = (world.client.clone(), Instant::now());
-    let waiter = in_background(async move { client.hold(hold_of(patient(SCOPE, 2000, 120_000))).await });
-    while world.cluster.waiting() == 0 {
-        sleep(ms(10)).await;
+async fn queue_position_survives_one_lost_message() {
+    for (what, act) in
+        [(What::Poll, Act::Hang), (What::Poll, Act::DoThenHang), (What::Acquire, Act::DoThenHang)]
+    {
+        let world = world();
+        let holder = held(&world).await;
+        let fault = act.clone();
+        world.cluster.script(
+            move |seen| if (seen.what, seen.nth) == (what, 2) { fault.clone() } else { Act::Respond },
+        );
+        let waiter = waiter(&world, 2000).await;
+        sleep(ms(20_000)).await;
+        holder.release().await.unwrap();
+
+        let lease = waiter.await.unwrap().unwrap();
+        assert_eq!(lease.id().bits(), 2, "{what:?}, {act:?}: the first waiter was replaced");
     }
-    assert!(started.elapsed() <= ms(7100), "{:?}", started.elapsed());
-    assert!(!world.cluster.seen(What::Health).is_empty());
-    holder.release().await.unwrap();
-    waiter.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiter_stays_on_a_responsive_node() {
+async fn long_poll_leaves_an_unresponsive_node_well_before_it_times_out() {
     let world = world();
     let holder = held(&world).await;
-    let waiter = waiter(&world, 2000).await;
-    sleep(ms(100_000)).await;
-    let acquires = world.cluster.seen(What::Acquire);
-    assert_eq!(acquires.len(), 2);
+    world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Respond });
+    let started = Instant::now();
+    world.client.api().lease_wait(holder.id(), ms(120_000)).await.unwrap();
+    assert!(started.elapsed() <= ms(7100), "{:?}", started.elapsed());
+    assert!(!world.cluster.seen(What::Health).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_poll_stays_on_a_responsive_node() {
+    let world = world();
+    let _holder = held(&world).await;
+    let api = world.client.api();
+    let queued = api.request_lease(&patient(SCOPE, 2000, 120_000), None).await.unwrap().body;
+    assert_eq!(api.lease_wait(queued.id, ms(100_000)).await.unwrap().body.state, LeaseState::Waiting);
+    assert_eq!(world.cluster.seen(What::Follow).len(), 1);
     let asked = world.cluster.seen(What::Health).len();
     assert!((15..=25).contains(&asked), "asked {asked} times");
-    holder.release().await.unwrap();
-    waiter.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -240,7 +248,7 @@ async fn usable_queued_lease_is_always_held_on_the_cluster_under_faults() {
             (What::Health, _) => Act::Respond,
             (_, 0) => Act::DoThenDrop,
             (_, 1) => problem(ErrorCode::OutcomeUncertain),
-            (What::Acquire, 2..5) => Act::BreakAfter(ms(rand::random_range(0..4000))),
+            (What::Poll, 2..5) => Act::BreakAfter(ms(rand::random_range(0..4000))),
             _ => Act::Slow { there: ms(rand::random_range(0..300)), back: ms(rand::random_range(0..300)) },
         });
         let client = world.client.clone();

@@ -30,6 +30,8 @@ pub(crate) enum What {
     Release,
     Cancel,
     Follow,
+    /// A batched poll.
+    Poll,
     Health,
     Other,
 }
@@ -122,13 +124,6 @@ impl Cluster {
         table.queue.in_order().len()
     }
 
-    /// Records that the sender of this request has disconnected.
-    pub(crate) fn gone(&self, request: &Request<Bytes>) {
-        if let Some(key) = key(request) {
-            self.table().queue.attach(&key, false);
-        }
-    }
-
     pub(crate) fn seen(&self, what: What) -> Vec<Seen> {
         let inner = self.inner.lock().unwrap();
         inner.log.iter().filter(|seen| seen.what == what).cloned().collect()
@@ -209,11 +204,7 @@ impl Cluster {
 
     /// Processes a request for a limited time, then treats the client as disconnected.
     async fn begin(&self, seen: &Seen, request: &Request<Bytes>, max: Duration) -> Option<Response<Bytes>> {
-        let response = tokio::time::timeout(max, self.respond(seen, request)).await.ok();
-        if response.is_none() {
-            self.gone(request);
-        }
-        response
+        tokio::time::timeout(max, self.respond(seen, request)).await.ok()
     }
 
     pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = Table> + '_ {
@@ -247,6 +238,8 @@ impl Inner {
             What::Acquire
         } else if request.uri().query().is_some_and(|query| query.starts_with("wait_ms=")) {
             What::Follow
+        } else if path == "/v1/leases/poll" {
+            What::Poll
         } else if path == "/v1/leases/renew" {
             What::RenewMany
         } else if path == "/v1/leases/cancel" {

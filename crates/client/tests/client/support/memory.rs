@@ -3,7 +3,7 @@ use super::cluster::Cluster;
 use bytes::Bytes;
 use http::Request;
 use ringfence_client::{Exchange, SendError, Transport};
-use std::{pin::pin, sync::Arc};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
@@ -33,19 +33,10 @@ impl Transport for Memory {
             if cluster.is_closed(node, &request) {
                 return Err(SendError::NotSent("connection refused".to_owned()));
             }
-            let (mut reply, responded) = oneshot::channel();
+            let (reply, responded) = oneshot::channel();
             // A request that was sent is served even if the client drops the call.
             drop(serving.spawn(async move {
-                let mut serve = pin!(cluster.serve(node, request.clone()));
-                let response = tokio::select! {
-                    biased;
-                    response = &mut serve => response,
-                    () = reply.closed() => {
-                        cluster.gone(&request);
-                        serve.await
-                    }
-                };
-                if let Some(response) = response {
+                if let Some(response) = cluster.serve(node, request).await {
                     drop(reply.send(response));
                 }
             }));

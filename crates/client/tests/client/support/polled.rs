@@ -52,6 +52,8 @@ pub(crate) struct State {
     pub(crate) has_filter: bool,
     /// Whether an assignment is a stored one without a history.
     pub(crate) lacks_history: bool,
+    /// Whether an ended wait is reported as abandoned.
+    pub(crate) abandons: bool,
     pub(crate) hung_node: Option<&'static str>,
     pub(crate) is_down: bool,
     /// The time after which a proxy cuts a request.
@@ -189,6 +191,9 @@ impl PolledCluster {
             let state = if outcome.is_ok() { LeaseState::Held } else { LeaseState::Ended };
             let mut result = PolledLease::new(lease_id(number), state);
             result.error = outcome.err().map(problem);
+            if let Some(error) = &mut result.error {
+                error.abandoned = self.state().abandons;
+            }
             polled.results.push(result);
         }
         json(&polled)

@@ -1,4 +1,4 @@
-//! Wait queue of the fake cluster. A waiter is retained while connected and for a grace period afterwards.
+//! Wait queue of the fake cluster. A waiter is retained for a grace period after each poll.
 use ringfence_protocol::{
     LeaseId,
     api::{AcquireLease, WriteSetEntry},
@@ -6,8 +6,8 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time for which a disconnected waiter keeps its queue position.
-pub(crate) const GRACE: Duration = Duration::from_millis(1500);
+/// Time for which a waiter keeps its queue position without a poll.
+const GRACE: Duration = Duration::from_millis(5500);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Waiter {
@@ -15,8 +15,6 @@ pub(crate) struct Waiter {
     pub(crate) key: String,
     pub(crate) spec: AcquireLease,
     wait_until: Instant,
-    /// Number of attached connections.
-    attached: usize,
     present_until: Instant,
 }
 
@@ -28,7 +26,6 @@ impl Waiter {
             key: key.to_owned(),
             spec: request.clone(),
             wait_until: now + Duration::from_millis(request.wait_ms.unwrap()),
-            attached: 0,
             present_until: now + GRACE,
         }
     }
@@ -60,15 +57,7 @@ impl Queue {
         self.0.clone()
     }
 
-    /// Attaches a connection to the waiter, or detaches one.
-    pub(crate) fn attach(&mut self, key: &str, attached: bool) {
-        if let Some(waiter) = self.0.iter_mut().find(|waiter| waiter.key == key) {
-            waiter.attached = if attached { waiter.attached + 1 } else { waiter.attached.saturating_sub(1) };
-            waiter.present_until = Instant::now() + GRACE;
-        }
-    }
-
-    /// Records a poll for the waiter without attaching a connection.
+    /// Records a poll for the waiter.
     pub(crate) fn asked_after(&mut self, id: LeaseId) {
         if let Some(waiter) = self.0.iter_mut().find(|waiter| waiter.id == id) {
             waiter.present_until = Instant::now() + GRACE;
@@ -78,7 +67,6 @@ impl Queue {
     /// Removes waiters that have timed out or been abandoned.
     pub(crate) fn let_go(&mut self) {
         let now = Instant::now();
-        self.0
-            .retain(|waiter| waiter.wait_until > now && (waiter.attached > 0 || waiter.present_until > now));
+        self.0.retain(|waiter| waiter.wait_until > now && waiter.present_until > now);
     }
 }

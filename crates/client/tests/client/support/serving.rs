@@ -8,8 +8,8 @@ use http::{Request, Response};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem, REPLAYED_HEADER, REVISION_HEADER,
     api::{
-        AcquireLease, CancelLease, EndedLease, Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases,
-        RenewalResult, RenewedLease, RenewedLeases,
+        AcquireLease, CancelLease, EndedLease, Heartbeat, Heartbeats, Lease, LeaseState, PollLeases,
+        PolledLease, PolledLeases, RenewLease, RenewLeases, RenewalResult, RenewedLease, RenewedLeases,
     },
     problem::EndReason,
 };
@@ -30,16 +30,12 @@ impl Cluster {
     async fn outcome(&self, seen: &Seen, request: &Request<Bytes>) -> Result<Response<Bytes>, Problem> {
         let body = request.body();
         Ok(match (seen.what, seen.lease) {
-            (What::Acquire, _) if seen.prefer.is_some() => {
-                let lease = self.request(seen, request)?;
-                response(if lease.fence.is_some() { 201 } else { 202 }, json(&lease), false)
-            }
+            (What::Acquire, _) => self.acquire(seen, &ringfence_protocol::json::from_slice(body)?)?,
             (What::Follow, Some(lease)) => {
                 response(200, json(&self.follow(lease, &seen.target).await?), false)
             }
-            (What::Acquire, _) => {
-                let (lease, replayed) = self.acquire(seen, request).await?;
-                response(if replayed { 200 } else { 201 }, json(&lease), replayed)
+            (What::Poll, _) => {
+                response(200, json(&self.poll(&ringfence_protocol::json::from_slice(body)?).await), false)
             }
             (What::Renew, Some(lease)) => {
                 let renewal: RenewLease = ringfence_protocol::json::from_slice(body)?;
@@ -101,34 +97,47 @@ impl Cluster {
         beats
     }
 
-    /// Acquires a lease, waiting in the queue if requested.
-    async fn acquire(&self, seen: &Seen, request: &Request<Bytes>) -> Result<(Lease, bool), Problem> {
-        let spec: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
-        let (key, arrived) = (seen.key.clone().unwrap(), Instant::now());
-        let mut acquired = self.table().acquire(&key, &spec)?;
-        if matches!(acquired, Acquired::Waits) {
-            self.table().queue.attach(&key, true);
-        }
-        loop {
-            match acquired {
-                Acquired::Granted(mut lease, replayed) => {
-                    lease.waited_ms = u64::try_from(arrived.elapsed().as_millis()).unwrap();
-                    return Ok((*lease, replayed));
-                }
-                Acquired::Waits => sleep(LOOK).await,
+    fn acquire(&self, seen: &Seen, request: &AcquireLease) -> Result<Response<Bytes>, Problem> {
+        let key = seen.key.clone().unwrap();
+        let mut table = self.table();
+        Ok(match table.acquire(&key, request)? {
+            Acquired::Granted(lease, replayed) => {
+                response(if replayed { 200 } else { 201 }, json(&lease), replayed)
             }
-            acquired = self.table().awaited(&key)?;
+            Acquired::Waits => {
+                assert!(seen.prefer.is_some(), "the client waits with a blocking request");
+                let lease = table.waiting(|waiter| waiter.key == key).unwrap();
+                table.queue.asked_after(lease.id);
+                response(202, json(&lease), false)
+            }
+        })
+    }
+
+    /// Responds when any of the leases stops waiting, or after `wait_ms`.
+    async fn poll(&self, request: &PollLeases) -> PolledLeases {
+        let until = Instant::now() + Duration::from_millis(request.wait_ms);
+        let mut polled = PolledLeases::default();
+        loop {
+            polled.results.extend(request.leases.iter().filter_map(|lease| self.poll_result(*lease)));
+            if !polled.results.is_empty() || Instant::now() >= until {
+                return polled;
+            }
+            sleep(LOOK).await;
         }
     }
 
-    fn request(&self, seen: &Seen, request: &Request<Bytes>) -> Result<Lease, Problem> {
-        let spec: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
-        let key = seen.key.clone().unwrap();
+    fn poll_result(&self, id: LeaseId) -> Option<PolledLease> {
         let mut table = self.table();
-        match table.acquire(&key, &spec)? {
-            Acquired::Granted(lease, _) => Ok(*lease),
-            Acquired::Waits => Ok(table.waiting(|waiter| waiter.key == key).unwrap()),
+        if table.lease(id).is_some() {
+            return Some(PolledLease::new(id, LeaseState::Held));
         }
+        if table.waiting(|waiter| waiter.id == id).is_some() {
+            table.queue.asked_after(id);
+            return None;
+        }
+        let mut ended = PolledLease::new(id, LeaseState::Ended);
+        ended.error = Some(Problem::new(ErrorCode::WriteSetConflict, "waited in vain"));
+        Some(ended)
     }
 
     /// Responds when the lease stops waiting, or after `wait_ms`.

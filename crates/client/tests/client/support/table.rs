@@ -50,7 +50,7 @@ pub(crate) struct Renewed {
 }
 
 impl Table {
-    /// Handles an acquire request. The caller attaches to the request if it is queued.
+    /// Handles an acquire request.
     pub(crate) fn acquire(&mut self, key: &str, request: &AcquireLease) -> Result<Acquired, Problem> {
         self.advance();
         if self.cancelled.contains(key) {
@@ -76,21 +76,6 @@ impl Table {
                 Ok(Acquired::Waits)
             }
             Some(other) => Err(conflict(other)),
-        }
-    }
-
-    /// Returns the current outcome of the queued request with this key.
-    pub(crate) fn awaited(&mut self, key: &str) -> Result<Acquired, Problem> {
-        self.advance();
-        if self.queue.holds(key) {
-            return Ok(Acquired::Waits);
-        }
-        match self.keys.get(key).and_then(|id| self.entries.get(id)) {
-            Some(entry) => Ok(Acquired::Granted(Box::new(entry.now()), false)),
-            None if self.cancelled.contains(key) => {
-                Err(Problem::new(ErrorCode::Canceled, "it was cancelled"))
-            }
-            None => Err(Problem::new(ErrorCode::WriteSetConflict, "waited in vain")),
         }
     }
 
