@@ -29,6 +29,7 @@ impl State {
         }
         self.advance(command.log_ms, &mut apply);
 
+        let is_tick = matches!(command.request, Request::Tick);
         let reply = match command.request {
             request if !self.supports(&request) => Err(self.level_too_low(&request)),
             Request::Tick
@@ -62,8 +63,7 @@ impl State {
             Request::Retain(retention) => Ok(self.set_retention(retention)),
         };
 
-        // Scopes that the request has freed go to their waiters before any later request can take them.
-        self.grant_waiters(&mut apply);
+        self.finish_entry(is_tick, &mut apply);
         Outcome { reply, events: apply.events, archived: apply.archived }
     }
 

@@ -64,10 +64,14 @@ pub use auth::sessions::{ActiveSession, person_token_hash};
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+pub use collections::accesses::map_accesses;
 pub use command::assignment::{AssignmentRequest, Continuation, NewAssignment, Takeover, Unapplied};
 pub use command::gateway::{GatewayRequest, WriteIds};
 pub use command::presence::{Presence, PresenceReport, ReporterId};
 pub use command::session::{NewSession, SessionHash, SessionRequest};
+pub use command::validation::choosable_members;
 pub use command::{
     Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, LeaseAttributes, Pool, Request,
     RequestKey, RequestKind, Terms,

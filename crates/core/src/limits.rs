@@ -39,6 +39,8 @@ pub const PRESENCE_SLACK_MS: u64 = 1000;
 /// Time for which a waiter that is polled in a batch keeps its position after its node has stopped reporting, in
 /// milliseconds. Its client needs that long to notice a hung node and to poll another.
 pub const NODE_FAILURE_GRACE_MS: u64 = 15_000;
+/// Time in which a lease that was granted from the queue must be renewed, whatever its TTL, in milliseconds.
+pub const COLLECTION_MS: u64 = 10_000;
 /// Maximum number of waiters per run.
 pub const MAX_WAITERS_PER_RUN: usize = 256;
 /// Maximum number of waiters per scope.

@@ -165,26 +165,27 @@ impl State {
         }
     }
 
-    /// Lists the tenant's waiting leases with IDs above `after`, in ID order, with their blockers.
+    /// Lists the tenant's waiting leases with IDs above `after`, in ID order, with their blockers. Each item is built
+    /// when it is needed.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
-    pub fn read_queue(
-        &self,
-        subject: &Subject,
-        scope: Option<&Scope>,
+    pub fn read_queue<'a>(
+        &'a self,
+        subject: &'a Subject,
+        scope: Option<&'a Scope>,
         after: Option<LeaseId>,
-        limit: usize,
         now: Now,
-    ) -> Result<Vec<QueuedLease>, Refusal> {
+    ) -> Result<impl Iterator<Item = QueuedLease> + 'a, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let own = usize::try_from(record.map_or(0, |record| record.uses.waiting)).unwrap_or(usize::MAX);
         let waiters = self.lessor.waiters().range((start_after(after), Bound::Unbounded));
-        let waiters =
-            waiters.filter(|(_, waiter)| waiter.tenant == *tenant).take(own).filter(|(_, waiter)| {
+        let waiters = waiters.filter(move |(_, waiter)| waiter.tenant == *tenant).take(own).filter(
+            move |(_, waiter)| {
                 scope.is_none_or(|scope| waiter.entries().any(|entry| entry.scope.overlaps(scope)))
-            });
-        let queued = waiters.take(limit).filter_map(|(id, waiter)| {
+            },
+        );
+        Ok(waiters.filter_map(move |(id, waiter)| {
             let mut all = self.lessor.all_blockers_of(waiter.as_request());
             let blockers = all
                 .by_ref()
@@ -192,8 +193,7 @@ impl State {
                 .filter_map(|one| self.lessor.conflict(one, self.log_ms))
                 .collect();
             Some(QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some()))
-        });
-        Ok(queued.collect())
+        }))
     }
 }
 

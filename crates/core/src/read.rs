@@ -5,16 +5,16 @@
 use crate::{
     auth::Subject,
     collections::OrdSet,
-    lessor::{index::wait_queue::QueueEntry, records::TenantRecord},
+    lessor::records::TenantRecord,
     limits,
     outcome::{ObjectKind, Refusal},
     permission::Permission,
     state::{Now, State},
 };
 use alloc::{boxed::Box, format, vec::Vec};
-use core::ops::Bound;
+use core::{iter::from_fn, ops::Bound};
 use ringfence_protocol::{
-    Action, Fence, LeaseId, Mode, ResourceId, RunId, Scope, Tenant, TokenId,
+    Action, Fence, LeaseId, ResourceId, RunId, Scope, Tenant, TokenId,
     api::{Holder, Lease, LeaseState, Resource, Run, RunState, Token, Verdict, Waiter},
     problem::EndReason,
 };
@@ -176,27 +176,27 @@ impl State {
         self.lease_view(lease, now.log_ms, now.wall)
     }
 
-    /// Lists the tenant's leases with IDs above `after`, in ID order.
+    /// Lists the tenant's leases with IDs above `after`, in ID order. Each view is built when it is needed.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
-    pub fn read_leases(
-        &self,
+    pub fn read_leases<'a>(
+        &'a self,
         subject: &Subject,
-        filter: &LeaseFilter,
-        after: Option<LeaseId>,
-        limit: usize,
+        filter: &'a LeaseFilter,
+        mut after: Option<LeaseId>,
         now: Now,
-    ) -> Result<Vec<Lease>, Refusal> {
+    ) -> Result<impl Iterator<Item = Lease> + use<'a>, Refusal> {
         let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
-        let Some(record) = record else {
-            return Ok(Vec::new());
-        };
-        let narrowed = self.candidate_leases(tenant, record, filter);
-        let candidates = narrowed.as_ref().unwrap_or(&record.leases);
-        let wanted = |lease: &&LeaseId| self.matches(**lease, filter);
-        let leases = candidates.range((start_after(after), Bound::Unbounded)).filter(wanted).take(limit);
-        Ok(leases.filter_map(|lease| self.read_view(*lease, now)).collect())
+        let candidates = record.map_or_else(OrdSet::default, |record| {
+            self.candidate_leases(tenant, record, filter).unwrap_or_else(|| record.leases.clone())
+        });
+        Ok(from_fn(move || {
+            let mut later = candidates.range((start_after(after), Bound::Unbounded));
+            let lease = *later.find(|lease| self.matches(**lease, filter))?;
+            after = Some(lease);
+            self.read_view(lease, now)
+        }))
     }
 
     /// Returns candidate leases from an index, if the filter names a run or scope.
@@ -229,7 +229,7 @@ impl State {
         for (_, queue) in record.queues.overlapping(scope).filter(|_| waiting) {
             found.extend(queue.iter().map(|(_, _, queued)| queued.lease));
         }
-        for (_, queue) in self.lessor.pool_waiters().overlapping(tenant, scope).filter(|_| waiting) {
+        for (_, queue) in self.lessor.member_queues(tenant, scope).filter(|_| waiting) {
             found.extend(queue.values().copied());
         }
         Some(found)
@@ -265,7 +265,7 @@ impl State {
         resource: &ResourceId,
         now: Now,
     ) -> Result<Resource, Refusal> {
-        let (_, record) = self.record_of(subject, Permission::ReadTenant)?;
+        let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
         let mut response = Resource {
             resource: resource.clone(),
             highest_fence: None,
@@ -280,8 +280,27 @@ impl State {
         let past = record.index.history().overlapping(&asked).map(|(_, past)| past.highest());
         response.highest_fence =
             past.chain(response.holders.iter().map(|holder| Some(holder.fence))).max().flatten();
-        response.waiting = waiting_for(record, &asked);
+        response.waiting = self.waiting_for(tenant, record, &asked);
         Ok(response)
+    }
+
+    /// Returns the waiters whose scopes or members cover a resource, in arrival order.
+    fn waiting_for(&self, tenant: &Tenant, record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
+        let waiter =
+            |lease, run, scope: &Scope, mode| Waiter { lease, run, scope: scope.clone(), mode, position: 0 };
+        let mut waiters = Vec::new();
+        for (scope, queue) in record.queues.overlapping(resource) {
+            waiters.extend(queue.iter().map(|(seq, mode, it)| (seq, waiter(it.lease, it.run, scope, mode))));
+        }
+        for (scope, queue) in self.lessor.member_queues(tenant, resource) {
+            waiters.extend(queue.iter().filter_map(|(seq, lease)| {
+                let record = self.lessor.waiter(*lease)?;
+                Some((*seq, waiter(*lease, record.run, scope, record.member(scope)?.mode)))
+            }));
+        }
+
+        waiters.sort_unstable_by_key(|(seq, _)| *seq);
+        (1..).zip(waiters).map(|(position, (_, waiter))| Waiter { position, ..waiter }).collect()
     }
 
     pub(crate) fn holder(&self, scope: &Scope, lease: LeaseId, now: Now) -> Option<Holder> {
@@ -364,23 +383,6 @@ impl State {
         }
         Ok(Verdict::new(record.run, lease, record.fence, entry.mode, expires_in_ms))
     }
-}
-
-/// Returns the waiters whose scopes cover a resource, in arrival order.
-fn waiting_for(record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
-    let queues = record.queues.overlapping(resource);
-    let mut entries: Vec<_> = queues
-        .flat_map(|(scope, queue)| queue.iter().map(move |(seq, mode, queued)| (seq, scope, mode, queued)))
-        .collect();
-    entries.sort_unstable_by_key(|(seq, ..)| *seq);
-    let waiter = |(at, (_, scope, mode, queued)): (usize, (u64, &Scope, Mode, QueueEntry))| Waiter {
-        lease: queued.lease,
-        run: queued.run,
-        scope: scope.clone(),
-        mode,
-        position: at as u64 + 1,
-    };
-    entries.into_iter().enumerate().map(waiter).collect()
 }
 
 pub(crate) fn start_after<T>(after: Option<T>) -> Bound<T> {

@@ -17,12 +17,13 @@ use ringfence_protocol::{
 
 impl State {
     /// Advances log time monotonically and processes due deadlines, up to the [per-entry
-    /// limit](limits::MAX_EXPIRATIONS_PER_ENTRY). Grants unblocked waiters after each.
+    /// limit](limits::MAX_EXPIRATIONS_PER_ENTRY) and the [budget](crate::lessor::work). Grants unblocked waiters after each.
     pub(crate) fn advance(&mut self, log_ms: u64, apply: &mut ApplyContext) {
         self.log_ms = self.log_ms.max(log_ms);
-        let mut left = limits::MAX_EXPIRATIONS_PER_ENTRY;
+        let (mut left, budget) = (limits::MAX_EXPIRATIONS_PER_ENTRY, self.lessor.loop_budget());
         while left > 0
-            && self.deadlines.first().is_some_and(|(at, _)| *at <= self.log_ms)
+            && self.has_due_deadline()
+            && !self.lessor.has_spent(budget)
             && let Some((_, due)) = self.deadlines.pop_first()
         {
             left -= 1;
@@ -53,16 +54,21 @@ impl State {
         self.advance_operations(apply);
     }
 
+    pub(crate) fn has_due_deadline(&self) -> bool {
+        self.deadlines.first().is_some_and(|(at, _)| *at <= self.log_ms)
+    }
+
     /// Evicts ended waits, leases and runs that exceed their retention or the limits. Waits and runs go
     /// oldest first, and leases by [priority](crate::lessor::index::ended_leases).
     ///
     /// This runs only before a request is evaluated, so no record disappears while the request is using it.
     fn evict_ended(&mut self) {
-        let mut left = limits::MAX_EXPIRATIONS_PER_ENTRY;
-        while left > 0 && self.lessor.evict_due_wait(self.log_ms) {
+        let (mut left, budget) = (limits::MAX_EXPIRATIONS_PER_ENTRY, self.lessor.loop_budget());
+        while left > 0 && !self.lessor.has_spent(budget) && self.lessor.evict_due_wait(self.log_ms) {
             left -= 1;
         }
         while left > 0
+            && !self.lessor.has_spent(budget)
             && let Some((until_ms, lease)) = self.lessor.pop_excess_lease()
         {
             left -= 1;
@@ -71,6 +77,7 @@ impl State {
             }
         }
         while left > 0
+            && !self.lessor.has_spent(budget)
             && let Some(lease) = self.lessor.pop_due_lease(self.log_ms)
         {
             left -= 1;

@@ -7,6 +7,7 @@ use alloc::{
 };
 use ringfence_protocol::{
     OperationState, Problem,
+    api::Conflict,
     refusal::{ApprovalRefusal, AssignmentRefusal, HistoryRefusal, OperationRefusal, Refusal, WriteCause},
 };
 
@@ -32,18 +33,19 @@ pub fn problem(refusal: Refusal) -> Problem {
             problem.resource = Some(scope.as_str().into());
         }
         Refusal::Conflict { conflicts, truncated, queue_position } => {
-            problem.resource = conflicts.first().map(|conflict| conflict.scope.to_string());
-            let soonest = conflicts.iter().map(|conflict| conflict.expires_in_ms).min();
-            problem.retry_after_ms = Some(soonest.unwrap_or(0).clamp(RETRY_MS.0, RETRY_MS.1));
-            problem.conflicts = Some(conflicts);
-            problem.queue_position = queue_position;
-            problem.conflicts_truncated = truncated.then_some(true);
+            add_conflict_members(&mut problem, conflicts, truncated, queue_position);
+        }
+        Refusal::Abandoned { conflicts, truncated, queue_position } => {
+            add_conflict_members(&mut problem, conflicts, truncated, Some(queue_position));
+            problem.abandoned = true;
         }
         Refusal::Deadlock(cycle) => {
             problem.resource = cycle.first().map(|step| step.scope.to_string());
             problem.cycle = Some(cycle);
         }
-        Refusal::AlreadyWaiting { lease, scope } | Refusal::AlreadyHeld { lease, scope } => {
+        Refusal::AlreadyWaiting { lease, scope }
+        | Refusal::AlreadyHeld { lease, scope }
+        | Refusal::PoolHeld { lease, scope } => {
             (problem.lease, problem.resource) = (Some(lease), Some(scope.as_str().into()));
         }
         Refusal::LeaseEnded { lease, reason } => {
@@ -115,6 +117,20 @@ fn add_assignment_members(problem: &mut Problem, refusal: &AssignmentRefusal) {
 fn mark_table_full(problem: &mut Problem) {
     problem.title = "A table of the cluster is full".into();
     problem.retry_after_ms = Some(60_000);
+}
+
+fn add_conflict_members(
+    problem: &mut Problem,
+    conflicts: Vec<Conflict>,
+    truncated: bool,
+    queue_position: Option<u64>,
+) {
+    problem.resource = conflicts.first().map(|conflict| conflict.scope.to_string());
+    let soonest = conflicts.iter().map(|conflict| conflict.expires_in_ms).min();
+    problem.retry_after_ms = Some(soonest.unwrap_or(0).clamp(RETRY_MS.0, RETRY_MS.1));
+    problem.conflicts = Some(conflicts);
+    problem.queue_position = queue_position;
+    problem.conflicts_truncated = truncated.then_some(true);
 }
 
 fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {

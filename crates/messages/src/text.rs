@@ -101,6 +101,8 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         Refusal::Conflict { conflicts, queue_position, .. } => {
             of_conflict(conflicts.first(), *queue_position)
         }
+        Refusal::Abandoned { conflicts, queue_position, .. } => of_abandoned(conflicts, *queue_position),
+        Refusal::PoolHeld { lease, scope } => of_held_pool(*lease, scope),
         Refusal::Deadlock(cycle) => of_deadlock(cycle),
     }
 }
@@ -425,6 +427,24 @@ fn of_deadlock(cycle: &[WaitsFor]) -> String {
         detail.push_str(&format!("; {run} waits for {scope}, blocked by {waits_for} under {lease}"));
     }
     detail
+}
+
+fn of_held_pool(lease: LeaseId, scope: &Scope) -> String {
+    format!(
+        "the run already holds or awaits every member of the pool, such as {scope} under {lease}, and cannot wait for \
+         itself; give each concurrent task its own run"
+    )
+}
+
+fn of_abandoned(conflicts: &[Conflict], queue_position: u64) -> String {
+    let lost = format!(
+        "the request lost queue position {queue_position}, because its client had stopped polling or was \
+         disconnected; send it again to queue at the back"
+    );
+    match conflicts.first() {
+        Some(conflict) => format!("{lost}; {}", conflict_detail(&conflict.scope, conflict.mode, conflict)),
+        None => lost,
+    }
 }
 
 fn of_conflict(first: Option<&Conflict>, queue_position: Option<u64>) -> String {

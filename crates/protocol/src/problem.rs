@@ -376,9 +376,12 @@ pub struct Problem {
     /// The blocking leases, for `write_set_conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<Vec<Conflict>>,
-    /// Queue position at which the wait timed out, starting at 1.
+    /// Queue position at which the wait ended, starting at 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_position: Option<u64>,
+    /// Whether the wait lost its position because its client had stopped polling, and not because `wait_ms` had passed.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub abandoned: bool,
     /// The wait-for cycle, starting with the requesting run, for `deadlock`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cycle: Option<Vec<WaitsFor>>,
@@ -452,6 +455,7 @@ impl Problem {
             conflicts: None,
             queue_position: None,
             cycle: None,
+            abandoned: false,
             conflicts_truncated: None,
             lease: None,
             run: None,

@@ -6,6 +6,8 @@ pub mod gateway;
 pub mod guard_cost;
 #[cfg(feature = "guard")]
 pub mod issuer;
+#[cfg(feature = "core")]
+pub mod mixes;
 #[cfg(feature = "mutation")]
 pub mod mutation;
 #[cfg(target_os = "linux")]

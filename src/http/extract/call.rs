@@ -25,10 +25,11 @@ use ringfence_core::{
     Subject,
 };
 use ringfence_protocol::{
-    ErrorCode, RunId, Tenant, Timestamp,
+    ErrorCode, LeaseId, RunId, Tenant, Timestamp,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use std::{sync::Arc, time::Duration};
+use tokio::task::spawn_blocking;
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -219,14 +220,28 @@ impl Call {
     }
 
     /// Like [`Self::write`], for an actor that the caller may act as.
-    pub(crate) async fn write_as(
+    pub(crate) fn write_as(
         &self,
         actor: Actor,
+        operation: RequestKind,
+    ) -> impl Future<Output = Result<WriteOutcome, ApiError>> {
+        self.propose(actor, self.key.as_ref(), operation)
+    }
+
+    /// Renews a lease in the course of another request, whose idempotency key it must not use.
+    pub(crate) async fn renew(&self, lease: LeaseId) -> Result<WriteOutcome, ApiError> {
+        self.propose(self.actor(), None, RequestKind::Renew { lease, progress: None }).await
+    }
+
+    async fn propose(
+        &self,
+        actor: Actor,
+        key: Option<&IdempotencyKey>,
         operation: RequestKind,
     ) -> Result<WriteOutcome, ApiError> {
         operation.check().map_err(ApiError::refused)?;
         self.wait_for_level(&operation).await?;
-        let key = self.key.as_ref().map(|key| RequestKey {
+        let key = key.map(|key| RequestKey {
             key: key.as_str().to_owned(),
             fingerprint: operation.fingerprint(
                 self.method.as_str(),
@@ -277,6 +292,21 @@ impl Call {
                 .and_then(|subject| read(state, &subject, Now { log_ms, wall }));
             read.map(|value| (value, index)).map_err(|refusal| ApiError::refused(refusal).at(index))
         })
+    }
+
+    /// Like [`Self::read`], for a read whose work grows with the state. It runs on the blocking pool, on a copy-on-write
+    /// clone, so that it delays neither log entries nor Raft heartbeats.
+    pub(crate) async fn read_offloaded<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&State, &Subject, Now) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<(T, u64), ApiError> {
+        let copy = self.read(consistency, |state, subject, now| Ok((state.clone(), subject.clone(), now)));
+        let ((state, subject, now), index) = copy.await?;
+
+        let read = spawn_blocking(move || read(&state, &subject, now)).await;
+        let read = read.map_err(|error| ApiError::internal("failed to read the state", error))?;
+        read.map(|value| (value, index)).map_err(|refusal| ApiError::refused(refusal).at(index))
     }
 }
 

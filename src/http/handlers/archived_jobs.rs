@@ -229,9 +229,10 @@ pub(super) async fn list_runs(
     query: &RunQuery,
     page: &PageRequest<RunId>,
 ) -> Result<(Vec<Run>, u64), ApiError> {
-    let read = call.read(consistency, |state, subject, now| {
-        let runs = state.read_runs(subject, query, page.after, page.fetch_limit(), now)?;
-        let needs_archive = state.has_archived_jobs() && query.state != Some(RunState::Active);
+    let (wanted, after, limit) = (query.clone(), page.after, page.fetch_limit());
+    let read = call.read_offloaded(consistency, move |state, subject, now| {
+        let runs = state.read_runs(subject, &wanted, after, limit, now)?;
+        let needs_archive = state.has_archived_jobs() && wanted.state != Some(RunState::Active);
         Ok((runs, needs_archive.then(|| (Box::new(state.clone()), subject.clone(), now))))
     });
     let ((mut runs, copy), index) = read.await?;

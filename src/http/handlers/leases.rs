@@ -8,7 +8,10 @@ use crate::{
             path,
         },
         grant_input::GrantInput,
-        response::{ApiError, ApiResponse, large::EncodedResponse},
+        response::{
+            ApiError, ApiResponse,
+            large::{EncodedResponse, write_page},
+        },
         signing,
     },
     ids,
@@ -104,11 +107,11 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
         state: parameters.get("state")?,
     };
     let page = parameters.page::<LeaseId>()?;
-    let read = call.read(parameters.consistency()?, |state, subject, now| {
-        state.read_leases(subject, &filter, page.after, page.fetch_limit(), now)
+    let read = call.read_offloaded(parameters.consistency()?, move |state, subject, now| {
+        let found = state.read_leases(subject, &filter, page.after, now)?;
+        Ok(write_page(&page, found, |lease| lease.id))
     });
-    let (found, index) = read.await?;
-    EncodedResponse::page(page, found, |lease| lease.id, index).await
+    EncodedResponse::of_read(read.await?)
 }
 
 /// Get a lease.

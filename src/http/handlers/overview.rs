@@ -4,7 +4,10 @@ use crate::http::{
         call::{Call, Consistency},
         query::PageRequest,
     },
-    response::{ApiError, ApiResponse, large::EncodedResponse},
+    response::{
+        ApiError, ApiResponse,
+        large::{EncodedResponse, write_page},
+    },
 };
 use ringfence_core::ScopeQuery;
 use ringfence_protocol::{
@@ -36,14 +39,15 @@ pub(crate) async fn scopes(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let (prefix, contains) = (parameters.get::<String>("prefix")?, parameters.get::<String>("contains")?);
     let page = parameters.page::<Scope>()?;
-    let query = ScopeQuery {
-        prefix: prefix.as_deref().unwrap_or_default(),
-        contains: contains.as_deref(),
-        from: page.after.as_ref().map_or("", Scope::as_str),
-        limit: page.limit,
-    };
-    let read =
-        call.read(Consistency::Linearizable, |state, subject, now| state.read_scopes(subject, query, now));
+    let read = call.read_offloaded(Consistency::Linearizable, move |state, subject, now| {
+        let query = ScopeQuery {
+            prefix: prefix.as_deref().unwrap_or_default(),
+            contains: contains.as_deref(),
+            from: page.after.as_ref().map_or("", Scope::as_str),
+            limit: page.limit,
+        };
+        state.read_scopes(subject, query, now)
+    });
     let ((items, next), index) = read.await?;
     let next_cursor = next.as_ref().map(PageRequest::cursor);
     EncodedResponse::encode_offloaded(Page { items, next_cursor }, index).await
@@ -58,9 +62,9 @@ pub(crate) async fn scopes(call: Call) -> Result<EncodedResponse, ApiError> {
 pub(crate) async fn queue(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let (scope, page) = (parameters.scope("scope")?, parameters.page::<LeaseId>()?);
-    let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        state.read_queue(subject, scope.as_ref(), page.after, page.fetch_limit(), now)
+    let read = call.read_offloaded(Consistency::Linearizable, move |state, subject, now| {
+        let found = state.read_queue(subject, scope.as_ref(), page.after, now)?;
+        Ok(write_page(&page, found, |queued| queued.lease.id))
     });
-    let (found, index) = read.await?;
-    EncodedResponse::page(page, found, |queued| queued.lease.id, index).await
+    EncodedResponse::of_read(read.await?)
 }

@@ -1,9 +1,7 @@
 //! Handler for `/v1/plan`, which detects conflicts between jobs before they are dispatched.
 //!
-//! Large plans must not delay Raft heartbeats on the runtime thread. Parsing, job comparison and
-//! serialization therefore run on the blocking pool, and active leases are looked up in batches with a yield
-//! between them. Each batch sees all writes acknowledged before the request. The response has the revision of
-//! the first batch, which is the oldest.
+//! Large plans must not delay Raft heartbeats on the runtime thread. Parsing, job comparison, the lookup of active
+//! leases and serialization therefore run on the blocking pool.
 use crate::http::{
     extract::{
         body,
@@ -13,17 +11,14 @@ use crate::http::{
     response::{ApiError, large::EncodedResponse},
 };
 use axum::extract::Request;
-use ringfence_core::{BlockerQuery, Draft, LiveBlockers, Now, Permission};
+use ringfence_core::{Draft, LiveBlockers, Permission};
 use ringfence_protocol::{
     ErrorCode, Tenant,
     api::{Plan, Planned},
     json,
 };
 use std::sync::Arc;
-use tokio::{
-    sync::Semaphore,
-    task::{spawn_blocking, yield_now},
-};
+use tokio::{sync::Semaphore, task::spawn_blocking};
 
 /// Maximum size of a plan request: about 200 bytes per entry of the largest plan.
 const MAX_PLAN_BYTES: usize = 4 * 1024 * 1024;
@@ -31,8 +26,6 @@ const MAX_PLAN_BYTES: usize = 4 * 1024 * 1024;
 const MAX_PLANS: usize = 32;
 /// Maximum number of plans processed concurrently on the blocking pool.
 const MAX_PLAN_WORKERS: usize = 2;
-/// Number of lookups between yields, about 1 ms of work.
-const LOOKUP_BATCH_SIZE: usize = 512;
 
 /// A node's concurrency limits for plans.
 #[derive(Debug)]
@@ -77,8 +70,7 @@ impl PlanLimiter {
 
 /// Check jobs for conflicts with each other and with active leases.
 ///
-/// The request is read-only and reserves nothing. Active leases are looked up in batches, so the result is
-/// not a point-in-time snapshot.
+/// The request is read-only and reserves nothing.
 #[utoipa::path(post, path = "/v1/plan", operation_id = "plan", tag = "leases", request_body = Plan,
     responses((status = 200, body = Planned, description = "The conflicts, the blocked jobs and the jobs that can run in parallel.")))]
 pub(crate) async fn plan(call: Call, request: Request) -> Result<EncodedResponse, ApiError> {
@@ -87,8 +79,11 @@ pub(crate) async fn plan(call: Call, request: Request) -> Result<EncodedResponse
     let place = plans.try_acquire(&call.tenant().await?)?;
     let bytes = body::read(request, MAX_PLAN_BYTES).await?;
     let (draft, against_live) = plans.run_blocking(move || draft(&bytes)).await?;
-    let (live, index) =
-        if against_live { look_up(&call, draft.queries()).await? } else { check_permission(&call).await? };
+    let ((draft, live), index) = if against_live {
+        look_up(&call, draft).await?
+    } else {
+        ((draft, LiveBlockers::default()), check_permission(&call).await?)
+    };
     let json = plans.run_blocking(move || encode_plan(&draft.finish(&live))).await?;
     drop(place);
     Ok(EncodedResponse::new(json, index))
@@ -100,31 +95,19 @@ fn draft(bytes: &[u8]) -> Result<(Draft, bool), ApiError> {
     Ok((draft, plan.against_live))
 }
 
-async fn look_up(call: &Call, questions: &[BlockerQuery]) -> Result<(LiveBlockers, u64), ApiError> {
-    let mut live = LiveBlockers::default();
-    let mut parts = questions.chunks(LOOKUP_BATCH_SIZE);
-    let first = parts.next().unwrap_or_default();
-    let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        state.blockers(subject, first, now, &mut live).map(|()| now)
+async fn look_up(call: &Call, draft: Draft) -> Result<((Draft, LiveBlockers), u64), ApiError> {
+    let read = call.read_offloaded(Consistency::Linearizable, |state, subject, now| {
+        let mut live = LiveBlockers::default();
+        state.blockers(subject, draft.queries(), now, &mut live).map(|()| (draft, live))
     });
-    let (asked_at, index) = read.await?;
-    for part in parts {
-        yield_now().await;
-        // The local state is never older than the state confirmed for the first batch.
-        let read = call.read(Consistency::Stale, |state, subject, now| {
-            let now = Now { log_ms: now.log_ms.max(asked_at.log_ms), ..now };
-            state.blockers(subject, part, now, &mut live)
-        });
-        read.await?;
-    }
-    Ok((live, index))
+    read.await
 }
 
 /// Checks only the caller's permission, for plans that ignore active leases. Works without a leader.
-async fn check_permission(call: &Call) -> Result<(LiveBlockers, u64), ApiError> {
+async fn check_permission(call: &Call) -> Result<u64, ApiError> {
     let read = call.read(Consistency::Stale, |_, subject, _| subject.require_permission(Permission::Plan));
     let ((), index) = read.await?;
-    Ok((LiveBlockers::default(), index))
+    Ok(index)
 }
 
 fn encode_plan(planned: &Planned) -> Result<Vec<u8>, ApiError> {

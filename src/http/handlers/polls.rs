@@ -6,7 +6,10 @@ use crate::{
             body::Json,
             call::{Call, Consistency},
         },
-        response::{ApiError, ApiResponse, explained},
+        response::{
+            ApiError, explained,
+            large::{EncodedResponse, MAX_PAGE_BYTES},
+        },
     },
     raft::{Polling, Unavailable, WaitOutcome, WaiterHandle},
 };
@@ -16,7 +19,7 @@ use ringfence_protocol::{
     LeaseId, Problem,
     api::{LeaseState, MAX_DESCRIBED_LEASES, MAX_POLLED_LEASES, PollLeases, PolledLease, PolledLeases},
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
 /// Poll waiting leases.
@@ -25,34 +28,61 @@ use tokio::time::timeout;
 /// `wait_ms`. A run can poll its own leases, and an orchestrator those of the runs it created and the reservations
 /// of the jobs that list it as a worker.
 ///
-/// Queue each lease with `Prefer: batch-poll`, and poll again at once after each response or failure.
+/// Queue each lease with `Prefer: batch-poll`, and poll again at once after each response or failure. Renew a lease as
+/// soon as it is `held`. A response has one result for a repeated ID, and leaves the results beyond 4 MiB to the next poll.
 #[utoipa::path(post, path = "/v1/leases/poll", operation_id = "poll_leases", tag = "leases", request_body = PollLeases,
     responses((status = 200, body = PolledLeases, description = "The leases that no longer wait.")))]
-pub(crate) async fn poll(
-    call: Call,
-    Json(body): Json<PollLeases>,
-) -> Result<ApiResponse<PolledLeases>, ApiError> {
+pub(crate) async fn poll(call: Call, Json(body): Json<PollLeases>) -> Result<EncodedResponse, ApiError> {
     check(&body)?;
+    let PollLeases { mut leases, wait_ms, describe, .. } = body;
+    let mut seen = BTreeSet::new();
+    leases.retain(|lease| seen.insert(*lease));
+
     let _permit = waiting::acquire_permit(&call).await?;
     let read = call.read(Consistency::Linearizable, |state, subject, _| {
-        let is_waiting = |lease: &LeaseId| state.wait_status(subject, *lease) == WaitStatus::Waiting;
-        Ok(body.leases.iter().copied().filter(is_waiting).collect::<Vec<_>>())
+        let is_waiting = |lease: &LeaseId| {
+            state.is_waiting(*lease) && state.wait_status(subject, *lease) == WaitStatus::Waiting
+        };
+        Ok(leases.iter().copied().filter(is_waiting).collect::<Vec<_>>())
     });
     let (waiting, _) = read.await?;
 
-    let limit = Duration::from_millis(if waiting.len() == body.leases.len() { body.wait_ms } else { 0 });
+    let limit = Duration::from_millis(if waiting.len() == leases.len() { wait_ms } else { 0 });
     wait_for_any(&call, waiting, limit).await?;
 
     // This state is at least as new as the first read, and a grant or an end in it is final.
     let read = call.read(Consistency::Stale, |state, subject, _| {
-        let mut polled = PolledLeases::default();
-        polled
-            .results
-            .extend(body.leases.iter().filter_map(|lease| result(state, subject, *lease, body.describe)));
-        Ok(polled)
+        let lists_blockers = describe || leases.iter().any(|lease| state.has_failed_wait(*lease));
+        Ok((!lists_blockers).then(|| encode_results(state, subject, &leases, false)))
     });
-    let (polled, index) = read.await?;
-    Ok(ApiResponse::ok(polled, index))
+    if let (Some(json), index) = read.await? {
+        return EncodedResponse::of_read((json, index));
+    }
+    let read = call.read_offloaded(Consistency::Stale, move |state, subject, _| {
+        Ok(encode_results(state, subject, &leases, describe))
+    });
+    EncodedResponse::of_read(read.await?)
+}
+
+/// Serializes the results. Once the errors fill a page, it skips further failed waits, but never a granted lease.
+fn encode_results(
+    state: &State,
+    subject: &Subject,
+    leases: &[LeaseId],
+    describes: bool,
+) -> serde_json::Result<Vec<u8>> {
+    let (mut polled, mut error_bytes) = (PolledLeases::default(), 0);
+    for &lease in leases {
+        if error_bytes >= MAX_PAGE_BYTES && state.has_failed_wait(lease) {
+            continue;
+        }
+        let Some(result) = result(state, subject, lease, describes) else { continue };
+        if let Some(error) = &result.error {
+            error_bytes += serde_json::to_vec(error)?.len();
+        }
+        polled.results.push(result);
+    }
+    serde_json::to_vec(&polled)
 }
 
 fn check(body: &PollLeases) -> Result<(), ApiError> {

@@ -1,7 +1,7 @@
 //! Handler for `/v1/resources/{resource}`, which reports a resource's holders.
 use crate::http::{
     extract::{call::Call, path::ResourcePath},
-    response::{ApiError, ApiResponse},
+    response::{ApiError, large::EncodedResponse},
 };
 use ringfence_protocol::{ResourceId, gateway::ResourceReport};
 
@@ -14,15 +14,14 @@ use ringfence_protocol::{ResourceId, gateway::ResourceReport};
 pub(crate) async fn show(
     call: Call,
     ResourcePath(resource): ResourcePath,
-) -> Result<ApiResponse<ResourceReport>, ApiError> {
+) -> Result<EncodedResponse, ApiError> {
     let consistency = call.parameters()?.consistency()?;
-    let read = call.read(consistency, |state, subject, now| {
+    let read = call.read_offloaded(consistency, move |state, subject, now| {
         let leases = state.read_resource(subject, &resource, now)?;
-        Ok(ResourceReport {
+        Ok(serde_json::to_vec(&ResourceReport {
             leases,
             writes: state.resource_writes(subject, &resource, ringfence_messages::detail),
-        })
+        }))
     });
-    let (resource, index) = read.await?;
-    Ok(ApiResponse::ok(resource, index))
+    EncodedResponse::of_read(read.await?)
 }

@@ -2,6 +2,7 @@
 //!
 //! A waiting request releases its request permit. Only its connection keeps its queue position: when the
 //! connection closes, the node records in the log that the waiter has left.
+use super::leases;
 use crate::{
     clock,
     http::{
@@ -54,7 +55,7 @@ pub(crate) async fn for_grant(
         applied = call.app.consensus.wait_applied(index) => {
             // The lease is queued, even if this node has not applied the entry yet.
             applied.map_err(|_| Unavailable::Uncertain)?;
-            if let Some(waited) = local_outcome(call, lease, waiting.log_ms)? {
+            if let Some(waited) = local_outcome(call, lease, waiting.log_ms).await? {
                 return Ok(waited);
             }
         }
@@ -62,10 +63,10 @@ pub(crate) async fn for_grant(
     match wait_for_outcome(call, &mut attachment, open, limit).await {
         Some(WaitOutcome::Reported) => reported(call, &attachment, lease, waiting.log_ms),
         Some(WaitOutcome::Granted { log_ms }) => {
-            granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms))
+            granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms)).await
         }
         Some(WaitOutcome::Recheck) => {
-            local_outcome(call, lease, waiting.log_ms)?.ok_or_else(|| still_queued_error(lease))
+            local_outcome(call, lease, waiting.log_ms).await?.ok_or_else(|| still_queued_error(lease))
         }
         Some(WaitOutcome::Lost) | None => Err(still_queued_error(lease)),
     }
@@ -85,19 +86,29 @@ pub(crate) async fn follow(
     let limit = Duration::from_millis(wait_ms);
     call.start_waiting(limit);
     // A read returns the lease's state even if the wait failed.
-    match local_outcome(call, lease, seen_ms) {
+    match local_outcome(call, lease, seen_ms).await {
         Ok(Some(waited)) => return Ok(waited),
         Ok(None) => {}
-        Err(_) => return current_lease(call, lease),
+        Err(error) => return ended_lease(call, lease, error),
     }
     let granted = match wait_for_outcome(call, &mut attachment, open, limit).await {
         Some(WaitOutcome::Reported) => reported(call, &attachment, lease, seen_ms).map(Some),
         Some(WaitOutcome::Granted { log_ms }) => {
-            granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).map(Some)
+            granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).await.map(Some)
         }
-        Some(WaitOutcome::Recheck | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms),
+        Some(WaitOutcome::Recheck | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms).await,
     };
-    granted.ok().flatten().map_or_else(|| current_lease(call, lease), Ok)
+    match granted {
+        Ok(Some(waited)) => Ok(waited),
+        Ok(None) => current_lease(call, lease),
+        Err(error) => ended_lease(call, lease, error),
+    }
+}
+
+/// Returns the state of a lease that has no grant. If only its renewal has failed, the client must ask again instead.
+fn ended_lease(call: &Call, lease: LeaseId, error: ApiError) -> Result<WaitResult, ApiError> {
+    let current = current_lease(call, lease)?;
+    if current.lease.state == LeaseState::Held { Err(error) } else { Ok(current) }
 }
 
 /// Keeps a lease that has just been queued in its position until its client's first batched poll.
@@ -136,14 +147,14 @@ async fn wait_for_outcome(
 
 /// Reads the outcome of a wait from the local state, or `None` if the lease is still queued. See [`granted`]
 /// for `seen_ms`.
-fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<WaitResult>, ApiError> {
+async fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<WaitResult>, ApiError> {
     let (waits, refusal, index) =
         call.app.consensus.read(|state, index| (state.is_waiting(lease), state.wait_refusal(lease), index));
     match refusal {
         Some(refusal) => Err(call.refused(refusal).at(index)),
         None if waits => Ok(None),
         // The lease was granted without notifying this request, so no wait time can be attributed to it.
-        None => granted(call, lease, seen_ms, 0).map(Some),
+        None => granted(call, lease, seen_ms, 0).await.map(Some),
     }
 }
 
@@ -151,12 +162,16 @@ fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<Wai
 ///
 /// `seen_ms` is a log time known to have passed. The state's own time does not advance without writes, so it
 /// could overstate the remaining TTL.
-fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<WaitResult, ApiError> {
+async fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<WaitResult, ApiError> {
     let wall = clock::wall();
-    let (grantable, index) = call.app.consensus.read(|state, index| {
+    let (grantable, is_uncollected, index) = call.app.consensus.read(|state, index| {
         let now = Now { log_ms: state.log_ms().max(seen_ms), wall };
-        (GrantInput::read(state, lease, now), index)
+        (GrantInput::read(state, lease, now), state.is_uncollected(lease), index)
     });
+    if is_uncollected {
+        return Box::pin(collected(call, lease, waited_ms)).await;
+    }
+
     let mut grantable =
         grantable.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "lease not found").at(index))?;
     let granted = &mut grantable.granted;
@@ -165,6 +180,15 @@ fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<
         return Err(call.refused(ringfence_core::Refusal::LeaseEnded { lease, reason }).at(index));
     }
     granted.lease.waited_ms = waited_ms;
+    Ok(WaitResult { lease: signing::with_grant(call, grantable)?, index })
+}
+
+/// Renews a lease that has only its short first deadline, so that its grant lasts for the whole TTL. That also tells the
+/// cluster that the holder may write, and so needs its lock delay.
+async fn collected(call: &Call, lease: LeaseId, waited_ms: u64) -> Result<WaitResult, ApiError> {
+    let renewal = call.renew(lease).await.map_err(ApiError::after_write)?;
+    let (mut grantable, index, _) = leases::granted_of(renewal)?;
+    grantable.granted.lease.waited_ms = waited_ms;
     Ok(WaitResult { lease: signing::with_grant(call, grantable)?, index })
 }
 

@@ -11,7 +11,7 @@ use std::{fmt::Display, io::Write};
 use tokio::task::spawn_blocking;
 
 /// Page size limit in bytes. A page ends with the item that reaches it, regardless of `limit`.
-const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Maximum number of small items to serialize inline, which is faster than a round trip to another thread.
 const MAX_INLINE_ITEMS: usize = 256;
@@ -64,7 +64,12 @@ impl EncodedResponse {
         id: impl Fn(&T) -> Id + Send + 'static,
         index: u64,
     ) -> Result<Self, ApiError> {
-        encode_offloaded(move || write_page(&page, &found, id)).await.map(|json| Self { json, index })
+        encode_offloaded(move || write_page(&page, found, id)).await.map(|json| Self { json, index })
+    }
+
+    /// Takes a body that an offloaded read has serialized, with the index of that read.
+    pub(crate) fn of_read((json, index): (serde_json::Result<Vec<u8>>, u64)) -> Result<Self, ApiError> {
+        json.map(|json| Self { json, index }).map_err(encode_error)
     }
 }
 
@@ -78,26 +83,29 @@ fn encode_error(error: impl Display) -> ApiError {
     ApiError::internal("failed to serialize the response", error)
 }
 
-/// Serializes a `Page` item by item, because the item count depends on the serialized size.
-fn write_page<Id: Display, T: Serialize>(
+/// Serializes a `Page` item by item, because the item count depends on the serialized size. It takes only one item more
+/// than the page has, so an iterator builds no others.
+pub(crate) fn write_page<Id: Display, T: Serialize>(
     page: &PageRequest<Id>,
-    found: &[T],
+    found: impl IntoIterator<Item = T>,
     id: impl Fn(&T) -> Id,
 ) -> serde_json::Result<Vec<u8>> {
-    let (mut json, mut listed) = (br#"{"items":["#.to_vec(), 0);
-    for item in found.iter().take(page.limit) {
+    let (mut json, mut found) = (br#"{"items":["#.to_vec(), found.into_iter().fuse());
+    let mut last = None;
+    for item in found.by_ref().take(page.limit) {
+        if last.is_some() {
+            json.push(b',');
+        }
+        serde_json::to_writer(&mut json, &item)?;
+        last = Some(id(&item));
         if json.len() >= MAX_PAGE_BYTES {
             break;
         }
-        if listed > 0 {
-            json.push(b',');
-        }
-        serde_json::to_writer(&mut json, item)?;
-        listed += 1;
     }
-    let last = found[..listed].last().filter(|_| listed < found.len());
+
+    let last = last.filter(|_| found.next().is_some());
     json.write_all(br#"],"next_cursor":"#).map_err(serde_json::Error::io)?;
-    serde_json::to_writer(&mut json, &last.map(|last| PageRequest::cursor(&id(last))))?;
+    serde_json::to_writer(&mut json, &last.as_ref().map(PageRequest::cursor))?;
     json.push(b'}');
     Ok(json)
 }
@@ -110,7 +118,7 @@ mod tests {
     fn written(items: &[String], limit: usize) -> Page<String> {
         let page = PageRequest { after: None, limit };
         let id = |item: &String| item.chars().next().unwrap_or('-');
-        serde_json::from_slice(&write_page(&page, items, id).unwrap()).unwrap()
+        serde_json::from_slice(&write_page(&page, items.to_vec(), id).unwrap()).unwrap()
     }
 
     #[test]

@@ -136,7 +136,7 @@ pub(crate) fn encode_json(body: &impl Serialize) -> serde_json::Result<Vec<u8>> 
 /// itself, because older nodes must decode it.
 pub(crate) fn explained(state: &ringfence_core::State, refusal: Refusal) -> Problem {
     // The conflict of a gateway write has the same code, and already names the run.
-    let is_lease_conflict = matches!(refusal, Refusal::Conflict { .. });
+    let is_lease_conflict = matches!(refusal, Refusal::Conflict { .. } | Refusal::Abandoned { .. });
     let mut problem = ringfence_messages::problem(refusal);
     if is_lease_conflict
         && let Some(conflict) = problem.conflicts.iter().flatten().next()
@@ -193,6 +193,11 @@ impl ApiError {
     pub(crate) fn applied(mut self, applied: Applied) -> Self {
         self.problem.applied = Some(applied);
         self
+    }
+
+    /// Corrects a 503 that says that nothing was applied, if an earlier write of the same request was.
+    pub(crate) fn after_write(self) -> Self {
+        if self.problem.applied.is_some() { self.applied(Applied::Unknown) } else { self }
     }
 
     /// Sets the log index at which the request was rejected.

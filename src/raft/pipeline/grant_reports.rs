@@ -58,6 +58,11 @@ impl GrantReports {
 }
 
 fn report(state: &State, index: u64, lease: LeaseId, follower: &FollowUp) {
+    // The follower must renew such a lease before it signs a grant.
+    if state.is_uncollected(lease) {
+        return;
+    }
+
     let log_ms = state.log_ms();
     let held = state
         .granted(lease, Now { log_ms, wall: clock::wall() })

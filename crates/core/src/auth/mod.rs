@@ -225,6 +225,8 @@ impl State {
                 if let Some(end) = record.end() {
                     return Err(Refusal::LeaseEnded { lease, reason: end.reason });
                 }
+                // The response has a grant.
+                self.lessor.collect(lease, self.log_ms, &mut self.deadlines);
                 self.lease_reply(lease, context.wall).ok_or(Refusal::NotFound(ObjectKind::Lease))?
             }
             RecordedResult::LeaseOver(lease, reason) => return Err(Refusal::LeaseEnded { lease, reason }),

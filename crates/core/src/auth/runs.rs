@@ -3,6 +3,7 @@ use super::{RequestContext, done, owner_of};
 use crate::{
     collections::OrdSet,
     lessor::records::RunRecord,
+    lessor::work::Budget,
     limits,
     outcome::{Event, Refusal, Reply, Success, WaitEnd},
     state::{
@@ -153,6 +154,12 @@ impl State {
         let Some(ended) = self.lessor.end_run(run, state, reason, &mut self.deadlines) else {
             return;
         };
+        // The next attempt of a job gets the same scopes at once, so nothing of a job's run may remain.
+        let budget = if self.jobs.assignment_of(run).is_some() {
+            Budget::UNLIMITED
+        } else {
+            self.lessor.loop_budget()
+        };
         let tenant = ended.tenant;
         if !self.retain_job(&tenant, run) {
             self.schedule_run_eviction(run);
@@ -160,12 +167,25 @@ impl State {
         self.count_attempt(run, apply);
         self.end_attempt(run, apply);
         self.note_job_end(run, apply);
+
+        // The leases beyond the budget become due, so that they are neither renewed nor used until they end.
+        let must_wait =
+            |state: &Self, lease| state.lessor.has_spent(budget) && !state.lessor.is_automatic(lease);
         for &lease in &ended.waiting {
-            self.leave_queue(lease, WaitEnd::RunEnded, apply);
+            if must_wait(self, lease) {
+                self.lessor.end_wait_later(lease, self.log_ms, &mut self.deadlines);
+            } else {
+                self.leave_queue(lease, WaitEnd::RunEnded, apply);
+            }
         }
         for &lease in &ended.held {
-            self.end_lease(lease, EndReason::RunEnded, None, apply);
+            if must_wait(self, lease) {
+                self.lessor.shorten_lease(lease, self.log_ms, &mut self.deadlines);
+            } else {
+                self.end_lease(lease, EndReason::RunEnded, None, apply);
+            }
         }
+
         self.cancel_admission(run, apply);
         self.operations.end_run(run);
         self.gateway.end_run(&tenant, run);

@@ -1,5 +1,5 @@
 //! In-order tree iterators.
-use super::{leaf::Entries, node::Node};
+use super::{accesses, leaf::Entries, node::Node};
 use alloc::{vec, vec::Vec};
 use core::{borrow::Borrow, ops::Bound, slice};
 use triomphe::Arc;
@@ -71,6 +71,7 @@ impl<'a, K: Ord, V> Iterator for Iter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
+        accesses::count();
         loop {
             if let Some((key, value)) = self.leaf.next() {
                 return self.stop.is_none_or(|stop| key < stop).then_some((key, value));
@@ -118,6 +119,7 @@ impl<'a, K, V> Iterator for ReverseIter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
+        accesses::count();
         loop {
             if let Some(entry) = self.leaf.next_back() {
                 return Some(entry);

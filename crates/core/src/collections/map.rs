@@ -1,5 +1,6 @@
 //! A persistent ordered map.
 use super::{
+    accesses,
     ascending::BulkLoader,
     iter::{Iter, ReverseIter},
     leaf::Leaf,
@@ -59,6 +60,7 @@ impl<K: Ord, V> OrdMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        accesses::count();
         self.root.as_ref()?.get(key)
     }
 
@@ -71,6 +73,19 @@ impl<K: Ord, V> OrdMap<K, V> {
 
     pub(crate) fn first_key_value(&self) -> Option<(&K, &V)> {
         self.root.as_ref()?.first()
+    }
+
+    pub(crate) fn last_key(&self) -> Option<&K> {
+        self.root.as_ref()?.last_key()
+    }
+
+    pub(crate) fn last_below(&self, end: &K) -> Option<(&K, &V)> {
+        ReverseIter::below(self.root.as_ref(), end).next()
+    }
+
+    /// Returns the number of keys below `end`. It visits each leaf before that key, but no entry.
+    pub(crate) fn count_below(&self, end: &K) -> usize {
+        self.root.as_ref().map_or(0, |root| root.count_below(Some(end)))
     }
 
     pub(crate) fn iter(&self) -> Iter<'_, K, V> {
@@ -106,6 +121,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        accesses::count();
         Arc::make_mut(self.root.as_mut()?).get_mut(key)
     }
 
@@ -145,6 +161,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
 
     /// Changes or inserts a value in one descent. See [`Node::upsert`].
     fn upsert(&mut self, key: Cow<'_, K>, change: impl FnOnce(Option<&mut V>) -> Option<V>) {
+        accesses::count();
         let Some(root) = &mut self.root else {
             self.root = change(None).map(|value| Arc::new(Node::Leaf(Leaf::new(key.into_owned(), value))));
             self.len = self.root.is_some().into();
@@ -178,6 +195,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        accesses::count();
         let root = self.root.as_mut()?;
         let (_, value) = Arc::make_mut(root).remove_if(key, change)?;
         self.len -= 1;

@@ -11,6 +11,7 @@
 //!
 //! `rpds` would be the library choice, but its map takes 4.0 times the memory per entry and 4.1 to 5.5 times
 //! as long per operation (200,000 ascending keys; `cargo bench -p ringfence-core --bench collections`).
+pub(crate) mod accesses;
 mod ascending;
 mod iter;
 mod leaf;

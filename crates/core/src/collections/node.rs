@@ -75,6 +75,28 @@ impl<K, V> Node<K, V> {
         }
     }
 
+    /// Returns the number of keys below `end`, or of all keys.
+    pub(super) fn count_below(&self, end: Option<&K>) -> usize
+    where
+        K: Ord,
+    {
+        match self {
+            Self::Leaf(leaf) => end.map_or(leaf.len(), |end| leaf.below(end).len()),
+            Self::Branch(branch) => {
+                let at = end.map_or(branch.keys.len(), |end| branch.child_of(end));
+                let before: usize = branch.children[..at].iter().map(|child| child.count_below(None)).sum();
+                before + branch.children[at].count_below(end)
+            }
+        }
+    }
+
+    pub(super) fn last_key(&self) -> Option<&K> {
+        match self {
+            Self::Leaf(leaf) => leaf.iter().next_back().map(|(key, _)| key),
+            Self::Branch(branch) => branch.children.last()?.last_key(),
+        }
+    }
+
     pub(super) fn first(&self) -> Option<(&K, &V)> {
         let mut node = self;
         loop {

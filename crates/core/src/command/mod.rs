@@ -248,7 +248,10 @@ impl LeaseAttributes {
     /// Takes the attributes from an API request.
     #[must_use]
     pub fn of(request: &AcquireLease) -> Self {
-        Self { purpose: request.purpose.clone(), pool: request.pool.clone().into() }
+        Self {
+            purpose: request.purpose.clone(),
+            pool: validation::choosable_members(&request.write_set, &request.pool).into(),
+        }
     }
 
     /// Copies the attributes into an API response.

@@ -162,6 +162,20 @@ pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
     scopes.iter().filter(|scope| !scope.is_subtree()).try_for_each(check_min_segments)
 }
 
+/// Returns a pool without the members that overlap the request's fixed scopes, because it could never choose those.
+///
+/// An invalid pool is returned as it is, so that its error names what the client has sent.
+#[must_use]
+pub fn choosable_members(write_set: &[WriteSetEntry], pool: &[WriteSetEntry]) -> Vec<WriteSetEntry> {
+    if write_set.len() > MAX_WRITE_SET || pool.len() > MAX_POOL {
+        return pool.to_vec();
+    }
+    let is_apart =
+        |member: &&WriteSetEntry| write_set.iter().all(|fixed| !fixed.scope.overlaps(&member.scope));
+    let members: Vec<_> = pool.iter().filter(is_apart).cloned().collect();
+    if members.is_empty() { pool.to_vec() } else { members }
+}
+
 /// Checks a write set together with its pool, which is empty if the request has none.
 pub(super) fn check_entries(write_set: &[WriteSetEntry], pool: &[WriteSetEntry]) -> Result<(), Refusal> {
     if pool.is_empty() {

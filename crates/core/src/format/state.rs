@@ -262,4 +262,6 @@ tagged_tables! {
     36 => gateway.runs_without_positions,
     37 => lessor.pool_waiters,
     38 => lessor.presence,
+    39 => lessor.uncollected,
+    40 => lessor.backlog,
 }

@@ -9,11 +9,7 @@ use crate::{
         presence::{PresenceReport, ReporterId},
         validation::invalid,
     },
-    lessor::{
-        handoff::Candidates,
-        pools::Availability,
-        records::{LeaseRecord, WaiterRecord},
-    },
+    lessor::records::LeaseRecord,
     limits,
     outcome::{GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd, operation::OperationReply},
     state::{
@@ -134,61 +130,6 @@ impl State {
             self.release_key(key, why);
         }
         apply.interrupted.extend(self.jobs.assignment_of(ended.run));
-    }
-
-    /// Grants the unblocked waiters on all freed scopes, in arrival order, and then breaks any new deadlock.
-    ///
-    /// A job whose worker has lost its lease reserves its scopes again first, so that no waiter gets between two
-    /// attempts.
-    pub(crate) fn grant_waiters(&mut self, apply: &mut ApplyContext) {
-        let mut candidates = Candidates::default();
-        loop {
-            self.recover_assignments(apply);
-
-            if let Some(lease) = self.lessor.next_candidate(&mut candidates, &mut apply.rechecks) {
-                self.grant_if_unblocked(lease, apply);
-            } else if let Some(run) = apply.rechecks.next_suspect() {
-                self.break_cycle(run, apply);
-            } else {
-                return;
-            }
-        }
-    }
-
-    fn grant_if_unblocked(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
-        let Some(waiter) = self.lessor.waiter(lease) else { return };
-        let member = match self.lessor.availability_for(waiter, self.log_ms) {
-            Availability::Blocked => return,
-            Availability::Free => None,
-            Availability::FreeWith(member) => Some(member),
-        };
-
-        // The policy can have changed during the wait. A gateway checks its own writes when it starts them.
-        if self.features().rechecks_policy_at_grant()
-            && !self.lessor.is_automatic(lease)
-            && self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).is_err()
-        {
-            return self.leave_queue(lease, WaitEnd::Forbidden, apply);
-        }
-
-        let Some(waiter) = self.lessor.dequeue(lease, &mut self.deadlines) else { return };
-        self.start_job_lifetime(lease, &waiter);
-        let WaiterRecord { run, write_set, terms, attributes, key, .. } = waiter;
-        let mut request = LeaseRequest { id: lease, write_set, terms, attributes };
-        if let Some(member) = member {
-            request.choose(member);
-            // Later waiters for the member now wait for this run.
-            apply.rechecks.suspect(run);
-        }
-        self.grant(run, request, key, apply);
-    }
-
-    /// Rejects one waiter of a cycle through `run`, if there is one, and schedules the search for the next.
-    fn break_cycle(&mut self, run: RunId, apply: &mut ApplyContext) {
-        if let Some(lease) = self.lessor.deadlocked_waiter(run) {
-            self.leave_queue(lease, WaitEnd::Deadlock, apply);
-            apply.rechecks.suspect(run);
-        }
     }
 
     // A gateway's queued write has a ticket with a lease ID, so the messages about waiters' presence cover it too.

@@ -5,6 +5,7 @@
 mod additions;
 mod break_glass;
 mod cancel;
+mod handoff;
 mod renewals;
 pub(crate) mod views;
 mod waits;

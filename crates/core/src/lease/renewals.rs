@@ -5,7 +5,7 @@ use crate::{
     state::State,
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
-use ringfence_protocol::{LeaseId, RunId, api::RunState};
+use ringfence_protocol::{LeaseId, RunId, api::RunState, problem::EndReason};
 
 impl State {
     /// Renews a held lease.
@@ -36,7 +36,11 @@ impl State {
         progress: Option<u64>,
     ) -> Result<Renewed, Refusal> {
         let run = self.run_of_lease(context, lease)?;
-        let run_ends_ms = self.acts_for(context, lease, run)?.deadline_ms;
+        let holder = self.acts_for(context, lease, run)?;
+        if holder.state != RunState::Active && self.lessor.is_held(lease) {
+            return Err(Refusal::LeaseEnded { lease, reason: EndReason::RunEnded });
+        }
+        let run_ends_ms = holder.deadline_ms;
         self.lessor.renew(lease, progress, run_ends_ms, self.log_ms, &mut self.deadlines)
     }
 

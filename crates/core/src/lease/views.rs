@@ -72,7 +72,13 @@ impl State {
         self.lessor.lease(lease).map(|record| record.write_set.len())
     }
 
-    /// Returns one plus the number of earlier waiters that conflict with this one, or that can use one of its members.
+    /// Returns whether a lease must be renewed before a grant is signed for it.
+    #[must_use]
+    pub fn is_uncollected(&self, lease: LeaseId) -> bool {
+        self.lessor.is_uncollected(lease)
+    }
+
+    /// Returns one plus the number of earlier waiters in the longest queue that this one waits in.
     #[must_use]
     pub fn queue_position(&self, lease: LeaseId) -> u64 {
         self.lessor.queue_position(lease).unwrap_or(0)
@@ -97,7 +103,11 @@ impl State {
         let WaitRecord { waiter, why, position } = self.lessor.ended_wait(lease)?;
         let request = waiter.as_request();
         let refusal = match why {
-            WaitEnd::TimedOut | WaitEnd::Abandoned => None,
+            WaitEnd::TimedOut => None,
+            WaitEnd::Abandoned => {
+                let (conflicts, truncated) = self.lessor.list_conflicts(request, self.log_ms);
+                Some(Refusal::Abandoned { conflicts, truncated, queue_position: *position })
+            }
             WaitEnd::Canceled => Some(Refusal::Canceled),
             WaitEnd::RunEnded => Some(Refusal::RunEnded(waiter.run)),
             WaitEnd::Forbidden => self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).err(),
@@ -112,10 +122,7 @@ impl State {
     /// reservation of a job that lists it as a worker.
     #[must_use]
     pub fn wait_status(&self, subject: &Subject, lease: LeaseId) -> WaitStatus {
-        let waiting = self.lessor.waiter(lease).map(|waiter| waiter.run);
-        let granted = || self.lessor.lease(lease).map(|record| record.run);
-        let ended = || self.lessor.ended_wait(lease).map(|wait| wait.waiter.run);
-        let Some(run) = waiting.or_else(granted).or_else(ended) else {
+        let Some((_, run)) = self.lessor.owner_of(lease) else {
             return WaitStatus::Failed(Refusal::NotFound(ObjectKind::Lease));
         };
         match self.owned_run(subject, run) {
@@ -125,7 +132,7 @@ impl State {
             Err(refusal) => return WaitStatus::Failed(refusal),
         }
 
-        if waiting.is_some() {
+        if self.lessor.is_waiting(lease) {
             return WaitStatus::Waiting;
         }
         if let Some(refusal) = self.wait_refusal(lease) {
@@ -138,12 +145,25 @@ impl State {
         }
     }
 
+    /// Returns whether a wait has ended without a lease. Its error lists blockers, and so can take long to derive.
+    #[must_use]
+    pub fn has_failed_wait(&self, lease: LeaseId) -> bool {
+        self.lessor.ended_wait(lease).is_some()
+    }
+
     /// Builds the API view of a lease that is waiting or was never granted.
     pub(crate) fn waiter_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
         if let Some(waiter) = self.lessor.waiter(lease) {
             let mut view = view_of(lease, waiter, wall);
             view.waited_ms = log_ms.saturating_sub(waiter.arrived_ms);
-            view.expires_in_ms = waiter.wait_until_ms.saturating_sub(log_ms);
+            // A wait ends with its run.
+            let mut ends_ms = waiter.wait_until_ms;
+            if self.features().explains_waits()
+                && let Some(run) = self.lessor.run(waiter.run)
+            {
+                ends_ms = ends_ms.min(run.deadline_ms);
+            }
+            view.expires_in_ms = ends_ms.saturating_sub(log_ms);
             view.expires_at = wall.plus_ms(view.expires_in_ms);
             view.queue_position = Some(self.queue_position(lease));
             return Some(view);
@@ -152,6 +172,7 @@ impl State {
         let mut view = view_of(lease, &ended.waiter, wall);
         view.state = LeaseState::Ended;
         view.reason = Some(ended.why.as_reason());
+        view.abandoned = ended.why == WaitEnd::Abandoned && self.features().explains_waits();
         Some(view)
     }
 

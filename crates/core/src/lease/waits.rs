@@ -98,8 +98,15 @@ impl State {
     /// Removes a waiter whose wait timeout or keepalive deadline has passed.
     pub(crate) fn expire_wait(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
         if let Some(waiter) = self.lessor.waiter(lease) {
-            let timed_out = waiter.wait_until_ms <= waiter.present_until_ms;
-            self.leave_queue(lease, if timed_out { WaitEnd::TimedOut } else { WaitEnd::Abandoned }, apply);
+            let why = if !self.lessor.is_active(waiter.run) {
+                // The run had more waiters than one log entry can end.
+                WaitEnd::RunEnded
+            } else if waiter.wait_until_ms <= waiter.present_until_ms {
+                WaitEnd::TimedOut
+            } else {
+                WaitEnd::Abandoned
+            };
+            self.leave_queue(lease, why, apply);
         }
     }
 

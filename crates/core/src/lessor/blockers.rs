@@ -1,13 +1,15 @@
 //! Conflict detection: the holders, lock delays and earlier waiters that block a lease request.
 use super::{
     Lessor,
-    index::wait_queue::Seq,
+    index::wait_queue::{Seq, WaitQueue},
     records::{TenantRecord, WaiterRecord},
+    work::SCANNED_PER_STEP,
 };
 use crate::{
     command::LeaseRequest,
     outcome::{MAX_CONFLICTS, Refusal},
 };
+use alloc::vec::Vec;
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Scope, Tenant,
     api::{Conflict, LeaseState, WriteSetEntry},
@@ -81,16 +83,16 @@ impl Lessor {
         request: LeaseRequestRef<'a>,
     ) -> impl Iterator<Item = Blocker<'a>> + 'a {
         let tenant = self.tenants.get(request.tenant);
-        let holds = tenant.into_iter().flat_map(move |tenant| holds(tenant, request));
-        let delays = tenant.into_iter().flat_map(move |tenant| delays(tenant, request));
-        let ahead = tenant.into_iter().flat_map(move |tenant| ahead(tenant, request));
+        let holds = tenant.into_iter().flat_map(move |tenant| self.holds(tenant, request));
+        let delays = tenant.into_iter().flat_map(move |tenant| self.delays(tenant, request));
+        let ahead = tenant.into_iter().flat_map(move |tenant| self.ahead_in(tenant, request));
         let ahead = ahead.filter(move |blocker| !self.may_bypass(request, blocker));
-        holds.chain(delays).chain(ahead)
+        holds.chain(delays).chain(ahead).chain(self.postponed_ahead(request))
     }
 
     /// Returns whether an earlier waiter conflicts with a request's fixed entries.
     pub(crate) fn has_waiter_ahead(&self, request: LeaseRequestRef<'_>) -> bool {
-        self.tenants.get(request.tenant).is_some_and(|tenant| ahead(tenant, request).next().is_some())
+        self.ahead(request).next().is_some()
     }
 
     /// Returns a lease that a run has acquired itself on an overlapping scope.
@@ -100,7 +102,7 @@ impl Lessor {
         run: RunId,
         scope: &'a Scope,
     ) -> Option<(LeaseId, &'a Scope)> {
-        self.index(tenant)?.held().overlapping(scope).find_map(|(held, holders)| {
+        self.meter.overlapping(self.index(tenant)?.held(), scope).find_map(|(held, holders)| {
             Some((holders.of(run).find(|lease| !self.is_automatic(*lease))?, held))
         })
     }
@@ -111,7 +113,14 @@ impl Lessor {
         if let Some(first) = request.pool.first()
             && self.usable_members(request).next().is_none()
         {
-            return self.check_self_overlap(request.for_member(first));
+            let refusal = self.check_self_overlap(request.for_member(first));
+            if self.rules.explains_waits
+                && let Err(Refusal::AlreadyHeld { lease, scope } | Refusal::AlreadyWaiting { lease, scope }) =
+                    refusal
+            {
+                return Err(Refusal::PoolHeld { lease, scope });
+            }
+            return refusal;
         }
         let (Some(tenant), Some(run)) = (self.tenants.get(request.tenant), self.runs.get(&request.run))
         else {
@@ -124,16 +133,26 @@ impl Lessor {
         }
         // Most runs have no waiting leases, so the queue scan can be skipped.
         for entry in request.write_set.iter().filter(|_| !run.waiting.is_empty()) {
-            for (scope, queue) in tenant.queues.overlapping(&entry.scope) {
-                if let Some((_, _, queued)) = queue
-                    .iter()
-                    .find(|(_, _, queued)| queued.run == request.run && !self.is_automatic(queued.lease))
-                {
-                    return Err(Refusal::AlreadyWaiting { lease: queued.lease, scope: scope.clone() });
+            for (scope, queue) in self.meter.overlapping(&tenant.queues, &entry.scope) {
+                if let Some(lease) = self.own_waiter_in(queue, request.run, run.waiting.len()) {
+                    return Err(Refusal::AlreadyWaiting { lease, scope: scope.clone() });
                 }
             }
         }
         Ok(())
+    }
+
+    /// Returns the request that a run with this many waiters has in a queue. It goes through the shorter of the two.
+    fn own_waiter_in(&self, queue: &WaitQueue, run: RunId, waiters: usize) -> Option<LeaseId> {
+        if waiters * SCANNED_PER_STEP < queue.len() {
+            return self
+                .waiters_of(run)
+                .find(|(_, waiter)| queue.contains(waiter.seq))
+                .map(|(lease, _)| lease);
+        }
+        self.meter.add(queue.len() / SCANNED_PER_STEP);
+        let mut queued = queue.iter().map(|(_, _, queued)| queued);
+        queued.find(|it| it.run == run && !self.is_automatic(it.lease)).map(|it| it.lease)
     }
 
     /// Builds the conflict error that lists a request's blockers.
@@ -143,10 +162,16 @@ impl Lessor {
         queue_position: Option<u64>,
         now_ms: u64,
     ) -> Refusal {
+        let (conflicts, truncated) = self.list_conflicts(request, now_ms);
+        Refusal::Conflict { conflicts, truncated, queue_position }
+    }
+
+    /// Returns a request's first blockers, and whether it has more.
+    pub(crate) fn list_conflicts(&self, request: LeaseRequestRef<'_>, now_ms: u64) -> (Vec<Conflict>, bool) {
         let mut blockers = self.all_blockers_of(request);
         let listed = blockers.by_ref().take(MAX_CONFLICTS);
         let conflicts = listed.filter_map(|blocker| self.conflict(blocker, now_ms)).collect();
-        Refusal::Conflict { conflicts, truncated: blockers.next().is_some(), queue_position }
+        (conflicts, blockers.next().is_some())
     }
 
     /// Describes a blocker for a client.
@@ -185,56 +210,77 @@ impl Lessor {
     }
 }
 
-/// Returns the held leases that conflict with a request.
-fn holds<'a>(
-    tenant: &'a TenantRecord,
-    request: LeaseRequestRef<'a>,
-) -> impl Iterator<Item = Blocker<'a>> + 'a {
-    request.write_set.iter().flat_map(move |entry| {
-        tenant.index.held().overlapping(&entry.scope).flat_map(move |(scope, holders)| {
-            holders.incompatible(entry.mode).map(move |(mode, (_, lease))| Blocker {
-                entry,
-                kind: BlockerKind::Held,
-                scope,
-                mode,
-                lease,
+// The three kinds of blocker.
+impl Lessor {
+    /// Returns the held leases that conflict with a request.
+    fn holds<'a>(
+        &'a self,
+        tenant: &'a TenantRecord,
+        request: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = Blocker<'a>> + 'a {
+        request.write_set.iter().flat_map(move |entry| {
+            self.meter.overlapping(tenant.index.held(), &entry.scope).flat_map(move |(scope, holders)| {
+                holders.incompatible(entry.mode).map(move |(mode, (_, lease))| Blocker {
+                    entry,
+                    kind: BlockerKind::Held,
+                    scope,
+                    mode,
+                    lease,
+                })
             })
         })
-    })
-}
+    }
 
-/// Returns the lock delays of other runs that conflict with a request.
-fn delays<'a>(
-    tenant: &'a TenantRecord,
-    request: LeaseRequestRef<'a>,
-) -> impl Iterator<Item = Blocker<'a>> + 'a {
-    let entries = request.write_set.iter().filter(|_| !tenant.delays.is_empty());
-    entries.flat_map(move |entry| {
-        tenant.delays.overlapping(&entry.scope).flat_map(move |(scope, delayed)| {
-            let others = delayed.iter().filter(move |(_, (run, _))| *run != request.run);
-            others.filter(|(_, (_, mode))| !mode.is_compatible(entry.mode)).map(move |(lease, (_, mode))| {
-                Blocker { entry, kind: BlockerKind::Delayed, scope, mode: *mode, lease: *lease }
+    /// Returns the lock delays that conflict with a request.
+    fn delays<'a>(
+        &'a self,
+        tenant: &'a TenantRecord,
+        request: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = Blocker<'a>> + 'a {
+        let entries = request.write_set.iter().filter(|_| !tenant.delays.is_empty());
+        entries.flat_map(move |entry| {
+            self.meter.overlapping(&tenant.delays, &entry.scope).flat_map(move |(scope, delayed)| {
+                self.meter.add(delayed.len() / SCANNED_PER_STEP);
+                let conflicting = delayed.iter().filter(move |(_, (run, mode))| {
+                    !mode.is_compatible(entry.mode)
+                        && (*run != request.run || self.is_delayed_by_own_lease(request, scope))
+                });
+                conflicting.map(move |(lease, (_, mode))| Blocker {
+                    entry,
+                    kind: BlockerKind::Delayed,
+                    scope,
+                    mode: *mode,
+                    lease: *lease,
+                })
             })
         })
-    })
-}
+    }
 
-/// Returns the earlier waiters that conflict with a request.
-pub(super) fn ahead<'a>(
-    tenant: &'a TenantRecord,
-    request: LeaseRequestRef<'a>,
-) -> impl Iterator<Item = Blocker<'a>> + 'a {
-    let seq = request.seq.unwrap_or(Seq::MAX);
-    let entries = request.write_set.iter().filter(|_| !tenant.queues.is_empty());
-    entries.flat_map(move |entry| {
-        tenant.queues.overlapping(&entry.scope).flat_map(move |(scope, queue)| {
-            queue.ahead(seq, entry.mode).map(move |(mode, queued)| Blocker {
-                entry,
-                kind: BlockerKind::Ahead,
-                scope,
-                mode,
-                lease: queued.lease,
+    /// Returns the earlier waiters that conflict with a request.
+    pub(super) fn ahead<'a>(
+        &'a self,
+        request: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = Blocker<'a>> + 'a {
+        self.tenants.get(request.tenant).into_iter().flat_map(move |tenant| self.ahead_in(tenant, request))
+    }
+
+    fn ahead_in<'a>(
+        &'a self,
+        tenant: &'a TenantRecord,
+        request: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = Blocker<'a>> + 'a {
+        let seq = request.seq.unwrap_or(Seq::MAX);
+        let entries = request.write_set.iter().filter(|_| !tenant.queues.is_empty());
+        entries.flat_map(move |entry| {
+            self.meter.overlapping(&tenant.queues, &entry.scope).flat_map(move |(scope, queue)| {
+                queue.ahead(seq, entry.mode).map(move |(mode, queued)| Blocker {
+                    entry,
+                    kind: BlockerKind::Ahead,
+                    scope,
+                    mode,
+                    lease: queued.lease,
+                })
             })
         })
-    })
+    }
 }

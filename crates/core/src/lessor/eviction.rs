@@ -1,7 +1,7 @@
 //! Eviction of ended waits, leases and runs, when their retention has passed or there are too many.
 //!
 //! Each function handles one record, so that the caller can limit the work of one log entry.
-use super::{Lessor, index::ended_leases::EvictionClass};
+use super::{Lessor, index::ended_leases::EvictionClass, work::SCANNED_PER_STEP};
 use crate::{limits, stored::digest::KeyId};
 use ringfence_protocol::{LeaseId, RunId, problem::EndReason};
 
@@ -24,6 +24,7 @@ impl Lessor {
         let Some((_, lease)) = self.ended_waits_by_time.pop_first() else { return false };
         if let Some(ended) = self.ended_waits.remove(&lease) {
             self.ended_wait_entries -= ended.waiter.entry_count() as u64;
+            self.meter.add(ended.waiter.entry_count());
         }
         true
     }
@@ -53,13 +54,14 @@ impl Lessor {
         if let Some(tenant) = self.tenants.get_mut(&record.tenant) {
             tenant.leases.remove(&lease);
             for entry in &*record.write_set {
-                tenant.index.evict(&entry.scope, lease);
+                self.meter.add(tenant.index.evict(&entry.scope, lease) / SCANNED_PER_STEP);
             }
         }
         if let Some(run) = self.runs.get_mut(&record.run) {
             run.ended.remove(&lease);
         }
         self.ended_entries -= record.write_set.len() as u64;
+        self.meter.add_lease(record.write_set.len());
         record.key.zip(record.end_reason)
     }
 

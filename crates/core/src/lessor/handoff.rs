@@ -1,19 +1,26 @@
 //! The order in which waiters are granted after scopes have become free.
 //!
 //! A change only notes the scopes that it frees, and the handoff follows in the same command. No new request can
-//! therefore take a scope from its waiter, and only the queues of those scopes are examined.
-use super::{Lessor, index::wait_queue::Seq, pools::Availability, records::WaiterRecord};
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
-use ringfence_protocol::{LeaseId, Mode, RunId, Scope, Tenant, api::WriteSetEntry};
+//! therefore take a scope from its waiter, and only the queues of those scopes are examined. A handoff that is too large
+//! for one command continues from the [backlog](super::backlog).
+use super::{Lessor, index::wait_queue::Seq, pools::Availability, records::WaiterRecord, work::Budget};
+use crate::collections::OrdMap;
+use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
+use ringfence_protocol::{
+    LeaseId, Mode, RunId, Scope, Tenant,
+    api::{RunState, WriteSetEntry},
+};
 use smallvec::SmallVec;
 
 /// The scopes and runs that changes have affected, and that must be examined before the command ends.
 #[derive(Default)]
 pub(crate) struct Rechecks {
     /// Scopes whose waiters may be unblocked.
-    freed: SmallVec<[FreedScopes; 1]>,
+    pub(super) freed: SmallVec<[FreedScopes; 1]>,
+    /// Waiters whose clients have returned.
+    pub(super) reconnected: Vec<(Seq, LeaseId)>,
     /// Waiting runs that may have become part of a wait-for cycle without a new request.
-    suspects: Vec<RunId>,
+    pub(super) suspects: Vec<RunId>,
 }
 
 type FreedScopes = (Tenant, Arc<[WriteSetEntry]>);
@@ -33,13 +40,6 @@ impl Rechecks {
         self.suspects.push(run);
     }
 
-    /// Like [`Self::suspect`], unless that search is already scheduled.
-    pub(super) fn suspect_once(&mut self, run: RunId) {
-        if !self.suspects.contains(&run) {
-            self.suspects.push(run);
-        }
-    }
-
     pub(crate) fn next_suspect(&mut self) -> Option<RunId> {
         self.suspects.pop()
     }
@@ -48,79 +48,100 @@ impl Rechecks {
 /// The waiters that the freed scopes may have unblocked.
 #[derive(Default)]
 pub(crate) struct Candidates {
-    /// The first waiters in the queues of those scopes.
-    heads: BTreeMap<Seq, LeaseId>,
-    members: Vec<FreedMember>,
-}
-
-/// A member of a pool whose waiters are considered one by one, so that a handoff stops at the one that takes it.
-struct FreedMember {
-    tenant: Tenant,
-    scope: Scope,
-    /// The waiters before this one have been considered.
-    next: Seq,
+    /// Waiters by arrival number, such as the first in the queues of those scopes.
+    pub(super) waiters: OrdMap<Seq, LeaseId>,
+    /// The freed members of pools, each with the arrival number from which its waiters are still to be considered.
+    /// They are considered one by one, so that a handoff stops at the one that takes the member.
+    pub(super) members: BTreeSet<(Seq, Tenant, Scope)>,
+    /// Tenants with more freed scopes than one command can examine. Any of their waiters may be unblocked.
+    pub(super) tenants: BTreeSet<Tenant>,
 }
 
 impl Lessor {
     /// Returns whether a waiter can be granted now.
     pub(crate) fn availability_for(&self, waiter: &WaiterRecord, now_ms: u64) -> Availability {
         // A disconnected waiter still blocks later ones. A run can be about to expire in this command.
-        if waiter.is_absent || self.runs.get(&waiter.run).is_none_or(|run| run.deadline_ms <= now_ms) {
+        let is_active = |run: &&super::RunRecord| run.state == RunState::Active && run.deadline_ms > now_ms;
+        self.meter.add(4);
+        if waiter.is_absent || self.runs.get(&waiter.run).filter(is_active).is_none() {
             return Availability::Blocked;
         }
         self.availability(waiter.as_request())
     }
 
-    fn collect_candidates(&self, candidates: &mut Candidates, rechecks: &mut Rechecks) {
-        while let Some((tenant, write_set)) = rechecks.freed.pop() {
-            let queues = self.tenants.get(&tenant).map(|record| &record.queues).filter(|it| !it.is_empty());
-            for entry in &*write_set {
-                if let Some(queues) = queues {
-                    candidates
-                        .heads
-                        .extend(queues.overlapping(&entry.scope).flat_map(|(_, queue)| queue.heads()));
-                }
-                for (scope, _) in self.pool_waiters.overlapping(&tenant, &entry.scope) {
-                    candidates.members.retain(|member| member.scope != *scope || member.tenant != tenant);
-                    candidates.members.push(FreedMember {
-                        tenant: tenant.clone(),
-                        scope: scope.clone(),
-                        next: 0,
-                    });
-                }
-            }
-        }
-    }
-
     /// Removes and returns the candidate that arrived first. The caller grants it if it is unblocked, and asks again,
     /// so that each waiter chooses its member of a pool after the earlier ones have chosen theirs.
+    ///
+    /// After `None`, any candidates that the budget did not cover belong in the [backlog](Self::postpone).
     pub(crate) fn next_candidate(
         &self,
         candidates: &mut Candidates,
         rechecks: &mut Rechecks,
+        budget: Budget,
     ) -> Option<LeaseId> {
-        // A grant frees nothing. But if the last candidate was rejected instead, it has freed its scopes.
+        // A grant seldom frees anything. But if the last candidate was rejected instead, it has freed its scopes.
         self.collect_candidates(candidates, rechecks);
 
-        let mut first = candidates.heads.first_key_value().map(|(seq, lease)| (*seq, *lease));
-        candidates.members.retain(|member| {
-            let Some(waiter) = self.next_waiter_for(member) else { return false };
-            first = Some(first.map_or(waiter, |first| first.min(waiter)));
-            true
-        });
+        while candidates.tenants.is_empty() && !self.has_spent(budget) {
+            let first_waiter = candidates.waiters.first_key_value().map(|(seq, _)| *seq);
+            let first_member = candidates.members.first().map(|(seq, ..)| *seq);
+            if first_member.is_none_or(|member| first_waiter.is_some_and(|waiter| waiter < member)) {
+                self.meter.add(2);
+                return candidates.waiters.pop_first().map(|(_, lease)| lease);
+            }
 
-        let (seq, lease) = first?;
-        candidates.heads.remove(&seq);
-        candidates.members.iter_mut().for_each(|member| member.next = member.next.max(seq.saturating_add(1)));
-        Some(lease)
+            // The member's next waiter becomes a candidate once its turn has come.
+            let (from, tenant, scope) = candidates.members.pop_first()?;
+            match self.next_waiter_for(&tenant, &scope, from) {
+                Some((seq, lease)) if seq == from => {
+                    candidates.waiters.insert(seq, lease);
+                    candidates.members.extend(seq.checked_add(1).map(|next| (next, tenant, scope)));
+                }
+                Some((seq, _)) => {
+                    candidates.members.insert((seq, tenant, scope));
+                }
+                None => {}
+            }
+        }
+        None
     }
 
-    fn next_waiter_for(&self, member: &FreedMember) -> Option<(Seq, LeaseId)> {
-        let mut holders = self.index(&member.tenant)?.held().overlapping(&member.scope);
+    fn collect_candidates(&self, candidates: &mut Candidates, rechecks: &mut Rechecks) {
+        for (seq, lease) in rechecks.reconnected.drain(..) {
+            candidates.waiters.insert(seq, lease);
+        }
+
+        let budget = self.loop_budget();
+        while let Some((tenant, write_set)) = rechecks.freed.pop() {
+            let Some(record) = self.tenants.get(&tenant).filter(|record| record.uses.waiting > 0) else {
+                continue;
+            };
+            let has_steps = || !self.has_spent(budget);
+            for entry in write_set.iter().take_while(|_| has_steps()) {
+                let queues = self.meter.overlapping(&record.queues, &entry.scope);
+                for (seq, lease) in queues.flat_map(|(_, queue)| queue.heads()).take_while(|_| has_steps()) {
+                    self.meter.add(1);
+                    candidates.waiters.insert(seq, lease);
+                }
+                for (scope, _) in self.member_queues(&tenant, &entry.scope).take_while(|_| has_steps()) {
+                    self.meter.add(2);
+                    candidates.members.insert((0, tenant.clone(), scope.clone()));
+                }
+            }
+            if !has_steps() {
+                candidates.tenants.insert(tenant);
+            }
+        }
+    }
+
+    /// Returns the first waiter from `from` on that can use a member, unless the member is taken.
+    fn next_waiter_for(&self, tenant: &Tenant, member: &Scope, from: Seq) -> Option<(Seq, LeaseId)> {
+        self.meter.add(4);
+        let mut holders = self.meter.overlapping(self.index(tenant)?.held(), member);
         if holders.any(|(_, holders)| holders.mode() == Some(Mode::Exclusive)) {
             return None;
         }
-        let queue = self.pool_waiters.of(&member.tenant, &member.scope)?;
-        queue.range(member.next..).next().map(|(seq, lease)| (*seq, *lease))
+        let queue = self.pool_waiters.of(tenant, member)?;
+        queue.range(from..).next().map(|(seq, lease)| (*seq, *lease))
     }
 }

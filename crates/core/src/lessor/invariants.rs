@@ -121,7 +121,7 @@ impl Lessor {
         Ok(())
     }
 
-    /// Checks that every waiter is indexed, and is blocked unless its client is disconnected.
+    /// Checks that every waiter is indexed, and is blocked unless it is disconnected or in the backlog.
     fn check_queue(&self, deadlines: &Deadlines) -> Result<(), String> {
         for (lease, waiter) in &self.waiters {
             let tenant = self.tenants.get(&waiter.tenant);
@@ -141,7 +141,10 @@ impl Lessor {
             {
                 return Err(format!("waiter {lease} is missing from an index"));
             }
-            if !waiter.is_absent && self.all_blockers_of(waiter.as_request()).next().is_none() {
+            if !waiter.is_absent
+                && !self.is_postponed(waiter.seq)
+                && self.all_blockers_of(waiter.as_request()).next().is_none()
+            {
                 return Err(format!("{lease} is waiting but has no blocker"));
             }
             if (waiter.present_until_ms == u64::MAX) != self.presence.of(*lease).next().is_some() {
@@ -154,6 +157,9 @@ impl Lessor {
         let is_over = |lease: LeaseId| !self.is_waiting(lease) && !self.is_held(lease);
         if let Some((lease, _)) = self.automatic.iter().find(|(lease, _)| is_over(**lease)) {
             return Err(format!("{lease} is marked as automatic, but is neither held nor waiting"));
+        }
+        if let Some(lease) = self.uncollected.iter().find(|lease| !self.is_held(**lease)) {
+            return Err(format!("{lease} awaits its collection, but is not held"));
         }
         let members: usize = self.waiters.values().map(|waiter| waiter.attributes.pool.len()).sum();
         if members != self.pool_waiters.entry_count() {

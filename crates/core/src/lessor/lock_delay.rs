@@ -36,6 +36,7 @@ impl Lessor {
             });
         }
         context.deadlines.insert((delay.until_ms, Timer::EndDelay(lease)));
+        self.meter.add_lease(delay.write_set.len());
         self.delays.insert(lease, delay);
     }
 
@@ -51,6 +52,7 @@ impl Lessor {
                 delayed.is_empty()
             });
         }
+        self.meter.add_lease(delay.write_set.len());
         rechecks.free(delay.tenant, delay.write_set);
     }
 }

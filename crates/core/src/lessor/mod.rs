@@ -13,12 +13,15 @@
 //! | `blockers.rs`, `pools.rs` | Whether a request can be granted now |
 //! | `queue.rs`, `handoff.rs` | Waiting in order of arrival, and who is next |
 //! | `deadlock.rs`, `overtaking.rs` | Waits that would never end |
-//! | `presence.rs` | Whether a waiter's client is still there |
+//! | `presence.rs`, `collection.rs` | Whether a waiter's client is still there |
 //! | `lock_delay.rs` | Keeping scopes free after a lease was lost |
 //! | `runs.rs` | The holders of leases |
 //! | `capacity.rs`, `eviction.rs` | Limits on memory |
+//! | `work.rs`, `backlog.rs` | The limit on the work of one log entry |
+pub(crate) mod backlog;
 pub(crate) mod blockers;
 mod capacity;
+mod collection;
 mod deadlock;
 mod eviction;
 pub(crate) mod handoff;
@@ -35,7 +38,8 @@ mod recovery;
 mod renewals;
 mod runs;
 mod tables;
-mod upgrade;
+pub(crate) mod upgrade;
+pub(crate) mod work;
 
 use crate::{
     collections::{OrdMap, OrdSet},
@@ -46,6 +50,7 @@ use crate::{
     time::{Deadlines, Now, Timer},
 };
 use alloc::{sync::Arc, vec::Vec};
+use backlog::Backlog;
 use handoff::Rechecks;
 use index::{
     ended_leases::{EndedLeases, EvictionClass},
@@ -62,6 +67,8 @@ use ringfence_protocol::{
     planted::{self, Bug},
     problem::EndReason,
 };
+use upgrade::Rules;
+use work::Meter;
 
 /// The leases of all tenants, the runs that hold them, and the wait queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -90,8 +97,9 @@ pub(crate) struct Lessor {
     pool_waiters: PoolWaiters,
     /// The nodes on which the waiters' clients are waiting.
     presence: PresenceTable,
-    /// Whether no request may bypass an earlier waiter. It follows from the feature level, and is not stored.
-    has_strict_order: bool,
+    /// The held leases that were granted from the queue, and must soon be renewed.
+    uncollected: OrdSet<LeaseId>,
+    backlog: Backlog,
 
     /// Waits that ended without a lease. They are retained so that a client can learn why.
     ended_waits: OrdMap<LeaseId, WaitRecord>,
@@ -107,6 +115,10 @@ pub(crate) struct Lessor {
     live_entries: u64,
     ended_entries: u64,
     ended_wait_entries: u64,
+
+    // These are not stored.
+    rules: Rules,
+    meter: Meter,
 }
 
 /// The time of a change, and the places to which the lessor reports its consequences.
@@ -176,6 +188,8 @@ impl Lessor {
         of_tenant.count_lease(write_set.len());
         self.live_leases += 1;
         self.live_entries += write_set.len() as u64;
+        self.meter.add_lease(write_set.len());
+        self.note_new_scopes(run, &write_set, context.rechecks);
 
         context.events.push(Event::Granted {
             tenant: tenant.clone(),
@@ -200,7 +214,6 @@ impl Lessor {
             extras,
         };
         self.leases.insert(id, record);
-        self.note_pool_change(run, context.rechecks);
     }
 
     /// Ends a lease and frees its scopes. Returns `None`, and changes nothing, if the lease is not held.
@@ -241,7 +254,8 @@ impl Lessor {
             }
             of_tenant.discount_lease(write_set.len());
         }
-        if delay_ms > 0 && !reason.is_clean() {
+        let was_collected = !self.uncollected.remove(&lease);
+        if delay_ms > 0 && !reason.is_clean() && was_collected {
             self.begin_delay(lease, reason, delay_ms, context);
         }
 
@@ -253,9 +267,10 @@ impl Lessor {
         self.live_leases -= 1;
         self.live_entries -= write_set.len() as u64;
         self.ended_entries += write_set.len() as u64;
+        self.meter.add_lease(write_set.len());
 
         context.rechecks.free(tenant.clone(), write_set.clone());
-        self.note_pool_change(run, context.rechecks);
+        self.suspect_after_any_change(run, context.rechecks);
         context.events.push(Event::Ended {
             tenant: tenant.clone(),
             lease,

@@ -7,9 +7,12 @@ use super::{
     Lessor,
     blockers::{Blocker, LeaseRequestRef},
     handoff::Rechecks,
+    index::{pool_waiters::MemberQueue, wait_queue::Seq},
+    records::WaiterRecord,
 };
+use alloc::collections::BTreeSet;
 use ringfence_protocol::{
-    RunId,
+    Scope, Tenant,
     api::WriteSetEntry,
     planted::{self, Bug},
 };
@@ -40,13 +43,18 @@ impl Lessor {
         &'a self,
         request: LeaseRequestRef<'a>,
     ) -> impl Iterator<Item = &'a WriteSetEntry> + 'a {
-        request.pool.iter().filter(move |member| self.check_self_overlap(request.for_member(member)).is_ok())
+        request.pool.iter().filter(move |member| self.is_usable(request, member))
+    }
+
+    pub(super) fn is_usable(&self, request: LeaseRequestRef<'_>, member: &WriteSetEntry) -> bool {
+        self.check_self_overlap(request.for_member(member)).is_ok()
     }
 
     fn free_member<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<&'a WriteSetEntry> {
-        self.usable_members(request).find(|member| {
-            planted::has(Bug::PoolMemberTwice)
-                || self.blockers_of(request.for_member(member)).next().is_none()
+        request.pool.iter().find(|member| {
+            let is_free = planted::has(Bug::PoolMemberTwice)
+                || self.blockers_of(request.for_member(member)).next().is_none();
+            is_free && self.is_usable(request, member)
         })
     }
 
@@ -61,17 +69,49 @@ impl Lessor {
         self.blockers_of(request).chain(of_members)
     }
 
-    /// Schedules a search for cycles after a waiting run has got or lost a scope.
+    /// Returns the awaited members that overlap a scope, with their waiters.
+    pub(crate) fn member_queues<'a>(
+        &'a self,
+        tenant: &Tenant,
+        scope: &'a Scope,
+    ) -> impl Iterator<Item = (&'a Scope, &'a MemberQueue)> + use<'a> {
+        let members = self.pool_waiters.members(tenant);
+        members.into_iter().flat_map(|members| self.meter.overlapping(members, scope))
+    }
+
+    /// Returns whether the lock delay of a request's own run applies to it.
     ///
-    /// With fixed scopes alone, every edge of the wait-for graph exists from the moment that a request is queued. But a
-    /// member can go to a later request, and a run can start to wait for a member that it held itself.
-    pub(super) fn note_pool_change(&self, run: RunId, rechecks: &mut Rechecks) {
-        if !self.pool_waiters.is_empty()
-            && let Some(record) = self.runs.get(&run)
-            && !record.waiting.is_empty()
-            && self.pool_waiters.has_any(&record.tenant)
-        {
-            rechecks.suspect_once(run);
+    /// It usually does not, because it only keeps other runs away from that run's late writes. But a waiter does not
+    /// reserve its members, so a run that keeps losing one and asking again would overtake that waiter for ever.
+    pub(super) fn is_delayed_by_own_lease(&self, request: LeaseRequestRef<'_>, delayed: &Scope) -> bool {
+        let is_earlier = |(seq, _): (&Seq, _)| request.seq.is_none_or(|own| *seq < own);
+        self.rules.delays_own_members
+            && self
+                .member_queues(request.tenant, delayed)
+                .any(|(_, it)| it.first_key_value().is_some_and(is_earlier))
+    }
+
+    /// Schedules a recheck of the lock delays that may have [applied to their own runs](Self::is_delayed_by_own_lease)
+    /// only because of a waiter that has left.
+    pub(super) fn free_delayed_members(&self, waiter: &WaiterRecord, rechecks: &mut Rechecks) {
+        if !self.rules.delays_own_members || waiter.attributes.pool.is_empty() {
+            return;
+        }
+        let Some(tenant) = self.tenants.get(&waiter.tenant) else { return };
+
+        let mut freed = BTreeSet::new();
+        for member in waiter.attributes.pool.iter().filter(|_| !tenant.delays.is_empty()) {
+            for (lease, (run, _)) in
+                self.meter.overlapping(&tenant.delays, &member.scope).flat_map(|(_, it)| it)
+            {
+                self.meter.add(1);
+                if self.runs.get(run).is_some_and(|run| !run.waiting.is_empty())
+                    && freed.insert(lease)
+                    && let Some(delay) = self.delays.get(lease)
+                {
+                    rechecks.free(waiter.tenant.clone(), delay.write_set.clone());
+                }
+            }
         }
     }
 }

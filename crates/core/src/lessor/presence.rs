@@ -49,7 +49,11 @@ impl Lessor {
             && let Some(waiter) = self.waiters.get_mut(&lease)
         {
             waiter.is_absent = false;
-            rechecks.free(waiter.tenant.clone(), waiter.entries().cloned().collect());
+            if self.rules.limits_work {
+                rechecks.reconnected.push((waiter.seq, lease));
+            } else {
+                rechecks.free(waiter.tenant.clone(), waiter.entries().cloned().collect());
+            }
         }
     }
 

@@ -5,7 +5,6 @@
 //! [granted](super::handoff) in the same command.
 use super::{
     LeaseContext, Lessor,
-    blockers::ahead,
     index::wait_queue::{QueueEntry, Seq},
     records::{WaitRecord, WaiterRecord},
 };
@@ -16,9 +15,9 @@ use crate::{
     stored::digest::KeyId,
     time::{Deadlines, Timer},
 };
-use alloc::vec::Vec;
 use ringfence_protocol::{
-    LeaseId, RunId, Tenant,
+    LeaseId, RunId, Scope, Tenant,
+    api::WriteSetEntry,
     planted::{self, Bug},
 };
 
@@ -70,8 +69,10 @@ impl Lessor {
             run,
             write_set: waiter.write_set.clone(),
         });
+        let write_set = waiter.write_set.clone();
         self.insert_waiter(id, waiter, context.deadlines);
-        self.note_pool_change(run, context.rechecks);
+        self.follow_backlog(id);
+        self.note_new_scopes(run, &write_set, context.rechecks);
     }
 
     /// Ends a wait without granting the lease. Returns `None`, and changes nothing, if the lease is not waiting.
@@ -82,12 +83,12 @@ impl Lessor {
         context: &mut LeaseContext<'_>,
     ) -> Option<EndedWait> {
         let position = self.queue_position(lease)?;
-        let waiter = self.dequeue(lease, context.deadlines)?;
+        let waiter = self.dequeue(lease, context)?;
         self.automatic.remove(&lease);
 
         // A waiter holds nothing, but it blocks those behind it.
         context.rechecks.free(waiter.tenant.clone(), waiter.write_set.clone());
-        self.note_pool_change(waiter.run, context.rechecks);
+        self.suspect_after_any_change(waiter.run, context.rechecks);
         context.events.push(Event::LeftQueue {
             tenant: waiter.tenant.clone(),
             lease,
@@ -106,31 +107,43 @@ impl Lessor {
     }
 
     /// Takes a waiter out of the queue without an event, because the caller grants it next.
-    pub(crate) fn dequeue(&mut self, lease: LeaseId, deadlines: &mut Deadlines) -> Option<WaiterRecord> {
-        let waiter = self.remove_waiter(lease, deadlines)?;
+    pub(crate) fn dequeue(&mut self, lease: LeaseId, context: &mut LeaseContext<'_>) -> Option<WaiterRecord> {
+        let waiter = self.remove_waiter(lease, context.deadlines)?;
         self.presence.remove_waiter(lease);
+        self.free_delayed_members(&waiter, context.rechecks);
         Some(waiter)
     }
 
-    /// Returns one plus the number of earlier waiters that conflict with this one, or that can use one of its members.
+    /// Returns one plus the number of earlier waiters in the longest queue that this one waits in.
+    ///
+    /// Counting the waiters of all its queues would take each pair of a scope and a waiter, because one waiter can be
+    /// ahead on many scopes.
     pub(crate) fn queue_position(&self, lease: LeaseId) -> Option<u64> {
         let waiter = self.waiters.get(&lease)?;
-        let mut leases = Vec::new();
-        if let Some(tenant) = self.tenants.get(&waiter.tenant) {
-            let request = waiter.as_request();
-            ahead(tenant, request).for_each(|blocker| leases.push(blocker.lease));
-            for member in request.pool {
-                leases.extend(ahead(tenant, request.for_member(member)).map(|blocker| blocker.lease));
-                for (_, queue) in self.pool_waiters.overlapping(&waiter.tenant, &member.scope) {
-                    leases.extend(queue.range(..waiter.seq).map(|(_, lease)| *lease));
-                }
-            }
+        if !self.rules.reports_longest_queue {
+            return Some(self.count_distinct_ahead(waiter) as u64 + 1);
         }
 
-        // A waiter can be ahead on several scopes.
-        leases.sort_unstable();
-        leases.dedup();
-        Some(leases.len() as u64 + 1)
+        let queues = &self.tenants.get(&waiter.tenant)?.queues;
+        let in_queues = |entry: &WriteSetEntry| {
+            let queues = self.meter.overlapping(queues, &entry.scope);
+            longest(&entry.scope, queues.map(|(scope, it)| (scope, it.count_ahead(waiter.seq, entry.mode))))
+        };
+        let in_pools = |member: &WriteSetEntry| {
+            let queues = self.member_queues(&waiter.tenant, &member.scope);
+            longest(&member.scope, queues.map(|(scope, it)| (scope, it.count_below(&waiter.seq))))
+        };
+        let fixed = waiter.write_set.iter().map(in_queues);
+        let members = waiter.attributes.pool.iter().map(|member| in_queues(member) + in_pools(member));
+        Some(fixed.chain(members).max().unwrap_or(0) as u64 + 1)
+    }
+
+    /// Makes a waiter of an ended run due, so that a later log entry ends its wait.
+    pub(crate) fn end_wait_later(&mut self, lease: LeaseId, now_ms: u64, deadlines: &mut Deadlines) {
+        let Some(waiter) = self.waiters.get_mut(&lease) else { return };
+        deadlines.remove(&(waiter.deadline_ms(), Timer::EndWait(lease)));
+        waiter.wait_until_ms = waiter.wait_until_ms.min(now_ms);
+        deadlines.insert((waiter.deadline_ms(), Timer::EndWait(lease)));
     }
 
     /// Adds a waiter to the queue of each of its scopes, and to every other index.
@@ -174,6 +187,7 @@ impl Lessor {
         tenant.discount_lease(waiter.entry_count());
         tenant.uses.waiting -= 1;
         self.live_entries -= waiter.entry_count() as u64;
+        self.meter.add_lease(waiter.entry_count());
 
         if let Some(run) = self.runs.get_mut(&waiter.run) {
             run.waiting.remove(&lease);
@@ -181,4 +195,17 @@ impl Lessor {
         deadlines.remove(&(waiter.deadline_ms(), Timer::EndWait(lease)));
         Some(waiter)
     }
+}
+
+/// Returns the number of waiters in the queues that cover a scope, plus that of the longest queue inside it.
+fn longest<'a>(scope: &Scope, counts: impl Iterator<Item = (&'a Scope, usize)>) -> usize {
+    let (mut covering, mut inside) = (0, 0);
+    for (queued, count) in counts {
+        if !scope.is_subtree() || queued.contains(scope) {
+            covering += count;
+        } else {
+            inside = inside.max(count);
+        }
+    }
+    covering + inside
 }

@@ -1,7 +1,7 @@
 //! Lookups of the lessor's records, and the previous holders of a scope.
 use super::{
     Lessor,
-    index::{pool_waiters::PoolWaiters, scopes::ScopeIndex},
+    index::scopes::ScopeIndex,
     records::{LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
 };
 use crate::collections::OrdMap;
@@ -61,10 +61,6 @@ impl Lessor {
         &self.waiters
     }
 
-    pub(crate) const fn pool_waiters(&self) -> &PoolWaiters {
-        &self.pool_waiters
-    }
-
     pub(crate) fn ended_wait(&self, lease: LeaseId) -> Option<&WaitRecord> {
         self.ended_waits.get(&lease)
     }
@@ -111,7 +107,8 @@ impl Lessor {
         };
 
         let (mut in_doubt, mut unclean) = (Vec::new(), Vec::new());
-        let scopes = write_set.iter().flat_map(|entry| index.predecessors().overlapping(&entry.scope));
+        let scopes =
+            write_set.iter().flat_map(|entry| self.meter.overlapping(index.predecessors(), &entry.scope));
         for (scope, predecessors) in scopes {
             let doubtful = predecessors.in_doubt().filter(|lease| is_in_doubt(*lease));
             in_doubt.extend(doubtful.filter_map(|lease| previous_of(scope, lease)).take(MAX_PREVIOUS));

@@ -179,6 +179,10 @@ impl WaiterRecord {
         self.write_set.iter().chain(self.attributes.pool.iter())
     }
 
+    pub(crate) fn member(&self, scope: &Scope) -> Option<&WriteSetEntry> {
+        self.attributes.pool.iter().find(|member| member.scope == *scope)
+    }
+
     pub(crate) fn entry_count(&self) -> usize {
         self.write_set.len() + self.attributes.pool.len()
     }

@@ -12,7 +12,7 @@ use crate::{
     time::{Deadlines, Timer},
 };
 use alloc::{collections::BTreeMap, format, vec::Vec};
-use ringfence_protocol::{LeaseId, RunId, problem::EndReason};
+use ringfence_protocol::{LeaseId, RunId, api::RunState, problem::EndReason};
 
 impl Lessor {
     /// Extends a held lease to one TTL from now, but not beyond `run_ends_ms` or its own limits.
@@ -36,6 +36,7 @@ impl Lessor {
             return Err(Refusal::LeaseEnded { lease, reason });
         }
 
+        self.uncollected.remove(&lease);
         let mut renewal = LeaseRenewal { lease, record, run_ends_ms, now_ms, deadlines };
         renewal.record_progress(progress);
         Ok(renewal.renew())
@@ -59,6 +60,7 @@ impl Lessor {
                 continue;
             }
             let Some(record) = self.leases.get_mut(&lease) else { continue };
+            self.uncollected.remove(&lease);
             let mut renewal = LeaseRenewal { lease, record, run_ends_ms, now_ms, deadlines: &mut *deadlines };
             let has_advanced = renewal.record_progress(progress.get(&lease).copied());
             let list = if has_advanced { &mut result.renewed } else { &mut result.stalling };
@@ -126,8 +128,22 @@ impl Lessor {
     /// Extends a held lease to `ms` from now, capped by its run and its own limits. Never shortens it.
     pub(crate) fn extend_lease(&mut self, lease: LeaseId, ms: u64, now_ms: u64, deadlines: &mut Deadlines) {
         let Some(record) = self.leases.get_mut(&lease) else { return };
-        let Some(run_ends_ms) = self.runs.get(&record.run).map(|run| run.deadline_ms) else { return };
-        LeaseRenewal { lease, record, run_ends_ms, now_ms, deadlines }.extend_deadline(ms);
+        let Some(run) = self.runs.get(&record.run).filter(|run| run.state == RunState::Active) else {
+            return;
+        };
+        let ms = if self.uncollected.contains(&lease) { ms.min(limits::COLLECTION_MS) } else { ms };
+        LeaseRenewal { lease, record, run_ends_ms: run.deadline_ms, now_ms, deadlines }.extend_deadline(ms);
+    }
+
+    /// Moves the deadline of a held lease forward to `until_ms`. No holder may still rely on the later one.
+    pub(crate) fn shorten_lease(&mut self, lease: LeaseId, until_ms: u64, deadlines: &mut Deadlines) {
+        if let Some(record) =
+            self.leases.get_mut(&lease).filter(|it| it.is_held() && until_ms < it.deadline_ms)
+        {
+            deadlines.remove(&(record.deadline_ms, Timer::EndLease(lease)));
+            record.deadline_ms = until_ms;
+            deadlines.insert((until_ms, Timer::EndLease(lease)));
+        }
     }
 
     /// Sets the deadline of a held automatic lease, capped by its run.
@@ -155,7 +171,10 @@ impl Lessor {
         let hold_until_ms = extras.and_then(|extras| extras.hold_until_ms);
         let stalls_at_ms = extras.and_then(|extras| extras.stall.as_ref()).map(|stall| stall.until_ms);
 
-        if self.is_automatic(lease) {
+        if !self.is_active(record.run) {
+            // The run had more leases than one log entry can end.
+            EndReason::RunEnded
+        } else if self.is_automatic(lease) {
             // No holder can be paused and believe in it, so the end is clean.
             EndReason::Released
         } else if hold_until_ms == Some(record.deadline_ms) {

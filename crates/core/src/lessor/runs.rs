@@ -25,6 +25,10 @@ impl Lessor {
         self.runs.insert(run, record);
     }
 
+    pub(crate) fn is_active(&self, run: RunId) -> bool {
+        self.runs.get(&run).is_some_and(|record| record.state == RunState::Active)
+    }
+
     /// Sets the log time at which an active run expires, and moves its wall time by as much.
     pub(crate) fn set_run_deadline(&mut self, run: RunId, deadline_ms: u64, deadlines: &mut Deadlines) {
         let Some(record) = self.runs.get_mut(&run).filter(|record| record.state == RunState::Active) else {

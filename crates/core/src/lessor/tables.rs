@@ -1,6 +1,7 @@
 //! The lessor's stored tables, for `format/`, which decides their order and their tags.
 use super::{
     Lessor,
+    backlog::Backlog,
     index::{ended_leases::EndedLeases, pool_waiters::PoolWaiters, presence::PresenceTable, wait_queue::Seq},
     records::{DelayRecord, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
 };
@@ -23,6 +24,8 @@ stored_tables! {
         next_seq: Seq,
         pool_waiters: PoolWaiters,
         presence: PresenceTable,
+        uncollected: OrdSet<LeaseId>,
+        backlog: Backlog,
         ended_waits: OrdMap<LeaseId, WaitRecord>,
         ended_waits_by_time: OrdSet<(u64, LeaseId)>,
         ended_leases: EndedLeases,
@@ -32,5 +35,5 @@ stored_tables! {
         ended_entries: u64,
         ended_wait_entries: u64,
     }
-    derived { has_strict_order }
+    derived { rules, meter }
 }

@@ -165,6 +165,9 @@ impl State {
         if let Some(end) = record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
         }
+        if !self.lessor.is_active(run) {
+            return Err(Refusal::LeaseEnded { lease, reason: EndReason::RunEnded });
+        }
         // Such a write can have several leases, which its start has checked.
         if self.write_record(operation.id).is_some() && !operation.other_resources.is_empty() {
             return Ok(run);
@@ -229,6 +232,8 @@ impl State {
         if !self.is_gateway_call(id) {
             self.check_order(&operation)?;
         }
+        // The write can get a grant, or have an effect, without a renewal.
+        self.lessor.collect(lease, self.log_ms, &mut self.deadlines);
         self.charge_budgets(&operation, run);
         self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
         operation.state = OperationState::Running;

@@ -136,6 +136,7 @@ impl State {
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let ends = self.deadlines.first().map(|(at, _)| *at);
         ends.into_iter()
+            .chain(self.lessor.has_backlog().then_some(self.log_ms))
             .chain(self.lessor.next_eviction_ms())
             .chain(self.next_job_deadline_ms())
             .chain(self.access.next_eviction_ms())

@@ -177,4 +177,18 @@ predicates! {
         /// Rules on deletions also apply to the rows that a guard finds a write to delete.
         fn finds_deletions;
     }
+    HANDOFF {
+        /// An entry leaves the work beyond its budget to later ones.
+        fn limits_work;
+        /// A pool is deadlocked only if no member can become free, and a run is searched once, at the end of an entry.
+        fn finds_exact_deadlocks;
+        /// A waiter's position is that in its longest queue. Otherwise it counts every earlier waiter that conflicts.
+        fn reports_longest_queue;
+        /// A lease from the queue has a short deadline until its first renewal.
+        fn collects_grants;
+        /// A run's own lock delay keeps it from a member for which an earlier request waits.
+        fn delays_own_members;
+        /// A rejection says that a run holds a whole pool, and a wait shows its abandonment and the end of its run.
+        fn explains_waits;
+    }
 }

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = QUEUE;
+const MAX_SUPPORTED: u32 = HANDOFF;
 
 /// The lowest level at which a node serves requests. Below it, a node replays its log and takes part in Raft.
 pub const MIN_SERVED: u32 = QUEUE;
@@ -73,3 +73,6 @@ pub const POSITIONS: u32 = 15;
 /// Waits of up to 30 days, presence reports that name only changes, pools, the extension of runs, and a job's lifetime
 /// that starts with its reservation. The level of release 0.1.9.
 pub const QUEUE: u32 = 16;
+
+/// A limit on the work of each entry, the collection of grants from the queue, and exact deadlocks of pools.
+pub const HANDOFF: u32 = 17;

@@ -11,8 +11,10 @@
 //! | `reads.rs` | The first check for lost updates |
 //! | `assignments.rs` | Assignments without a history, and the labels that announce features to workers |
 //! | `retention.rs` | Finished operations and jobs that stay in memory |
+//! | `deadlocks.rs` | The search for deadlocks after each change |
 //! | `open_work.rs` | Sagas and assignments without a history that are still open |
 mod assignments;
+mod deadlocks;
 mod features;
 pub mod level;
 mod open_work;

@@ -1,6 +1,7 @@
 //! Raising the feature level, and the conversions of the state that a new level needs.
 use super::level;
 use crate::{
+    lessor::upgrade::Rules,
     outcome::Success,
     state::{State, empty_reply, operations::tables::OperationIndex},
 };
@@ -36,7 +37,15 @@ impl State {
 
     /// Selects the rules of the lessor that depend on the level. That is not stored, so decoding calls this too.
     pub(crate) const fn pass_level_to_lessor(&mut self) {
-        self.lessor.set_strict_order(self.features().keeps_queue_order());
+        let features = self.features();
+        self.lessor.set_rules(Rules {
+            keeps_queue_order: features.keeps_queue_order(),
+            limits_work: features.limits_work(),
+            finds_exact_deadlocks: features.finds_exact_deadlocks(),
+            reports_longest_queue: features.reports_longest_queue(),
+            delays_own_members: features.delays_own_members(),
+            explains_waits: features.explains_waits(),
+        });
     }
 
     /// Raises the level to the first that can store a skip of the fence counter.

@@ -87,8 +87,8 @@ fn leases_in_any_state_can_be_filtered_by_run_and_scope() {
     let reader = world.state.subject(&planner).unwrap();
     let now = Now { log_ms: world.log_ms, wall: Timestamp::from_unix_ms(0) };
     let find = |filter: LeaseFilter| {
-        let found = world.state.read_leases(&reader, &filter, None, 100, now).unwrap();
-        found.into_iter().map(|lease| lease.id).collect::<Vec<_>>()
+        let found = world.state.read_leases(&reader, &filter, None, now).unwrap();
+        found.map(|lease| lease.id).collect::<Vec<_>>()
     };
     let scope = Some("svc/orders/**".parse().unwrap());
     assert_eq!(find(LeaseFilter { scope: scope.clone(), ..LeaseFilter::default() }), [ended.id, held.id]);
@@ -131,7 +131,7 @@ fn leases_of_another_tenants_run_are_never_listed() {
     let now = Now { log_ms: world.log_ms, wall: Timestamp::from_unix_ms(0) };
     for state in [None, Some(LeaseState::Held), Some(LeaseState::Ended)] {
         let filter = LeaseFilter { run: Some(runs[0]), state, ..LeaseFilter::default() };
-        assert_eq!(world.state.read_leases(&reader, &filter, None, 100, now), Ok(Vec::new()), "{state:?}");
+        assert_eq!(world.state.read_leases(&reader, &filter, None, now).unwrap().next(), None, "{state:?}");
     }
 }
 

@@ -22,6 +22,8 @@ mod rules;
 mod sessions;
 mod streams;
 mod transparent;
+#[cfg(feature = "planted")]
+mod work;
 
 use ringfence_testkit::world;
 

@@ -122,7 +122,7 @@ fn restore_ends_all_runs_and_leases_with_fences_above_the_jump() {
     let reader = state.subject(&planner).unwrap();
     let moment = Now { log_ms: state.log_ms(), wall: at(now) };
     let filter = ringfence_core::LeaseFilter { scope: None, state: None, run: None };
-    let leases = state.read_leases(&reader, &filter, None, 10, moment).unwrap();
+    let leases: Vec<_> = state.read_leases(&reader, &filter, None, moment).unwrap().collect();
     let (held, released) = (&leases[0], &leases[1]);
     assert_eq!((held.state, held.reason), (LeaseState::Ended, Some(EndReason::Restored)));
     assert!(held.end_fence.unwrap().get() > now * SECOND);

@@ -344,11 +344,17 @@ fn lists_are_paginated_and_filter_by_overlap() {
         state: Some(LeaseState::Held),
         run: None,
     };
-    let all = world.state.read_leases(&reader, &filter("svc/**"), None, 100, now(&world)).unwrap();
+    let all: Vec<_> =
+        world.state.read_leases(&reader, &filter("svc/**"), None, now(&world)).unwrap().collect();
     assert_eq!(all.len(), 5);
-    let page = world.state.read_leases(&reader, &filter("svc/**"), Some(all[1].id), 2, now(&world)).unwrap();
+    let page: Vec<_> = world
+        .state
+        .read_leases(&reader, &filter("svc/**"), Some(all[1].id), now(&world))
+        .unwrap()
+        .take(2)
+        .collect();
     assert_eq!(page.iter().map(|lease| lease.id).collect::<Vec<_>>(), [all[2].id, all[3].id]);
-    assert_eq!(world.state.read_leases(&reader, &filter("svc/3"), None, 100, now(&world)).unwrap().len(), 1);
+    assert_eq!(world.state.read_leases(&reader, &filter("svc/3"), None, now(&world)).unwrap().count(), 1);
 }
 
 #[test]

@@ -549,6 +549,9 @@ pub struct Lease {
     /// The member of its pool that the lease was granted. It is also in `write_set`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Scope>,
+    /// Whether the wait has ended because its client had stopped polling.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub abandoned: bool,
 }
 
 impl Lease {
@@ -575,6 +578,7 @@ impl Lease {
             previous: Vec::new(),
             pool: Vec::new(),
             chosen: None,
+            abandoned: false,
         }
     }
 }

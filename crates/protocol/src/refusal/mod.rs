@@ -118,6 +118,22 @@ pub enum Refusal {
     Assignment(RunId, AssignmentRefusal),
     /// The form in which [`Violation::Denied`] reaches another node. It is never stored.
     Denied(String),
+    /// The run holds or awaits every member of the pool itself.
+    PoolHeld {
+        /// The lease that has the first member.
+        lease: LeaseId,
+        /// The scope of that lease.
+        scope: Scope,
+    },
+    /// The request left the queue because its client had stopped waiting on any node.
+    Abandoned {
+        /// The first blockers.
+        conflicts: Vec<Conflict>,
+        /// Whether blockers were omitted.
+        truncated: bool,
+        /// The 1-based queue position that it lost.
+        queue_position: u64,
+    },
 }
 
 /// The kind of object that was not found.
@@ -152,10 +168,12 @@ impl Refusal {
             Self::InvalidField { .. } => ErrorCode::InvalidField,
             Self::ScopeTooBroad(_) => ErrorCode::ScopeTooBroad,
             Self::OutsideAllowance(_) => ErrorCode::OutsideAllowance,
-            Self::Conflict { .. } => ErrorCode::WriteSetConflict,
+            Self::Conflict { .. } | Self::Abandoned { .. } => ErrorCode::WriteSetConflict,
             Self::Deadlock(_) => ErrorCode::Deadlock,
             Self::Canceled => ErrorCode::Canceled,
-            Self::AlreadyWaiting { .. } | Self::AlreadyHeld { .. } => ErrorCode::AlreadyHeld,
+            Self::AlreadyWaiting { .. } | Self::AlreadyHeld { .. } | Self::PoolHeld { .. } => {
+                ErrorCode::AlreadyHeld
+            }
             Self::LeaseEnded { .. } => ErrorCode::LeaseEnded,
             Self::FingerprintConflict => ErrorCode::FingerprintConflict,
             Self::LimitExceeded(_) => ErrorCode::LimitExceeded,

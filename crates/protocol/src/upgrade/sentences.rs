@@ -100,7 +100,10 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         // Level 9 has no assignments.
         Refusal::Assignment(..) => String::new(),
         // No gateway write is rejected with these.
-        Refusal::Conflict { .. } | Refusal::Deadlock(_) => String::new(),
+        Refusal::Conflict { .. }
+        | Refusal::Deadlock(_)
+        | Refusal::PoolHeld { .. }
+        | Refusal::Abandoned { .. } => String::new(),
     }
 }
 

@@ -96,6 +96,7 @@ impl State {
         if let Some(lease) = current {
             self.lessor.mark_reconnected(lease, &mut apply.rechecks);
             self.grant_waiters(apply);
+            self.grant_despite_backlog(lease, apply);
             return Ok(lease);
         }
         self.release_automatic_lease(operation.id, apply);
@@ -122,11 +123,19 @@ impl State {
                     .overtake_own_waiters(id, &mut apply.for_lessor(self.log_ms, &mut self.deadlines))
             {
                 self.grant_waiters(apply);
+                self.grant_despite_backlog(id, apply);
             }
         } else {
             self.grant(run, request, None, apply);
         }
         Ok(id)
+    }
+
+    /// Grants a write's lease if only its turn in the backlog is missing, because a write must start or name a blocker.
+    fn grant_despite_backlog(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        if self.lessor.has_backlog() {
+            self.grant_if_unblocked(lease, apply);
+        }
     }
 
     /// An alias needs no lease, but a rule that forbids one must still stop the write.

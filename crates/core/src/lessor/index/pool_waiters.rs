@@ -46,13 +46,8 @@ impl PoolWaiters {
         self.0.get(tenant)?.get(member)
     }
 
-    /// Returns the awaited members that overlap a scope.
-    pub(crate) fn overlapping<'a>(
-        &'a self,
-        tenant: &Tenant,
-        scope: &'a Scope,
-    ) -> impl Iterator<Item = (&'a Scope, &'a MemberQueue)> + use<'a> {
-        self.0.get(tenant).into_iter().flat_map(|members| members.overlapping(scope))
+    pub(crate) fn members(&self, tenant: &Tenant) -> Option<&ScopeMap<MemberQueue>> {
+        self.0.get(tenant)
     }
 
     /// Returns the number of pairs of a waiter and a member.

@@ -102,13 +102,15 @@ impl ScopeIndex {
         });
     }
 
-    /// Evicts an ended lease, and its scope if no other lease refers to it.
-    pub(crate) fn evict(&mut self, scope: &Scope, lease: LeaseId) {
+    /// Evicts an ended lease, and its scope if no other lease refers to it. Returns the number of older ones.
+    pub(crate) fn evict(&mut self, scope: &Scope, lease: LeaseId) -> usize {
+        let mut older = 0;
         let is_held = self.held.get(scope).is_some();
         self.history.change(scope, |past| {
             // Leases are usually evicted oldest first, so this one is near the front.
             if let Some(at) = past.ended.iter().position(|ended| *ended == lease) {
                 past.ended.remove(at);
+                older = at;
             }
             past.ended.is_empty() && !is_held
         });
@@ -116,6 +118,7 @@ impl ScopeIndex {
             earlier.in_doubt.remove(&lease);
             earlier.last = earlier.last.filter(|last| *last != lease);
         });
+        older
     }
 
     fn update_predecessors(&mut self, scope: &Scope, change: impl FnOnce(&mut Predecessors)) {
@@ -192,7 +195,9 @@ mod tests {
         assert_eq!(walked(&index), (0, 3));
         assert_eq!(index.history().overlapping(&all).count(), 1000);
         index.hold(&scope(0), Mode::Exclusive, holder(2000));
-        (0..1000).for_each(|at| index.evict(&scope(at), holder(at).1));
+        for at in 0..1000 {
+            index.evict(&scope(at), holder(at).1);
+        }
         assert_eq!(walked(&index), (1, 0));
         let highest: Vec<_> = index.history().overlapping(&all).map(|(_, past)| past.highest()).collect();
         assert_eq!(highest, [Some(fence(2))], "it never goes back while somebody holds the scope");

@@ -2,7 +2,7 @@
 //!
 //! Waiters are partitioned by mode, so finding an earlier conflicting waiter only inspects the head of each
 //! incompatible mode.
-use alloc::collections::BTreeMap;
+use crate::collections::OrdMap;
 use core::ops::Bound;
 use ringfence_protocol::{LeaseId, Mode, RunId};
 use serde::{Deserialize, Serialize};
@@ -20,15 +20,15 @@ pub(crate) struct QueueEntry {
 /// The wait queue of one scope.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaitQueue {
-    exclusive: BTreeMap<Seq, QueueEntry>,
-    shared: BTreeMap<Seq, QueueEntry>,
-    optimistic: BTreeMap<Seq, QueueEntry>,
+    exclusive: OrdMap<Seq, QueueEntry>,
+    shared: OrdMap<Seq, QueueEntry>,
+    optimistic: OrdMap<Seq, QueueEntry>,
 }
 
 const MODES: [Mode; 3] = [Mode::Exclusive, Mode::Shared, Mode::Optimistic];
 
 impl WaitQueue {
-    const fn of(&self, mode: Mode) -> &BTreeMap<Seq, QueueEntry> {
+    const fn of(&self, mode: Mode) -> &OrdMap<Seq, QueueEntry> {
         match mode {
             Mode::Exclusive => &self.exclusive,
             Mode::Shared => &self.shared,
@@ -36,7 +36,7 @@ impl WaitQueue {
         }
     }
 
-    const fn of_mut(&mut self, mode: Mode) -> &mut BTreeMap<Seq, QueueEntry> {
+    const fn of_mut(&mut self, mode: Mode) -> &mut OrdMap<Seq, QueueEntry> {
         match mode {
             Mode::Exclusive => &mut self.exclusive,
             Mode::Shared => &mut self.shared,
@@ -60,6 +60,21 @@ impl WaitQueue {
         MODES.iter().flat_map(|mode| self.of(*mode).iter().map(|(seq, entry)| (*seq, *mode, *entry)))
     }
 
+    pub(crate) fn contains(&self, seq: Seq) -> bool {
+        MODES.iter().any(|mode| self.of(*mode).contains_key(&seq))
+    }
+
+    /// Returns the arrival number of the latest waiter.
+    pub(crate) fn last(&self) -> Option<Seq> {
+        MODES.iter().filter_map(|mode| self.of(*mode).last_key()).max().copied()
+    }
+
+    /// Returns the number of waiters [ahead](Self::ahead), without visiting each.
+    pub(crate) fn count_ahead(&self, seq: Seq, mode: Mode) -> usize {
+        let others = MODES.iter().filter(|other| !other.is_compatible(mode));
+        others.map(|other| self.of(*other).count_below(&seq)).sum()
+    }
+
     /// Returns the waiters before `seq` that conflict with `mode`, in arrival order within each mode.
     pub(crate) fn ahead(&self, seq: Seq, mode: Mode) -> impl Iterator<Item = (Mode, QueueEntry)> + '_ {
         let others = MODES.iter().filter(move |other| !other.is_compatible(mode));
@@ -73,7 +88,7 @@ impl WaitQueue {
         seq: Seq,
         mode: Mode,
     ) -> impl Iterator<Item = (Mode, QueueEntry)> + '_ {
-        let last = self.exclusive.range(..seq).next_back();
+        let last = self.exclusive.last_below(&seq);
         let from = last.map_or(Bound::Unbounded, |(seq, _)| Bound::Excluded(*seq));
         let others =
             [Mode::Shared, Mode::Optimistic].into_iter().filter(move |other| !other.is_compatible(mode));
@@ -90,7 +105,7 @@ impl WaitQueue {
             let first = others.filter_map(|other| {
                 // A waiter does not block itself, so skip the first of its own mode.
                 let skip = usize::from(other == mode);
-                self.of(*other).keys().nth(skip).copied()
+                self.of(*other).iter().nth(skip).map(|(seq, _)| *seq)
             });
             let limit = first.min().unwrap_or(Seq::MAX);
             self.of(*mode).range(..limit).map(|(seq, entry)| (*seq, entry.lease))
@@ -131,6 +146,7 @@ mod tests {
             let (queue, list) = queue(&modes);
             for (seq, mode) in &list {
                 let all: BTreeSet<_> = queue.ahead(*seq, *mode).map(|(_, entry)| entry.lease).collect();
+                prop_assert_eq!(queue.count_ahead(*seq, *mode), all.len());
                 let mut reached = BTreeSet::new();
                 let mut open: Vec<_> = queue.immediate_predecessors(*seq, *mode).map(|(mode, entry)| (mode, entry.lease)).collect();
                 while let Some((mode, lease)) = open.pop() {

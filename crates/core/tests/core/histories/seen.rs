@@ -18,7 +18,7 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
         Refusal::OutsideAllowance(_) => No::Outside,
         Refusal::AlreadyHeld { .. } => No::AlreadyHeld,
         Refusal::AlreadyWaiting { .. } => No::AlreadyWaiting,
-        Refusal::Conflict { .. } => No::Conflict,
+        Refusal::Conflict { .. } | Refusal::Abandoned { .. } => No::Conflict,
         Refusal::Deadlock(_) => No::Deadlock,
         Refusal::Canceled => No::Canceled,
         Refusal::LeaseEnded { .. } => No::LeaseEnded,
@@ -35,6 +35,7 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
         | Refusal::Assignment(..)
         | Refusal::IdTaken
         | Refusal::Denied(_)
+        | Refusal::PoolHeld { .. }
         | Refusal::LimitExceeded(_)
         | Refusal::RequestRecordsFull => panic!("nothing in a history is refused as {refusal:?}"),
     }

@@ -81,3 +81,25 @@ impl Queue {
         reached.contains(&self.0[place].run) || (!self.0[place].is_held && self.waits_for_itself(place))
     }
 }
+
+impl Queue {
+    /// Whether the request can never be granted, if one member of each pool is enough.
+    pub(crate) fn is_stuck(&self, place: usize) -> bool {
+        let mut finishing = BTreeSet::new();
+        let can_be_granted = |place: usize, finishing: &BTreeSet<usize>| {
+            let request = &self.0[place];
+            let frees = |entry: &Entry| self.blockers(place, entry).iter().all(|run| finishing.contains(run));
+            request.is_held
+                || (request.fixed.iter().all(frees)
+                    && (request.pool.is_empty() || self.members(place).any(frees)))
+        };
+        for _ in 0..self.0.len() {
+            for run in self.0.iter().map(|request| request.run) {
+                if (0..self.0.len()).all(|at| self.0[at].run != run || can_be_granted(at, &finishing)) {
+                    finishing.insert(run);
+                }
+            }
+        }
+        !can_be_granted(place, &finishing)
+    }
+}

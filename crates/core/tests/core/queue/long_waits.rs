@@ -134,3 +134,29 @@ fn only_its_owner_or_a_listed_worker_can_poll_a_reservation() {
     stage.take_strict(job.id, 10_000);
     assert_eq!(status(&stage, worker), WaitStatus::Held);
 }
+
+#[test]
+fn an_abandoned_wait_is_told_apart_from_one_that_timed_out() {
+    let (mut stage, mut node) = (current_stage(3), Node::new(1));
+    stage.holds(0, &["a/b"], Terms::ttl(HOUR));
+    let (abandoned, timed_out) = (stage.waits(1, &["a/b"], HOUR), stage.waits(2, &["a/b"], 3000));
+    node.report(&mut stage, &[(timed_out, CONNECTED)]);
+    node.idle(&mut stage, 3000);
+
+    for (lease, is_abandoned, text) in
+        [(abandoned, true, "lost queue position 1"), (timed_out, false, "timed out")]
+    {
+        let problem = ringfence_messages::problem(stage.world.state.wait_refusal(lease).unwrap());
+        assert_eq!((problem.error, problem.abandoned), (ErrorCode::WriteSetConflict, is_abandoned));
+        assert!(problem.detail.contains(text), "{problem:?}");
+        assert_eq!(stage.read(lease).abandoned, is_abandoned);
+    }
+}
+
+#[test]
+fn a_wait_that_is_longer_than_its_run_reports_the_end_of_the_run() {
+    let mut stage = current_stage(3);
+    stage.holds(0, &["a/b"], Terms::ttl(HOUR));
+    let (long, short) = (stage.waits(1, &["a/b"], DAY), stage.waits(2, &["a/b"], 5000));
+    assert_eq!((stage.read(long).expires_in_ms, stage.read(short).expires_in_ms), (HOUR, 5000));
+}

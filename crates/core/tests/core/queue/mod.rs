@@ -1,7 +1,9 @@
 //! Wait queue and lease termination rules, tested with a manual clock.
 mod assignments;
+mod backlog;
 mod bounds;
 mod break_glass;
+mod collection;
 mod day;
 mod deadlocks;
 mod extension;

@@ -2,6 +2,10 @@
 use super::{support::*, *};
 use crate::model::{self, pools};
 use proptest::prelude::*;
+use ringfence_core::level;
+
+/// Whether the request at a place in the queue counts as deadlocked.
+type DeadlockRule = fn(&pools::Queue, usize) -> bool;
 
 const RUNS: usize = 5;
 /// No two of these overlap, so any choice is a valid request. Each can also be named by its subtree or a child.
@@ -52,7 +56,7 @@ fn ask(stage: &mut Stage, queue: &mut pools::Queue, run: usize, uses: &[Use; 5])
     let reply = outcome.reply.map(|done| done.reply);
     if queue.waits_for_itself(place) {
         assert!(
-            matches!(reply, Err(Refusal::AlreadyHeld { .. } | Refusal::AlreadyWaiting { .. })),
+            reply.as_ref().is_err_and(|refusal| refusal.code() == ringfence_protocol::ErrorCode::AlreadyHeld),
             "{reply:?}"
         );
         queue.0.pop();
@@ -61,6 +65,7 @@ fn ask(stage: &mut Stage, queue: &mut pools::Queue, run: usize, uses: &[Use; 5])
         return outcome.events[1..].to_vec();
     } else if matches!(reply, Err(Refusal::Deadlock(_))) {
         // The state machine searches before the request is queued, when it does not yet cost its run any member.
+        assert!(stage.world.state.level() == level::QUEUE || queue.is_stuck(place), "{queue:?}");
         let request = queue.0.pop().unwrap();
         assert!(
             queue.0.iter().any(|other| other.run == request.run),
@@ -73,17 +78,17 @@ fn ask(stage: &mut Stage, queue: &mut pools::Queue, run: usize, uses: &[Use; 5])
 }
 
 /// Checks the grants and rejections that followed a request. The model accepts any victim that is deadlocked.
-fn check_handoffs(queue: &mut pools::Queue, events: &[Event]) {
+fn check_handoffs(queue: &mut pools::Queue, events: &[Event], is_deadlocked: DeadlockRule) {
     let mut expected = queue.grant_all();
     for (victim, _) in left(events).into_iter().filter(|(_, why)| *why == WaitEnd::Deadlock) {
         let place = queue.0.iter().position(|request| request.id == victim.bits()).unwrap();
-        assert!(queue.is_deadlocked(place), "{victim} was rejected without a cycle");
+        assert!(is_deadlocked(queue, place), "{victim} was rejected without a cycle");
         queue.0.remove(place);
         expected.extend(queue.grant_all());
     }
     assert_eq!(Vec::from_iter(granted(events).iter().map(|lease| lease.bits())), expected);
     assert_eq!(
-        (0..queue.0.len()).find(|place| queue.is_deadlocked(*place)),
+        (0..queue.0.len()).find(|place| is_deadlocked(queue, *place)),
         None,
         "a cycle remains in {queue:?}"
     );
@@ -93,8 +98,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn grants_match_the_model_and_no_cycle_remains(steps in steps()) {
-        let (mut stage, mut queue) = (current_stage(RUNS), pools::Queue::default());
+    fn grants_match_the_model_and_no_cycle_remains(steps in steps(), is_current in prop::bool::weighted(0.75)) {
+        let (level, is_deadlocked): (_, DeadlockRule) = if is_current {
+            (level::supported(), pools::Queue::is_stuck)
+        } else {
+            (level::QUEUE, pools::Queue::is_deadlocked)
+        };
+        let (mut stage, mut queue) = (stage_at(level, RUNS), pools::Queue::default());
         for step in steps {
             let events = match step {
                 Step::Ask(run, uses) => ask(&mut stage, &mut queue, run, &uses),
@@ -104,7 +114,7 @@ proptest! {
                     stage.release(request.run, LeaseId::from_bits(request.id))
                 }
             };
-            check_handoffs(&mut queue, &events);
+            check_handoffs(&mut queue, &events, is_deadlocked);
             stage.world.state.check_invariants().unwrap();
 
             for request in &queue.0 {

@@ -71,7 +71,95 @@ fn a_run_can_take_further_members_until_it_has_them_all() {
     for member in STAGING {
         assert_eq!(chosen(&held(take().unwrap())), *member);
     }
-    assert_eq!(take().unwrap_err().code(), ErrorCode::AlreadyHeld);
+    let problem = ringfence_messages::problem(take().unwrap_err());
+    assert_eq!(problem.error, ErrorCode::AlreadyHeld);
+    assert!(problem.detail.contains("every member") && problem.detail.contains("its own run"), "{problem:?}");
+}
+
+#[test]
+fn a_run_that_keeps_losing_a_member_does_not_overtake_its_waiter() {
+    let lossy = Terms { lock_delay_ms: 4000, ..terms(1000, HOUR) };
+    for (fixed, pool) in [(&[][..], &["staging/a"][..]), (&["staging/a"], &[])] {
+        let (mut stage, mut node) = (current_stage(2), Node::new(1));
+        let ask_again = |stage: &mut Stage| {
+            let mut request = stage.pool_request(&exclusive(fixed), &exclusive(pool), HOUR);
+            if let RequestKind::Acquire { terms, .. } = &mut request {
+                *terms = lossy;
+            }
+            stage.world.ask(Actor::Run(stage.runs[0]), None, request).reply.unwrap()
+        };
+
+        // Without a waiter, its own lock delay does not block it.
+        held(ask_again(&mut stage));
+        stage.world.tick(1000);
+        held(ask_again(&mut stage));
+
+        let waiter = waiting(stage.any_of(1, &[], &["staging/a"], HOUR).unwrap()).id;
+        node.report(&mut stage, &[(waiter, CONNECTED)]);
+        node.idle(&mut stage, 1000);
+        let again = waiting(ask_again(&mut stage)).id;
+        node.report(&mut stage, &[(again, CONNECTED)]);
+
+        let mut without_waiter = Stage { world: stage.world.clone(), runs: stage.runs.clone(), ..stage };
+        assert_eq!(granted(&without_waiter.release(1, waiter)), [again]);
+        assert_eq!(granted(&node.idle(&mut stage, 4000)), [waiter]);
+    }
+}
+
+#[test]
+fn a_pool_is_deadlocked_only_if_no_member_can_become_free() {
+    for (pool, is_deadlock) in [(STAGING, false), (&STAGING[..1], true)] {
+        let mut stage = current_stage(3);
+        stage.holds(0, &["staging/a"], Terms::ttl(HOUR));
+        let repository = stage.holds(2, &["repo/one"], Terms::ttl(HOUR)).id;
+        let first = waiting(stage.any_of(1, &["repo/one"], pool, HOUR).unwrap()).id;
+
+        let second = stage.any_of(0, &["repo/one"], &[], HOUR);
+        if is_deadlock {
+            let Err(Refusal::Deadlock(cycle)) = second else { panic!("{second:?}") };
+            let edges = Vec::from_iter(cycle.iter().map(|it| (it.run, it.waits_for, it.scope.as_str())));
+            let [a, b] = [stage.runs[0], stage.runs[1]];
+            assert_eq!(edges, [(a, b, "repo/one"), (b, a, "staging/a")]);
+        } else {
+            assert_eq!(granted(&stage.release(2, repository)), [first]);
+            assert_eq!(granted(&stage.release(1, first)), [waiting(second.unwrap()).id]);
+        }
+    }
+}
+
+#[test]
+fn a_member_that_overlaps_a_fixed_scope_is_never_chosen() {
+    let choosable = |fixed, pool| ringfence_core::choosable_members(&exclusive(fixed), &exclusive(pool));
+    assert_eq!(choosable(&["rig/a"], &["rig/a", "rig/b"]), exclusive(&["rig/b"]));
+    assert_eq!(choosable(&["rig/a/fan"], &["rig/a/**", "rig/b/**"]), exclusive(&["rig/b/**"]));
+    // Without any other member, the request must fail, and not become one without a pool.
+    assert_eq!(choosable(&["rig/a"], &["rig/a"]), exclusive(&["rig/a"]));
+}
+
+#[test]
+fn a_member_lists_its_waiters_in_order_of_arrival() {
+    let (mut stage, _) = full_pool(6);
+    let first = waiting(stage.any_of(3, &[], STAGING, HOUR).unwrap()).id;
+    let fixed = stage.waits(4, &["staging/b"], HOUR);
+    let job = stage.new_job("deploy", &[], STAGING, HOUR);
+    stage.assign_strict(&job).unwrap();
+
+    let reader = stage.world.state.subject(&stage.planner).unwrap();
+    let member =
+        stage.world.state.read_resource(&reader, &"staging/b".parse().unwrap(), stage.now()).unwrap();
+    let listed = Vec::from_iter(member.waiting.iter().map(|waiter| (waiter.lease, waiter.position)));
+    assert_eq!(listed, [(first, 1), (fixed, 2), (job.reservation, 3)]);
+}
+
+#[test]
+fn a_position_is_that_in_the_longest_queue() {
+    let (mut stage, _) = full_pool(9);
+    for (run, scope) in [(3, "staging/a"), (4, "staging/b"), (5, "staging/b")] {
+        stage.waits(run, &[scope], HOUR);
+    }
+    assert_eq!(waiting(stage.any_of(6, &[], STAGING, HOUR).unwrap()).queue_position, Some(3));
+    assert_eq!(waiting(stage.any_of(7, &[], STAGING, HOUR).unwrap()).queue_position, Some(4));
+    assert_eq!(waiting(stage.any_of(8, &STAGING[..2], &[], HOUR).unwrap()).queue_position, Some(3));
 }
 
 #[test]
@@ -167,7 +255,7 @@ fn a_state_with_new_records_starts_with_its_level_so_that_older_builds_stop_ther
         assert!(bytes.starts_with(start) && bytes == chunked);
         assert_eq!(State::from_bytes(&bytes).unwrap(), stage.world.state);
     };
-    let (mut pooled, mut reported) = (current_stage(1), current_stage(1));
+    let (mut pooled, mut reported) = (stage_at(level::QUEUE, 1), stage_at(level::QUEUE, 1));
     check(&pooled, &[16]);
     pooled.any_of(0, &[], STAGING, 0).unwrap();
     check(&pooled, &[18, 16]);

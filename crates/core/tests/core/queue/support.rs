@@ -9,8 +9,12 @@ pub(super) const STAGING: &[&str] = &["staging/a", "staging/b", "staging/c"];
 pub(super) const CONNECTED: Option<Presence> = Some(Presence { is_connected: true, is_batched: true });
 
 pub(super) fn current_stage(runs: usize) -> Stage {
+    stage_at(level::supported(), runs)
+}
+
+pub(super) fn stage_at(level: u32, runs: usize) -> Stage {
     let mut stage = stage(runs);
-    stage.world.apply(Request::RaiseLevel(level::QUEUE));
+    stage.world.apply(Request::RaiseLevel(level));
     stage
 }
 

@@ -1,16 +1,47 @@
 //! The parts of the lessor that only the logs and snapshots of earlier releases need.
+mod cycles;
+
 use super::{
     Lessor,
     blockers::{Blocker, LeaseRequestRef},
-    records::WaitRecord,
+    records::{WaitRecord, WaiterRecord},
 };
 use crate::outcome::WaitEnd;
+use alloc::vec::Vec;
 use ringfence_protocol::{LeaseId, Scope, api::WriteSetEntry, problem::EndReason};
 
+/// The predicates of the feature level that the lessor needs, under the names that document them in `upgrade/`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Rules {
+    pub(crate) keeps_queue_order: bool,
+    pub(crate) limits_work: bool,
+    pub(crate) finds_exact_deadlocks: bool,
+    pub(crate) reports_longest_queue: bool,
+    pub(crate) delays_own_members: bool,
+    pub(crate) explains_waits: bool,
+}
+
 impl Lessor {
-    /// Sets whether [no request may bypass a waiter](Self::may_bypass).
-    pub(crate) const fn set_strict_order(&mut self, is_strict: bool) {
-        self.has_strict_order = is_strict;
+    pub(crate) const fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
+    }
+
+    /// Returns the number of earlier waiters that conflict with this one, or that can use one of its members. Below
+    /// feature level 17, an ended wait stores a position from this count.
+    pub(super) fn count_distinct_ahead(&self, waiter: &WaiterRecord) -> usize {
+        let request = waiter.as_request();
+        let mut leases: Vec<_> = self.ahead(request).map(|blocker| blocker.lease).collect();
+        for member in request.pool {
+            leases.extend(self.ahead(request.for_member(member)).map(|blocker| blocker.lease));
+            for (_, queue) in self.member_queues(&waiter.tenant, &member.scope) {
+                leases.extend(queue.range(..waiter.seq).map(|(_, lease)| *lease));
+            }
+        }
+
+        // A waiter can be ahead on several scopes.
+        leases.sort_unstable();
+        leases.dedup();
+        leases.len()
     }
 
     /// Returns whether a new request may bypass a waiter.
@@ -20,7 +51,7 @@ impl Lessor {
     /// exception does not cover other scopes or end reasons, or a run that is itself waiting, which could create an
     /// undetected deadlock.
     pub(super) fn may_bypass(&self, request: LeaseRequestRef<'_>, blocker: &Blocker<'_>) -> bool {
-        if self.has_strict_order {
+        if self.rules.keeps_queue_order {
             return false;
         }
         let Some(tenant) = self.tenants.get(request.tenant).filter(|tenant| !tenant.delays.is_empty()) else {

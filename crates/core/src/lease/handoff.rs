@@ -1,0 +1,103 @@
+//! Granting the waiters that a change has unblocked, and rejecting those that it has deadlocked.
+use crate::{
+    command::LeaseRequest,
+    lessor::{backlog::Suspects, handoff::Candidates, pools::Availability, records::WaiterRecord},
+    outcome::WaitEnd,
+    state::{ApplyContext, State},
+};
+use ringfence_protocol::LeaseId;
+
+impl State {
+    /// Ends a log entry. The scopes that it has freed go to their waiters before any later request can take them. A
+    /// tick also continues what earlier entries have postponed.
+    pub(crate) fn finish_entry(&mut self, is_tick: bool, apply: &mut ApplyContext) {
+        let candidates = if is_tick { self.lessor.resume_handoff() } else { Candidates::default() };
+        self.grant_candidates(candidates, apply);
+
+        let suspects = if is_tick { self.lessor.resume_searches() } else { Suspects::default() };
+        self.break_deadlocks(suspects, apply);
+    }
+
+    /// Grants the unblocked waiters on all freed scopes, in arrival order.
+    pub(crate) fn grant_waiters(&mut self, apply: &mut ApplyContext) {
+        self.grant_candidates(Candidates::default(), apply);
+    }
+
+    fn grant_candidates(&mut self, mut candidates: Candidates, apply: &mut ApplyContext) {
+        let budget = self.lessor.loop_budget();
+        loop {
+            // A job whose worker has lost its lease reserves its scopes again first, so that no waiter gets between two
+            // attempts.
+            self.recover_assignments(apply);
+
+            if let Some(lease) = self.lessor.next_candidate(&mut candidates, &mut apply.rechecks, budget) {
+                self.grant_if_unblocked(lease, apply);
+            } else if self.features().finds_exact_deadlocks() || !self.break_next_cycle(apply) {
+                return self.lessor.postpone(candidates);
+            }
+        }
+    }
+
+    pub(crate) fn grant_if_unblocked(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        let Some(waiter) = self.lessor.waiter(lease) else { return };
+        let member = match self.lessor.availability_for(waiter, self.log_ms) {
+            Availability::Blocked => return self.lessor.follow_backlog(lease),
+            Availability::Free => None,
+            Availability::FreeWith(member) => Some(member),
+        };
+
+        // The policy can have changed during the wait. A gateway checks its own writes when it starts them.
+        let is_automatic = self.lessor.is_automatic(lease);
+        if self.features().rechecks_policy_at_grant()
+            && !is_automatic
+            && self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).is_err()
+        {
+            return self.leave_queue(lease, WaitEnd::Forbidden, apply);
+        }
+
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        let Some(waiter) = self.lessor.dequeue(lease, context) else { return };
+        self.start_job_lifetime(lease, &waiter);
+        let WaiterRecord { run, write_set, terms, attributes, key, .. } = waiter;
+        let mut request = LeaseRequest { id: lease, write_set, terms, attributes };
+        if let Some(member) = member {
+            request.choose(member);
+            // Later waiters for the member now wait for this run.
+            apply.rechecks.suspect(run);
+        }
+        self.grant(run, request, key, apply);
+
+        // No client renews a job's reservation or an automatic lease.
+        if self.features().collects_grants() && !is_automatic && !self.jobs.is_assignment(run) {
+            self.lessor.await_collection(lease, self.log_ms, &mut self.deadlines);
+        }
+    }
+
+    /// Searches once for each suspected run, and rejects the waiters that close a cycle through it.
+    fn break_deadlocks(&mut self, mut suspects: Suspects, apply: &mut ApplyContext) {
+        suspects.collect(&mut apply.rechecks);
+
+        // An expiry that is already due may end a cycle.
+        let budget = self.lessor.loop_budget();
+        while !self.lessor.has_spent(budget)
+            && !self.has_due_deadline()
+            && let Some(run) = suspects.pop()
+        {
+            let victims = self.lessor.deadlocked_waiters(run);
+            if victims.is_empty() {
+                continue;
+            }
+
+            let rejections = self.lessor.loop_budget();
+            for lease in victims {
+                if !self.lessor.has_spent(rejections) {
+                    self.leave_queue(lease, WaitEnd::Deadlock, apply);
+                }
+            }
+            self.grant_waiters(apply);
+            apply.rechecks.suspect(run);
+            suspects.collect(&mut apply.rechecks);
+        }
+        self.lessor.postpone_searches(suspects);
+    }
+}
