@@ -181,6 +181,7 @@ def test_a_stopped_cluster_at_a_lower_level_serves_once_every_member_has_reporte
     run, admin = cluster.run(), cluster.role("admin")
     lease = run.acquire("app/held")
     *first, last = cluster.nodes
+    cluster.binaries = binaries
     for node in cluster.nodes:
         node.kill()
         node.binaries = binaries
