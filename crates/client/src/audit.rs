@@ -1,5 +1,6 @@
 //! Typed API methods for the audit journal.
 use crate::{
+    backoff::Backoff,
     call::Call,
     client::Client,
     error::Error,
@@ -14,7 +15,7 @@ use ringfence_protocol::{
     api::{AuditHead, AuditReceipt, AuditRecord, Page},
 };
 use std::{fmt::Display, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Idle timeout for an export.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,8 +137,21 @@ impl Client {
     /// # Errors
     /// As [`Client::send`].
     pub async fn stream_backup(&self) -> Result<BackupStream, Error> {
-        self.readyz().await?;
-        self.export_from("/v1/cluster/backup").await
+        let (ring, until) = (&self.link.ring, Instant::now() + self.deadline);
+        let mut backoff = Backoff::new(ring.len());
+        loop {
+            // This finds a node that responds. `/readyz` would also fail on one that serves backups during an upgrade.
+            self.healthz().await?;
+            match self.export_from("/v1/cluster/backup").await {
+                Err(error)
+                    if error.problem().is_some_and(|it| it.status == 503) && Instant::now() < until =>
+                {
+                    ring.avoid(ring.preferred());
+                    sleep(backoff.after_failure(false)).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     async fn export_from(&self, path: &str) -> Result<AuditExport, Error> {

@@ -6,6 +6,8 @@
     reason = "a script names what it breaks; all other requests are answered"
 )]
 #[cfg(test)]
+mod backups;
+#[cfg(test)]
 mod calls;
 #[cfg(test)]
 mod following;
