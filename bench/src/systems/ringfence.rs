@@ -14,7 +14,9 @@ use anyhow::{Context, Result, bail, ensure};
 use ringfence_client::{Call, Client as Api, fresh_key};
 use ringfence_protocol::{
     LeaseId, ResourceId,
-    api::{AcquireLease, CompleteOperation, CreateOperation, RenewLease, RenewLeases, Renewal, Verify},
+    api::{
+        AcquireLease, CompleteOperation, CreateOperation, Lease, RenewLease, RenewLeases, Renewal, Verify,
+    },
 };
 use serde_json::{from_value, json};
 use std::{
@@ -370,7 +372,10 @@ impl Agent {
     async fn work(&mut self) -> Result<u32> {
         match &mut self.job {
             Job::Cycle(spec) => {
-                let lease = self.api.api().acquire(spec, None).await?.body;
+                // A hand-off is one blocking request, as in the other systems. `Api::acquire` would poll and renew.
+                let wait = Duration::from_millis(spec.wait_ms.unwrap_or(0));
+                let call = Call::renewal("/v1/leases", &*spec).key(fresh_key()).waiting(wait);
+                let lease = self.api.ask::<Lease>(call).await?.body;
                 self.api.api().release(lease.id).await?;
             }
             Job::Write(spec, held) => match held.take() {
