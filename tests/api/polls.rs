@@ -7,6 +7,7 @@ use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
 
 const HALF_AN_HOUR_MS: u64 = 1_800_000;
+const LONG_TTL_MS: u64 = 600_000;
 
 fn entries(scopes: &[&str]) -> Value {
     scopes.iter().map(|scope| json!({"scope": scope, "mode": "exclusive"})).collect()
@@ -81,6 +82,120 @@ async fn a_waiter_that_is_no_longer_polled_leaves_the_queue() {
     .await;
     let error = poll(&world, &waiter.token, json!({"leases": [queued["id"]]})).await[0]["error"].take();
     assert_eq!((&error["error"], &error["queue_position"]), (&json!("write_set_conflict"), &json!(1)));
+    assert_eq!(error["abandoned"], true);
+}
+
+#[tokio::test]
+async fn a_poll_merges_repeated_ids_and_leaves_errors_beyond_a_page_to_the_next() {
+    let world = World::start().await;
+    // Each error lists 100 readers of this scope, and so has over 100 kB.
+    let scope = vec!["s".repeat(125); 4].join("/");
+    for _ in 0..100 {
+        let body = json!({"write_set": [{"scope": scope, "mode": "shared"}], "ttl_ms": LONG_TTL_MS});
+        world.post("/v1/leases", &body).by(&world.run().await.token).send().await.done(201);
+    }
+    let mut ids = Vec::new();
+    for _ in 0..50 {
+        let body = json!({"write_set": entries(&[&scope]), "wait_ms": 1});
+        let request = world.post("/v1/leases", &body).by(&world.run().await.token);
+        ids.push(request.header("prefer", "batch-poll").send().await.done(202)["id"].take());
+    }
+    eventually("all waits have timed out", async || {
+        let waiting = world.get("/v1/leases?state=waiting").by(&world.orchestrator).send().await.done(200);
+        (waiting["items"] == json!([])).then_some(())
+    })
+    .await;
+    let results_of = async |ids: Value| poll(&world, &world.orchestrator, json!({"leases": ids})).await;
+
+    let repeated = results_of(json!(vec![&ids[0]; 1000])).await;
+    assert_eq!(repeated.as_array().unwrap().len(), 1);
+    let error = &repeated[0]["error"];
+    assert_eq!((&error["error"], error.get("abandoned")), (&json!("write_set_conflict"), None));
+
+    let leases_of = |results: Value| -> Vec<Value> {
+        results.as_array().unwrap().iter().map(|result| result["lease"].clone()).collect()
+    };
+    let first = leases_of(results_of(json!(ids)).await);
+    assert!(first.len() < ids.len(), "all errors fit into one page");
+    let second = leases_of(results_of(json!(ids[first.len()..])).await);
+    assert_eq!([first, second].concat(), ids);
+}
+
+#[tokio::test]
+async fn a_grant_from_the_queue_has_its_whole_ttl_once_it_is_signed() {
+    let world = World::start_with(3).await;
+    let (holder, waiter) = (world.run().await, world.run().await);
+    let ttl_of = |lease: &Value| lease["expires_in_ms"].as_u64().unwrap();
+
+    // At least two of the nodes are followers.
+    for (node, way) in (0..3).flat_map(|node| ["blocking", "single", "retry", "batch"].map(|way| (node, way)))
+    {
+        let scope = format!("{way}/{node}");
+        let held = world.lease(&holder, &scope).await;
+        let release = world.delete(&path_of(&held)).by(&holder.token).send_until_available();
+        let body =
+            json!({"write_set": entries(&[&scope]), "ttl_ms": LONG_TTL_MS, "wait_ms": HALF_AN_HOUR_MS});
+        let acquire =
+            world.post("/v1/leases", &body).by(&waiter.token).key(&format!("{way}-{node}")).at(node);
+        let read = async |path: &str| {
+            world.get(path).by(&waiter.token).at(node).send_until_available().await.done(200)
+        };
+
+        let granted = if way == "blocking" {
+            let release_once_queued = async {
+                let path = format!("/v1/resources/{scope}");
+                eventually("it waits", async || (read(&path).await["waiting"] != json!([])).then_some(()))
+                    .await;
+                release.await.done(200);
+            };
+            tokio::join!(acquire.send_until_available(), release_once_queued).0.done(201)
+        } else {
+            let queued =
+                acquire.clone().header("prefer", "batch-poll").send_until_available().await.done(202);
+            release.await.done(200);
+            match way {
+                "single" => read(&format!("{}?wait_ms=20000", path_of(&queued))).await,
+                "retry" => acquire.send_until_available().await.done(201),
+                _ => {
+                    let body = json!({"leases": [queued["id"]], "wait_ms": 20_000});
+                    let polled = world.post("/v1/leases/poll", &body).by(&waiter.token).at(node);
+                    assert_eq!(polled.send_until_available().await.done(200)["results"][0]["state"], "held");
+                    assert!(ttl_of(&read(&path_of(&queued)).await) <= 10_000, "a batch poll signs no grant");
+                    let renew = world.post(&format!("{}/renew", path_of(&queued)), &json!({}));
+                    renew.by(&waiter.token).at(node).send_until_available().await.done(200)
+                }
+            }
+        };
+
+        let stored = read(&path_of(&granted)).await;
+        assert!(granted["grant"].is_string(), "{scope}");
+        assert!(ttl_of(&granted).min(ttl_of(&stored)) > LONG_TTL_MS - 60_000, "{scope}: {granted} {stored}");
+    }
+}
+
+#[tokio::test]
+async fn a_pool_member_that_is_also_a_fixed_scope_is_skipped() {
+    let world = World::start().await;
+    let run = world.run().await;
+    let lease = |pool: &[&str]| {
+        let body = json!({"write_set": entries(&["rig/a"]), "pool": entries(pool)});
+        world.post("/v1/leases", &body).by(&run.token).send()
+    };
+    lease(&["rig/a"]).await.refused(ErrorCode::InvalidField);
+    assert_eq!(lease(&["rig/a", "rig/b"]).await.done(201)["chosen"], "rig/b");
+
+    let assign = |pool: &[&str]| {
+        let body =
+            json!({"job": "test", "strict": true, "write_set": entries(&["lab/a"]), "pool": entries(pool)});
+        world.post("/v1/assignments", &body).by(&world.orchestrator).send()
+    };
+    assign(&["lab/a"]).await.refused(ErrorCode::InvalidField);
+    let job = assign(&["lab/a", "lab/b"]).await.done(200);
+    let take = world
+        .post(&format!("/v1/assignments/{}/take", job["id"].as_str().unwrap()), &json!({"strict": true}));
+    let worker = take.by(&world.orchestrator).send().await.done(200);
+    let held = worker["leases"][0]["write_set"].as_array().unwrap();
+    assert!(held.iter().any(|entry| entry["scope"] == "lab/b"), "{worker}");
 }
 
 #[tokio::test]

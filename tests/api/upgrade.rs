@@ -60,7 +60,8 @@ async fn a_cluster_below_the_served_level_answers_only_its_operator() {
     let (nodes, consensus) = Api::single_node(Some(MIN_SERVED - 1)).await;
     let world = World::of(nodes).await;
     eventually("the cluster is founded", async || {
-        consensus.read(|state, _| (state.level() > 0).then_some(()))
+        consensus
+            .read(|state, _| (state.identity().is_some() && state.level() == MIN_SERVED - 1).then_some(()))
     })
     .await;
     let admin = format!("rft_{}", "a".repeat(43));
