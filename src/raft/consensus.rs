@@ -243,6 +243,8 @@ impl Consensus {
         tasks.spawn("proposals", ExitPolicy::StopsNode, proposals::run(shared(), waiting, tasks.clone()));
         tasks.spawn("reads", ExitPolicy::StopsNode, reads::run(shared(), readers, tasks.clone()));
         tasks.spawn("ticks", ExitPolicy::StopsNode, ticks::run(shared(), self.inner.proposals.clone()));
+        let deadlocks = super::pipeline::deadlocks::run(shared(), self.inner.proposals.clone());
+        tasks.spawn("deadlocks", ExitPolicy::StopsNode, deadlocks);
         for (name, which) in [("journal", JournalKind::Audit), ("archive", JournalKind::Archive)] {
             let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);

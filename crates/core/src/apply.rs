@@ -47,6 +47,7 @@ impl State {
                 Ok(empty_reply())
             }
             Request::Presence(report) => self.apply_presence(&report, &mut apply),
+            Request::Deadlocks(report) => Ok(self.apply_deadlock_report(report, &mut apply)),
             Request::Genesis(genesis) => self.begin(genesis),
             Request::Client(request) => self.serve_with_lookup(request, &mut apply),
             Request::Renewals(renewals) => {

@@ -114,14 +114,21 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Lets time pass while the waiters' clients stay connected, and then ticks as a leader does until nothing is due.
+    /// Lets time pass while the waiters' clients stay connected, and then works as a leader until nothing is due.
     fn pass(&mut self, ms: u64) {
         let new = std::mem::take(&mut self.unreported);
         self.report(&new, Some(Presence { is_connected: true, is_batched: true }));
         self.world.log_ms += ms;
         self.report(&[], None);
-        while self.world.state.next_deadline_ms().is_some_and(|at| at <= self.world.log_ms) {
-            self.apply("tick", Request::Tick);
+        loop {
+            if self.world.state.next_deadline_ms().is_some_and(|at| at <= self.world.log_ms) {
+                self.apply("tick", Request::Tick);
+            } else if self.world.state.needs_deadlock_search() {
+                let report = self.world.state.search_for_deadlocks();
+                self.apply("report of deadlocks", Request::Deadlocks(report));
+            } else {
+                return;
+            }
         }
     }
 

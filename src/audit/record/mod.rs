@@ -241,6 +241,7 @@ pub(super) fn records<'a>(
         | Request::Attend(_)
         | Request::Absent(_)
         | Request::Presence(_)
+        | Request::Deadlocks(_)
         | Request::Compare
         | Request::JournalHead(_) => {}
     }

@@ -200,6 +200,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         | Request::Attend(_)
         | Request::Absent(_)
         | Request::Presence(_)
+        | Request::Deadlocks(_)
         | Request::RetireNode(_)
         | Request::Compare
         | Request::RaiseLevel(_)

@@ -1,6 +1,7 @@
 //! The request path: proposals, linearizable reads, log time, and delivery of applied events.
 pub(crate) mod archive;
 pub(crate) mod batching;
+pub(crate) mod deadlocks;
 pub(crate) mod feed;
 pub(crate) mod grant_reports;
 pub(crate) mod history;

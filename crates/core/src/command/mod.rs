@@ -78,6 +78,17 @@ pub enum Request {
     RenewArchivedJob(Box<crate::stored::archive_entry::JobRenewal>),
     /// Reports that a node still serves its waiters, and which of them have come or gone.
     Presence(presence::PresenceReport),
+    /// Reports the leader's search for deadlocks among all waiters.
+    Deadlocks(DeadlockReport),
+}
+
+/// The result of a search for deadlocks that was too large for a log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadlockReport {
+    /// Number of incomplete searches in the state that was searched.
+    pub searches: u64,
+    /// The waiters to reject.
+    pub victims: Vec<LeaseId>,
 }
 
 impl Request {

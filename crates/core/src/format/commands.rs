@@ -23,6 +23,7 @@ variant_layout! {
         17 => Renewals(renewals),
         18 => RenewArchivedJob(renewal),
         19 => Presence(report),
+        20 => Deadlocks(report),
     }
     write {
         Client(request) => v0_1_1::write_client,

@@ -1,4 +1,4 @@
-//! Granting the waiters that a change has unblocked, and rejecting those that it has deadlocked.
+//! Granting the waiters that a change has unblocked.
 use crate::{
     command::LeaseRequest,
     lessor::{backlog::Suspects, handoff::Candidates, pools::Availability, records::WaiterRecord},
@@ -71,33 +71,5 @@ impl State {
         if self.features().collects_grants() && !is_automatic && !self.jobs.is_assignment(run) {
             self.lessor.await_collection(lease, self.log_ms, &mut self.deadlines);
         }
-    }
-
-    /// Searches once for each suspected run, and rejects the waiters that close a cycle through it.
-    fn break_deadlocks(&mut self, mut suspects: Suspects, apply: &mut ApplyContext) {
-        suspects.collect(&mut apply.rechecks);
-
-        // An expiry that is already due may end a cycle.
-        let budget = self.lessor.loop_budget();
-        while !self.lessor.has_spent(budget)
-            && !self.has_due_deadline()
-            && let Some(run) = suspects.pop()
-        {
-            let victims = self.lessor.deadlocked_waiters(run);
-            if victims.is_empty() {
-                continue;
-            }
-
-            let rejections = self.lessor.loop_budget();
-            for lease in victims {
-                if !self.lessor.has_spent(rejections) {
-                    self.leave_queue(lease, WaitEnd::Deadlock, apply);
-                }
-            }
-            self.grant_waiters(apply);
-            apply.rechecks.suspect(run);
-            suspects.collect(&mut apply.rechecks);
-        }
-        self.lessor.postpone_searches(suspects);
     }
 }

@@ -5,6 +5,7 @@
 mod additions;
 mod break_glass;
 mod cancel;
+mod deadlocks;
 mod handoff;
 mod renewals;
 pub(crate) mod views;

@@ -112,7 +112,9 @@ impl State {
             WaitEnd::RunEnded => Some(Refusal::RunEnded(waiter.run)),
             WaitEnd::Forbidden => self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).err(),
             WaitEnd::Deadlock => self.lessor.check_self_overlap(request).err().or_else(|| {
-                self.lessor.find_cycle(LeaseRequestRef { seq: None, ..request }).map(Refusal::Deadlock)
+                self.lessor
+                    .find_cycle(LeaseRequestRef { seq: None, ..request }, self.lessor.search_budget())
+                    .map(Refusal::Deadlock)
             }),
         };
         Some(refusal.unwrap_or_else(|| self.lessor.conflicts_of(request, Some(*position), self.log_ms)))

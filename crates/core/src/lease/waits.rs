@@ -27,9 +27,11 @@ impl State {
             self.lessor.run(run).map(|record| record.tenant.clone()).ok_or(Refusal::RunEnded(run))?;
         let arriving = LeaseRequestRef::arriving(&tenant, run, &request);
         self.may_wait(arriving)?;
-        if let Some(cycle) = self.lessor.find_cycle(arriving) {
+        let budget = self.lessor.search_budget();
+        if let Some(cycle) = self.lessor.find_cycle(arriving, budget) {
             return Err(Refusal::Deadlock(cycle));
         }
+        self.lessor.note_end_of_search(budget);
 
         let id = request.id;
         let key = self.record_key(context, &Owner::Run(run), RecordedResult::Lease(id));

@@ -8,6 +8,7 @@ use super::{
     blockers::{Blocker, BlockerKind, LeaseRequestRef},
     handoff::{Candidates, Rechecks},
     index::wait_queue::Seq,
+    work::Budget,
 };
 use crate::collections::{OrdMap, OrdSet};
 use core::mem::{swap, take};
@@ -19,6 +20,9 @@ pub(crate) struct Backlog {
     /// Waiters that may be unblocked, by arrival number. Some may have left the queue since.
     waiters: OrdMap<Seq, LeaseId>,
     suspects: Suspects,
+    /// Number of searches that ran out of steps, and how many of them a search of the whole graph has followed.
+    incomplete_searches: u64,
+    repeated_searches: u64,
 }
 
 /// Runs that may be part of a wait-for cycle.
@@ -80,6 +84,21 @@ impl Lessor {
             swap(&mut suspects, &mut self.backlog.suspects);
         }
         self.backlog.suspects.0.extend(suspects.0.iter().copied());
+    }
+
+    /// Asks the leader to search the whole graph, if a search that found nothing has run out of steps.
+    pub(crate) fn note_end_of_search(&mut self, budget: Budget) {
+        self.backlog.incomplete_searches += u64::from(self.has_spent(budget));
+    }
+
+    /// Returns the number of incomplete searches so far, if the leader has not repeated them all.
+    pub(crate) fn incomplete_searches(&self) -> Option<u64> {
+        Some(self.backlog.incomplete_searches).filter(|count| *count > self.backlog.repeated_searches)
+    }
+
+    /// Records that the graph had no deadlock after this many incomplete searches.
+    pub(crate) fn note_repeated_searches(&mut self, count: u64) {
+        self.backlog.repeated_searches = self.backlog.repeated_searches.max(count);
     }
 
     /// Adds a blocked waiter to the backlog if that may be what blocks it, because no scope is freed when it empties.

@@ -12,7 +12,7 @@
 //! | `renewals.rs` | Moving a lease's deadline |
 //! | `blockers.rs`, `pools.rs` | Whether a request can be granted now |
 //! | `queue.rs`, `handoff.rs` | Waiting in order of arrival, and who is next |
-//! | `deadlock.rs`, `overtaking.rs` | Waits that would never end |
+//! | `deadlock/`, `overtaking.rs` | Waits that would never end |
 //! | `presence.rs`, `collection.rs` | Whether a waiter's client is still there |
 //! | `lock_delay.rs` | Keeping scopes free after a lease was lost |
 //! | `runs.rs` | The holders of leases |

@@ -78,7 +78,7 @@ impl Lessor {
     }
 
     /// Returns the budget of a search that starts now.
-    pub(super) fn search_budget(&self) -> Budget {
+    pub(crate) fn search_budget(&self) -> Budget {
         self.budget(MAX_SEARCH_STEPS)
     }
 

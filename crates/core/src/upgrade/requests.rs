@@ -1,7 +1,7 @@
 //! The feature level that each request requires.
 use super::level::{
-    ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, CONTINUATION, FIDELITY, GATEWAY, HISTORY, JOB_IDENTITY,
-    JOBS, JOURNAL, OPERATIONS, POSITIONS, QUEUE, RECOVERY,
+    ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, CONTINUATION, FIDELITY, GATEWAY, HANDOFF, HISTORY,
+    JOB_IDENTITY, JOBS, JOURNAL, OPERATIONS, POSITIONS, QUEUE, RECOVERY,
 };
 use crate::{
     command::{
@@ -48,6 +48,7 @@ impl Request {
             Self::Renewals(_) => FIDELITY,
             Self::RenewArchivedJob(_) => JOB_IDENTITY,
             Self::Presence(_) => QUEUE,
+            Self::Deadlocks(_) => HANDOFF,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)

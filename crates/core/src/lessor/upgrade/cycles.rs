@@ -70,9 +70,12 @@ impl Lessor {
         }
 
         // The run that waits for this one gives way, so that an emergency keeps its own requests.
-        let cycle = self.waiters_of(run).find_map(|(_, waiter)| self.find_cycle(waiter.as_request()))?;
-        let deadlocked =
-            self.waiters_of(cycle.last()?.run).filter(|(_, it)| self.find_cycle(it.as_request()).is_some());
+        let cycle = self
+            .waiters_of(run)
+            .find_map(|(_, waiter)| self.find_cycle_through_any_member(waiter.as_request()))?;
+        let deadlocked = self
+            .waiters_of(cycle.last()?.run)
+            .filter(|(_, it)| self.find_cycle_through_any_member(it.as_request()).is_some());
         deadlocked.max_by_key(|(_, waiter)| waiter.seq).map(|(lease, _)| lease)
     }
 

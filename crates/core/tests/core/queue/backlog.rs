@@ -90,7 +90,7 @@ fn waiters_of_a_large_run_are_not_granted_after_its_end() {
 }
 
 #[test]
-fn short_cycle_is_found_beside_more_waiters_than_a_search_can_visit() {
+fn short_cycle_is_found_at_once_and_a_long_one_by_the_leader() {
     const CHAIN: usize = 30_000;
     let mut stage = current_stage(CHAIN + 2);
     let (first, second) = (CHAIN, CHAIN + 1);
@@ -105,4 +105,17 @@ fn short_cycle_is_found_beside_more_waiters_than_a_search_can_visit() {
     let (chain, cycle) = (format!("chain/{}", CHAIN - 1), format!("chain/{second}"));
     assert!(matches!(stage.refused(first, &[&chain, &cycle], terms(HOUR, HOUR)), Refusal::Deadlock(_)));
     stage.waits(first, &[&chain], HOUR);
+    assert!(stage.world.state.needs_deadlock_search());
+    let without_cycle = stage.world.state.search_for_deadlocks();
+    assert_eq!(without_cycle.victims, []);
+
+    // A report of an earlier state does not cover the request that closes the chain.
+    stage.waits(0, &[&cycle], HOUR);
+    stage.world.apply(Request::Deadlocks(without_cycle));
+    let mut victims = Vec::new();
+    while stage.world.state.needs_deadlock_search() {
+        let report = stage.world.state.search_for_deadlocks();
+        victims.extend(left(&stage.world.apply(Request::Deadlocks(report)).events));
+    }
+    assert!(matches!(victims[..], [(_, WaitEnd::Deadlock)]), "{victims:?}");
 }

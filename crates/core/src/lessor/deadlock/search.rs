@@ -1,121 +1,21 @@
-//! Deadlock detection in the wait-for graph.
+//! One search of the wait-for graph.
 //!
-//! A run keeps its leases while it waits, so it can finish only if each of its waiters can be granted. A waiter can be
-//! granted if the runs that block its fixed scopes can finish, and so can those that block *one* member of its pool.
-//! Lock delays and automatic leases end on their own, and so block nothing here.
-//!
-//! A search starts with the requests of one run, the *suspect*, and follows only what they need. It marks each node
-//! that can finish without the suspect, and stops as soon as those requests are marked. If it runs out of steps, it
-//! assumes that the rest can finish, so it never reports a deadlock that does not exist.
-use super::{
+//! It starts with the requests of one run, the *suspect*, and follows only what they need. It marks each node that can
+//! finish without the suspect, and stops as soon as those requests are marked. If it runs out of steps, it assumes that
+//! the rest can finish, so it never reports a deadlock that does not exist.
+use crate::lessor::{
     Lessor,
     blockers::LeaseRequestRef,
-    handoff::Rechecks,
     index::{holders::Holders, wait_queue::Seq},
-    records::WaiterRecord,
     work::Budget,
 };
 use alloc::{
-    collections::{BTreeMap, VecDeque, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
     vec,
     vec::Vec,
 };
 use ringfence_protocol::{LeaseId, RunId, Scope, api::WriteSetEntry, problem::WaitsFor};
 use smallvec::SmallVec;
-
-/// Number of a run's entries that are examined to show that no request waits for it.
-const MAX_EXAMINED_ENTRIES: usize = 1024;
-
-impl Lessor {
-    /// Returns the wait-for cycle that queueing the request would create, starting and ending at the requesting run.
-    pub(crate) fn find_cycle<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<Vec<WaitsFor>> {
-        if !self.rules.finds_exact_deadlocks {
-            return self.find_cycle_through_any_member(request);
-        }
-        if !self.may_be_awaited(request.run) {
-            return None;
-        }
-
-        let mut search = Search::new(self, request.run, [Subject::Request(request, None)]);
-        let last = search.next_cycle()?;
-        Some(search.trace(last))
-    }
-
-    /// Returns the waiters to reject in order to break the cycles through a run. Their removal can uncover further
-    /// cycles, so the caller searches again unless there are none.
-    pub(crate) fn deadlocked_waiters(&self, run: RunId) -> Vec<LeaseId> {
-        // A run that has got every member of its waiter's pool would wait for itself.
-        let budget = self.search_budget();
-        let waiters = self.waiters_of(run).take_while(|_| !self.has_spent(budget));
-        let without_member: Vec<_> =
-            waiters.filter(|(_, waiter)| self.has_no_member(waiter)).map(|(lease, _)| lease).collect();
-        if !without_member.is_empty() || self.waiters_of(run).next().is_none() || !self.may_be_awaited(run) {
-            return without_member;
-        }
-
-        // The runs that wait for this one give way, so that an emergency keeps its own requests.
-        let mut search = Search::new(self, run, self.requests_of(run));
-        let mut victims = Vec::new();
-        while let Some(last) = search.next_cycle() {
-            victims.extend(search.reject_waiter_of(last));
-        }
-        victims
-    }
-
-    /// Schedules a search if a waiting run now blocks members of pools, or can no longer use some of its own.
-    ///
-    /// With fixed scopes alone, every edge of the graph exists from the moment that a request is queued. But a member
-    /// can go to a later request.
-    pub(super) fn note_new_scopes(&self, run: RunId, scopes: &[WriteSetEntry], rechecks: &mut Rechecks) {
-        if !self.rules.finds_exact_deadlocks {
-            return self.suspect_after_any_change(run, rechecks);
-        }
-        if !self.pool_waiters.is_empty()
-            && let Some(record) = self.runs.get(&run).filter(|record| !record.waiting.is_empty())
-            && scopes.iter().any(|it| self.member_queues(&record.tenant, &it.scope).next().is_some())
-        {
-            rechecks.suspect(run);
-        }
-    }
-
-    /// Returns the requests that a run has queued itself.
-    pub(super) fn waiters_of(&self, run: RunId) -> impl Iterator<Item = (LeaseId, &WaiterRecord)> {
-        let waiting = self.runs.get(&run).into_iter().flat_map(|record| &record.waiting);
-        waiting
-            .inspect(|_| self.meter.add(2))
-            .filter(|lease| !self.is_automatic(**lease))
-            .filter_map(|lease| Some((*lease, self.waiters.get(lease)?)))
-    }
-
-    fn requests_of(&self, run: RunId) -> impl Iterator<Item = Subject<'_>> {
-        self.waiters_of(run).map(|(lease, waiter)| Subject::Request(waiter.as_request(), Some(lease)))
-    }
-
-    pub(super) fn has_no_member(&self, waiter: &WaiterRecord) -> bool {
-        !waiter.attributes.pool.is_empty() && self.usable_members(waiter.as_request()).next().is_none()
-    }
-
-    /// Returns `false` if no request waits for a run, which is then in no cycle. So the usual case needs no search.
-    fn may_be_awaited(&self, run: RunId) -> bool {
-        let Some(record) = self.runs.get(&run) else { return false };
-        let Some(tenant) = self.tenants.get(&record.tenant) else { return false };
-
-        // A holder is ahead of all waiters.
-        let held = record.leases.iter().filter_map(|lease| Some((None, &self.leases.get(lease)?.write_set)));
-        let waiting = self.waiters_of(run).map(|(_, waiter)| (Some(waiter.seq), &waiter.write_set));
-        let entries = held.chain(waiting).flat_map(|(seq, entries)| entries.iter().map(move |it| (seq, it)));
-
-        let budget = self.loop_budget();
-        entries.enumerate().any(|(examined, (seq, entry))| {
-            let is_last = |last: Option<Seq>| last <= seq && !self.has_spent(budget);
-            examined == MAX_EXAMINED_ENTRIES
-                || !self.meter.overlapping(&tenant.queues, &entry.scope).all(|(_, it)| is_last(it.last()))
-                || !self
-                    .member_queues(&record.tenant, &entry.scope)
-                    .all(|(_, it)| is_last(it.last_key().copied()))
-        })
-    }
-}
 
 /// The thing that a node of the graph stands for.
 #[derive(Clone, Copy)]
@@ -157,9 +57,9 @@ struct Edge<'a> {
     blocker: Option<(LeaseId, &'a Scope)>,
 }
 
-struct Search<'a> {
+pub(super) struct Search<'a> {
     lessor: &'a Lessor,
-    suspect: RunId,
+    suspect: Option<RunId>,
     budget: Budget,
     nodes: Vec<Node<'a>>,
     runs: BTreeMap<RunId, NodeId>,
@@ -174,23 +74,45 @@ struct Search<'a> {
 
 // Building the graph.
 impl<'a> Search<'a> {
-    fn new(lessor: &'a Lessor, suspect: RunId, requests: impl IntoIterator<Item = Subject<'a>>) -> Self {
-        let mut search = Self {
+    /// Explores what a new request would wait for.
+    pub(super) fn from_request(lessor: &'a Lessor, request: LeaseRequestRef<'a>, budget: Budget) -> Self {
+        let mut search = Self::new(lessor, Some(request.run), budget);
+        search.need_new(START, Subject::Request(request, None));
+        search.explore_all();
+        search
+    }
+
+    /// Explores what a run waits for.
+    pub(super) fn from_run(lessor: &'a Lessor, run: RunId, budget: Budget) -> Self {
+        let mut search = Self::new(lessor, Some(run), budget);
+        search.need_requests(START, run);
+        search.explore_all();
+        search
+    }
+
+    /// Explores what the runs of one tenant wait for, without a suspect or a limit.
+    pub(super) fn from_all(lessor: &'a Lessor, runs: BTreeSet<RunId>) -> Self {
+        let mut search = Self::new(lessor, None, Budget::UNLIMITED);
+        for run in runs {
+            search.runs.insert(run, search.nodes.len());
+            search.need_new(START, Subject::Run(run));
+        }
+        search.explore_all();
+        search
+    }
+
+    fn new(lessor: &'a Lessor, suspect: Option<RunId>, budget: Budget) -> Self {
+        Self {
             lessor,
             suspect,
-            budget: lessor.search_budget(),
-            nodes: vec![Node::of(Subject::Start), Node::of(Subject::Run(suspect))],
-            runs: BTreeMap::from([(suspect, SUSPECT)]),
+            budget,
+            nodes: vec![Node::of(Subject::Start), Node::of(suspect.map_or(Subject::Start, Subject::Run))],
+            runs: suspect.map(|run| (run, SUSPECT)).into_iter().collect(),
             scopes: BTreeMap::new(),
             unexplored: VecDeque::new(),
             pools: VecDeque::new(),
             frontier: VecDeque::from([START]),
-        };
-        for request in requests {
-            search.need_new(START, request);
         }
-        search.explore_all();
-        search
     }
 
     fn explore_all(&mut self) {
@@ -219,9 +141,7 @@ impl<'a> Search<'a> {
     fn explore(&mut self, node: NodeId) {
         match self.nodes[node].subject {
             Subject::Start => {}
-            Subject::Run(run) => {
-                self.lessor.requests_of(run).for_each(|request| self.need_new(node, request));
-            }
+            Subject::Run(run) => self.need_requests(node, run),
             Subject::Request(request, _) | Subject::Member(request) => {
                 request.write_set.iter().for_each(|entry| self.need_blockers(node, request, entry));
                 if !request.pool.is_empty() {
@@ -233,6 +153,12 @@ impl<'a> Search<'a> {
         }
         if self.nodes[node].missing == 0 {
             self.mark_able_to_finish(node);
+        }
+    }
+
+    fn need_requests(&mut self, node: NodeId, run: RunId) {
+        for (lease, waiter) in self.lessor.waiters_of(run) {
+            self.need_new(node, Subject::Request(waiter.as_request(), Some(lease)));
         }
     }
 
@@ -263,8 +189,8 @@ impl<'a> Search<'a> {
                 continue;
             }
             // A direct edge shows which waiter closes a cycle.
-            for lease in holders.of(self.suspect) {
-                self.need_run(node, self.suspect, lease, scope);
+            if let Some(suspect) = self.suspect {
+                holders.of(suspect).for_each(|lease| self.need_run(node, suspect, lease, scope));
             }
             if let Holders::Many(..) = holders {
                 let new = self.nodes.len();
@@ -300,7 +226,7 @@ impl<'a> Search<'a> {
             if self.is_spent() {
                 return;
             }
-            if run != self.suspect {
+            if Some(run) != self.suspect {
                 self.need_run(node, run, lease, scope);
             }
         }
@@ -363,7 +289,7 @@ impl<'a> Search<'a> {
 // Walking the part of the graph that is blocked. It can include another run's deadlock, which that run's search breaks.
 impl Search<'_> {
     /// Returns the next node that waits for the suspect, and that the suspect waits for.
-    fn next_cycle(&mut self) -> Option<NodeId> {
+    pub(super) fn next_cycle(&mut self) -> Option<NodeId> {
         while !self.nodes[START].can_finish {
             let node = self.frontier.pop_front()?;
             let parent = self.nodes[node].reached_from.map_or(START, |(parent, _)| parent);
@@ -384,6 +310,25 @@ impl Search<'_> {
         None
     }
 
+    /// Returns a run that waits for itself. Each blocked node needs another, so a walk through them must repeat one.
+    pub(super) fn run_on_cycle(&self) -> Option<RunId> {
+        let (mut node, mut runs, mut latest) = (START, BTreeSet::new(), None);
+        while !self.nodes[node].can_finish {
+            if let Subject::Run(run) = self.nodes[node].subject {
+                latest = Some(run);
+                if !runs.insert(run) {
+                    break;
+                }
+            }
+            // Only a pool whose members all belong to its own run is blocked without an edge.
+            let Some(edge) = self.nodes[node].needs.iter().find(|it| !self.nodes[it.to].can_finish) else {
+                break;
+            };
+            node = edge.to;
+        }
+        latest
+    }
+
     /// Returns the nodes and edges from `last` back to the start.
     fn path_from(&self, last: NodeId) -> impl Iterator<Item = (NodeId, Edge<'_>)> {
         let closing = self.nodes[last].needs.iter().find(|edge| edge.to == SUSPECT).map(|edge| (last, *edge));
@@ -391,7 +336,7 @@ impl Search<'_> {
     }
 
     /// Takes the waiter that closes a cycle out of the graph, and returns it.
-    fn reject_waiter_of(&mut self, last: NodeId) -> Option<LeaseId> {
+    pub(super) fn reject_waiter_of(&mut self, last: NodeId) -> Option<LeaseId> {
         let (node, lease) = self.path_from(last).find_map(|(node, _)| {
             let Subject::Request(_, lease) = self.nodes[node].subject else { return None };
             Some((node, lease))
@@ -401,9 +346,10 @@ impl Search<'_> {
     }
 
     /// Returns the cycle that `last` closes, in wait-for order.
-    fn trace(&self, last: NodeId) -> Vec<WaitsFor> {
+    pub(super) fn trace(&self, last: NodeId) -> Vec<WaitsFor> {
         let edges: Vec<_> = self.path_from(last).map(|(_, edge)| edge).collect();
-        let (mut run, mut cycle) = (self.suspect, Vec::new());
+        let Some(mut run) = self.suspect else { return Vec::new() };
+        let mut cycle = Vec::new();
         for edge in edges.into_iter().rev() {
             if let (Some((lease, scope)), Subject::Run(waits_for)) =
                 (edge.blocker, self.nodes[edge.to].subject)
