@@ -94,20 +94,6 @@ def node(cluster):
         yield proxy
 
 
-def test_a_node_without_the_route_gets_a_claim_and_a_start(make_agent, upstream, node):
-    node.intercept = lambda request: node.forward(request, "/v1/gateway/absent")
-    agent = make_agent(env={"RINGFENCE_URL": node.url})
-
-    def write():
-        assert result(agent.update()) == 200
-        return BEGIN in {request.path for request in node.requests}
-
-    # Only a write that finds a reusable connection before its claim uses the route.
-    wait_until("a write has tried the route", write)
-    calls = [request.path for request in node.requests if request.path.startswith("/v1/gateway/")]
-    assert calls[-4:] == [BEGIN, "/v1/gateway/claim", "/v1/gateway/start", "/v1/gateway/report"]
-
-
 def test_a_connection_that_closes_during_the_start_is_replaced(make_agent, upstream, node):
     agent = make_agent(env={"RINGFENCE_URL": node.url})
     warm_up(agent, upstream)

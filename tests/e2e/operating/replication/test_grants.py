@@ -50,7 +50,8 @@ def test_waiter_is_granted_on_a_follower_that_receives_no_entries(make_cluster, 
     held = holder.acquire(SCOPE)
 
     with ThreadPoolExecutor() as pool:
-        body = {"write_set": [{"scope": SCOPE, "mode": "exclusive"}], "ttl_ms": 60_000, "wait_ms": 30_000}
+        # A longer lease must first be renewed, for which the follower needs the entry.
+        body = {"write_set": [{"scope": SCOPE, "mode": "exclusive"}], "ttl_ms": 10_000, "wait_ms": 30_000}
         waiting = pool.submit(waiter.request, "POST", "/v1/leases", {**body, "grant": grant})
         wait_for_waiter(holder)
         cluster.wait_caught_up(follower)
@@ -64,7 +65,7 @@ def test_waiter_is_granted_on_a_follower_that_receives_no_entries(make_cluster, 
     assert response.headers["ringfence-revision"] == released.headers["ringfence-revision"]
     assert follower.applied_index < int(released.headers["ringfence-revision"].rsplit("-", 1)[1])
     if grant:
-        assert claims_of(lease["grant"])["exp"] <= released_at + 61
+        assert claims_of(lease["grant"])["exp"] <= released_at + 11
         check = {"grant": lease["grant"], "resource": SCOPE, "action": "write"}
         assert cluster.role("target").at(leader.url).call("POST", "/v1/verify", check)["allowed"]
     else:
