@@ -17,6 +17,9 @@ EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 # Reported changes that break no supported client, as {glob pattern: reason}.
 ACCEPTED = {
     "POST /v1/operations body * .steps: maxItems changed*": "Sagas are gone. An empty list is valid.",
+    "POST /v1/operations body * .command: now required": "Only a saga could omit it.",
+    "POST /v1/assignments body * .strict: now required": "Non-strict assignments are gone.",
+    "POST /v1/assignments body * .strict: const changed*": "Non-strict assignments are gone.",
 }
 
 

@@ -179,7 +179,7 @@ pub struct AcquireLease {
     /// 1 to 256 non-overlapping entries, granted atomically. With a `pool`, 0 to 255.
     pub write_set: Vec<WriteSetEntry>,
     /// Up to 256 further entries, of which the first that is free is granted together with the write set. They must
-    /// overlap neither each other nor the write set.
+    /// not overlap each other. An entry that overlaps the write set is skipped, and at least one must remain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
     /// Time to live without a renewal, in milliseconds (1,000 to 3,600,000). Default: 10,000.

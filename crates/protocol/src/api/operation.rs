@@ -22,7 +22,7 @@ pub struct CreateOperation {
     pub resource: ResourceId,
     /// The action to perform.
     pub action: Action,
-    /// All arguments that determine the effect.
+    /// All arguments that determine the effect, or `null` for a write without a body.
     #[serde(default)]
     pub command: Option<Json>,
     /// The resource version on which the decision to write was based.

@@ -126,6 +126,11 @@ pub(super) fn apply(document: &mut Value) {
     }
     set("SendWrite/properties/target", "maxLength", json!(limits::MAX_HISTORY_TARGET_BYTES));
     set("DefaultsRead", "additionalProperties", json!(false));
+    set("CreateAssignment/properties/strict", "const", json!(true));
+    // These are parsed as optional, so that the handlers can explain their absence.
+    for (name, field) in [("CreateAssignment", "strict"), ("CreateOperation", "command")] {
+        schemas[name]["required"].as_array_mut().expect("both have required fields").push(json!(field));
+    }
     for name in ["PolicyRule", "WriteTarget"] {
         let scope = &mut schemas[name]["properties"]["scope"];
         *scope = json!({"type": "string", "pattern": SCOPE_PATTERN, "description": scope["description"]});

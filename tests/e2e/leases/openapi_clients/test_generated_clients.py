@@ -21,8 +21,9 @@ const { data } = await client.GET("/v1/resources/{resource}", { params: { path: 
 console.log(data?.highest_fence);
 
 export const lease = (event: components["schemas"]["WatchEvent"]) => event.type === "granted" && event.lease;
+const body = { resource: "a/b", action: "c", command: 1 };
 // @ts-expect-error The Idempotency-Key header is required.
-export const claim = () => client.POST("/v1/operations", { body: { resource: "a/b", action: "c" } });
+export const claim = () => client.POST("/v1/operations", { body });
 """
 
 

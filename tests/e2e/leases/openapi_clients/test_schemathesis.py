@@ -11,10 +11,10 @@ import pytest
 SKIPPED = {"GET /v1/watch", "GET /v1/fences", "GET /v1/revocations", "POST /v1/cluster/members"}
 # Rules that the schema leaves to the descriptions. Any other 400 is a mismatch.
 UNSTATED = re.compile(
-    "invalid cursor|use `\\*` alone|needs a command or steps|`evidence` cannot be empty"
+    "invalid cursor|use `\\*` alone|`evidence` cannot be empty"
     "|choose a tenant role|`tenant` is required when|listed twice|name a single action"
     "|cannot be combined|overlaps|(256|512) bytes|one to three of|either `person` or `tokens`"
-    "|segment \\d+ is empty|the (job|step) has no name|only a strict job|a step has a key of its own"
+    "|segment \\d+ is empty|the (job|step) has no name|a step has a key of its own"
     "|describe what you have checked|expected JSON text|returns its own result|a further action cannot be"
     # A count includes the listed calls, and a summary is bound as it is spelled, so `1.0` is not `1`.
     "|from [1-9]\\d* to 4294967295|floating point.*copy the `summary`"
