@@ -149,6 +149,16 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
     await worker.take(assignment, () => {});
   });
 
+  it("lets a command join its run only if it has a history", async (t) => {
+    const [{ job, assignment }, plain] = [await assigned(), await newRun(t)];
+    const join = (run) => cluster.connect({ token: run.token }).run("command", ({ id }) => id);
+    process.env.RINGFENCE_JOB = job;
+    t.after(() => delete process.env.RINGFENCE_JOB);
+
+    await assert.rejects(join(plain), { name: "AssignmentError", message: /no history.*`assignJob`/ });
+    await worker.take(assignment, async (lease) => assert.equal(await join(lease.run), lease.run.id));
+  });
+
   it("is not worked on without a history, and its run is ended", async () => {
     // No node creates such an assignment, so a proxy hides the history of a job.
     const { url } = await keep(

@@ -116,6 +116,20 @@ def test_job_is_assigned_and_taken_as_strict(connect, relay):
     assert [each.json()["strict"] for each in sent] == [True, True]
 
 
+def test_command_joins_the_run_of_its_job_only_if_that_has_a_history(client, run, assignment, monkeypatch):
+    def join(token):
+        monkeypatch.setenv("RINGFENCE_TOKEN", token)
+        with ringfence.Client(client.urls) as own, own.run() as joined:
+            return joined.token
+
+    monkeypatch.setenv("RINGFENCE_JOB", "job-1")
+    with pytest.raises(ringfence.AssignmentError, match=r"no history.*`assign_job`"):
+        join(run.token)
+    with client.take(assignment) as job:
+        token = job.env()["RINGFENCE_TOKEN"]
+        assert join(token) == token
+
+
 def test_saga_is_rejected_before_it_is_sent(connect, relay):
     with connect(url=relay.url).run() as run:
         with pytest.raises(ringfence.InvalidRequest, match="assign_job"):
