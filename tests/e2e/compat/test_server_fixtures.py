@@ -120,7 +120,10 @@ def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     expected = json.loads((cluster.directory / "expected.json").read_text())
     assert_same_state(cluster.start(), expected)
     for request in expected["requests"]:
-        replay(cluster.urls, request)
+        if request["body"].get("steps"):
+            assert_saga_is_not_claimed_again(cluster, request)
+        else:
+            replay(cluster.urls, request)
     assert_chain_continues(cluster, expected["audit_head"])
 
 
