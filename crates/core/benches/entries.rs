@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const RANDOM_SEEDS: u64 = 20;
+const RANDOM_SEEDS: u64 = 8;
 const ROUNDS: usize = 3;
 
 /// Returns the longest time of each kind of entry or read in a mix.
