@@ -5,10 +5,11 @@
 
 -- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
 -- columns in `ignore` does not count. One of only the columns in `independent` does, but a write that checks read positions can disregard it.
--- A summary has the values of only the columns in `show`, and names a row by the first.
+-- A summary has the values of only the columns in `show`, and names a row by the first. An approval does not bind those in `generated`.
 -- A second call replaces the first, and advances all versions of the family.
 CREATE FUNCTION ringfence.protect(
-    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
+    generated text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
@@ -17,7 +18,7 @@ DECLARE
     earlier ringfence.protected_tables;
     table_number integer;
 BEGIN
-    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show);
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show, generated);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     -- The writes in progress already track a known family. They may be waiting for a table that this transaction has altered.
@@ -56,7 +57,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
@@ -164,12 +165,12 @@ $$;
 
 -- Fails unless the arguments of `protect` are valid.
 CREATE FUNCTION ringfence.check_protectable(
-    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
     columns text[] := ringfence.template_columns(template);
-    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show || generated) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
     class pg_class;
     problem text;
 BEGIN
@@ -272,9 +273,10 @@ END $$;
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
+-- `generated_columns` is there only for that function.
 CREATE FUNCTION ringfence.create_recorder(
     relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}'
+    show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
@@ -333,6 +335,7 @@ DECLARE
                 DECLARE
                     new_place tid := NEW.ctid;
                     row_key bytea;
+                    generated_columns text[] := %12$L;
                 BEGIN
                     %8$s
                     %10$s
@@ -348,7 +351,7 @@ DECLARE
         END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
-        ringfence.recording_source(relation, table_number, family, columns));
+        ringfence.recording_source(relation, table_number, family, columns), generated);
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);

@@ -51,16 +51,21 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Returns the array whose literal follows a pattern in a function's source. It undoes `quote_literal`, which doubles every quote and backslash.
+CREATE FUNCTION ringfence.array_after(source text, pattern text) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT coalesce(regexp_replace(substring(source FROM pattern || 'E?''((?:[^'']|'''')*)'''), E'([''\\\\])\\1', E'\\1', 'g'), '{}')::text[]
+$$;
+
 -- Returns the arguments with which the recorder of each table was generated. Unlike `protected_tables`, its source is in a dump without data.
 CREATE FUNCTION ringfence.installed_recorders()
-RETURNS TABLE (number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[])
-LANGUAGE sql STABLE AS $$
+RETURNS TABLE (
+    number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+) LANGUAGE sql STABLE AS $$
     SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
         ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        -- This undoes `quote_literal`, which doubles every quote and backslash.
-        coalesce(regexp_replace(substring(prosrc FROM 'shown => E?''((?:[^'']|'''')*)'''), E'([''\\\\])\\1', E'\\1', 'g'), '{}')::text[]
+        ringfence.array_after(prosrc, 'shown => '), ringfence.array_after(prosrc, 'generated_columns text[[][]] := ')
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
@@ -98,7 +103,7 @@ BEGIN
                 key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
-                    recorder.ignore, recorder.independent, recorder.show);
+                    recorder.ignore, recorder.independent, recorder.show, recorder.generated);
                 EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
@@ -108,7 +113,8 @@ BEGIN
                 PERFORM ringfence.protect(recorder.relation, protected.template,
                     ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
                     ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
-                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))));
+                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.generated) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
             END IF;
         EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
             RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;

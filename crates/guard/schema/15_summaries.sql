@@ -15,6 +15,7 @@
 --   ringfence.summary        `on` during the write, and `closed` after one with a seal, when no protected row may change any more.
 --   ringfence.changed_rows   The number of changes that the triggers have noted.
 --   ringfence.lost_rows      The deleted rows minus the inserted ones. It stays at 51, when a summary can no longer list its rows.
+--   ringfence.noted_kinds    The tables and operations of which a note has the shown values, as in ` 3DELETE 4INSERT`.
 --   ringfence.write          Gains `summary`: the `position`, whether the route itself `needs_approval`, and `earlier_rows`, which is
 --                            the number of changes that enclosing writes had made. If the route needs an approval that the write lacks,
 --                            `earlier_tables` has the result of `written_tables` from before the handler.
@@ -39,13 +40,16 @@ CREATE UNLOGGED TABLE ringfence.row_notes (
     -- False for an update that has only moved the row to another place.
     is_changed boolean NOT NULL,
     sets_independent boolean NOT NULL,
-    -- The next four columns are null after 500 changes or 50 lost rows, because a summary of so many has only counts.
+    -- The next four columns are null after 500 changes or 50 lost rows, because a summary of so many has only counts. The first
+    -- row of each table and operation still has them, so that the title names a parent that an ORM deletes after all its children.
     shown text[],
     changed_columns text[],
     old_values jsonb,
     new_values jsonb,
     -- A digest of the primary key before the statement, if the resource does not determine that.
-    row_key bytea
+    row_key bytea,
+    -- The result of `written_values`, for any number of rows.
+    new_digests jsonb
 );
 CREATE INDEX row_notes_place ON ringfence.row_notes (transaction_id, old_place);
 
@@ -62,7 +66,7 @@ CREATE INDEX postponed_checks_transaction ON ringfence.postponed_checks (transac
 -- The net effect of a write on one row. `change` is `inserted`, `updated`, `deleted`, or null if the row was inserted and deleted again.
 CREATE TYPE ringfence.row_change AS (
     ordinal bigint, table_number integer, change text, old_resource text COLLATE "C", new_resource text COLLATE "C", sets_independent boolean,
-    shown text[], changed_columns text[], old_values jsonb, new_values jsonb, row_key bytea, new_place text COLLATE "C", unbound text[]
+    shown text[], changed_columns text[], old_values jsonb, new_values jsonb, row_key bytea, new_digests jsonb, unbound text[]
 );
 
 -- Does the work of `lack_of_approval` for an attempt with `summary`. Without a statement, only a denial keeps it from its dry run.
@@ -147,7 +151,7 @@ BEGIN
     END IF;
     PERFORM set_config('ringfence.write', state::text, true), set_config('ringfence.summary', 'on', true),
         set_config('ringfence.changed_rows', earlier_rows::text, true),
-        CASE WHEN earlier_rows = 0 THEN set_config('ringfence.lost_rows', '0', true) END;
+        CASE WHEN earlier_rows = 0 THEN set_config('ringfence.lost_rows', '0', true) || set_config('ringfence.noted_kinds', '', true) END;
     PERFORM ringfence.forbid_commit();
 END $$;
 
@@ -190,11 +194,14 @@ DECLARE
     is_changed boolean := operation <> 'UNCHANGED';
     ordinal bigint;
     lost_rows integer;
+    kind text := concat(' ', table_number, operation);
+    is_first boolean;
     place_before text;
     place_after text;
     changed_columns text[];
     old_values jsonb;
     new_values jsonb;
+    new_digests jsonb := '{}';
     ignored boolean;
 BEGIN
     IF current_setting('ringfence.summary') = 'closed' THEN
@@ -210,7 +217,15 @@ BEGIN
         SELECT '{}', '{}', '{}' INTO changed_columns, old_values, new_values;
     ELSE
         ignored := set_config('ringfence.changed_rows', ordinal::text, true) IS NULL;
-        IF ordinal <= 500 AND (operation = 'UPDATE' OR current_setting('ringfence.lost_rows', true)::integer <= 50) THEN
+        IF operation <> 'DELETE' THEN
+            new_digests := ringfence.written_values(operation, relation, old_row, new_row);
+        END IF;
+
+        is_first := strpos(concat(current_setting('ringfence.noted_kinds', true)), kind) = 0;
+        IF is_first THEN
+            ignored := set_config('ringfence.noted_kinds', concat(current_setting('ringfence.noted_kinds', true), kind), true) IS NULL;
+        END IF;
+        IF is_first OR (ordinal <= 500 AND (operation = 'UPDATE' OR current_setting('ringfence.lost_rows', true)::integer <= 50)) THEN
             lost_rows := current_setting('ringfence.lost_rows', true)::integer + CASE operation WHEN 'DELETE' THEN 1 WHEN 'INSERT' THEN -1 ELSE 0 END;
             ignored := set_config('ringfence.lost_rows', coalesce(lost_rows, 0)::text, true) IS NULL;
             SELECT compared.* INTO changed_columns, old_values, new_values
@@ -224,7 +239,7 @@ BEGIN
     shown := CASE WHEN changed_columns IS NOT NULL THEN shown END;
     row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
     INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
-        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key);
+        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
 END $$;
 
 -- Returns the columns that an update has changed, and the values of the shown ones. A value keeps one character more than a summary
@@ -335,7 +350,7 @@ BEGIN
             INTERSECT SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id)
     THEN
         RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place), old_resource, new_resource, sets_independent,
-                shown, changed_columns, old_values, new_values, row_key, new_place, NULL)::ringfence.row_change
+                shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
             FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows AND is_changed);
     END IF;
 
@@ -352,11 +367,11 @@ BEGIN
                 CASE WHEN note.new_place IS NULL THEN known.new_resource ELSE note.new_resource END,
                 known.is_changed OR note.is_changed, known.sets_independent OR note.sets_independent, known.shown,
                 ARRAY(SELECT DISTINCT unnest(known.changed_columns || note.changed_columns)),
-                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key
+                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key, known.new_digests || note.new_digests
             FROM followed AS known,
                 LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = known.new_place LIMIT 1) AS note)
         SELECT (ordinal, table_number, change, old_resource, CASE WHEN change IS DISTINCT FROM 'deleted' THEN new_resource END,
-            sets_independent, shown, changed_columns, old_values, new_values, row_key, new_place, NULL)::ringfence.row_change
+            sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
         FROM (
             SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place) AS change
             FROM followed ORDER BY old_place, step DESC) AS net
@@ -396,9 +411,10 @@ CREATE FUNCTION ringfence.collection_of(resource text, family text) RETURNS text
         '') || '/**'
 $$;
 
--- Returns sorted scopes that include these resources, and are at most `room` if that is possible. A new resource gets another ID in the
--- next run of the write, so its collection stands for it and for all that is below it.
-CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer) RETURNS text[]
+-- Returns sorted scopes that include these resources, and are at most `room` if that is possible. They travel in a header, so they are
+-- also merged until they have at most `room_bytes`. A new resource gets another ID in the next run of the write, so its collection stands
+-- for it and for all that is below it.
+CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 2048) RETURNS text[]
 LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     collections jsonb := (SELECT jsonb_object_agg(resource || '/**', ringfence.collection_of(resource, family)) FROM unnest(written) WHERE is_new);
@@ -415,7 +431,7 @@ BEGIN
 
     -- Merge the scopes that share their first segments, the longest such prefixes first.
     FOR segments IN REVERSE (SELECT coalesce(max(cardinality(string_to_array(scope, '/'))), 0) - 1 FROM unnest(scopes) AS scope)..1 LOOP
-        EXIT WHEN cardinality(scopes) <= room;
+        EXIT WHEN cardinality(scopes) <= room AND octet_length(to_json(scopes)::text) <= room_bytes;
         scopes := ARRAY(SELECT CASE count(*) WHEN 1 THEN min(scope) ELSE prefix || '/**' END
             FROM unnest(scopes) AS scope, array_to_string((string_to_array(ringfence.resource_of(scope), '/'))[:segments], '/') AS prefix
             GROUP BY prefix);
@@ -466,7 +482,7 @@ BEGIN
     IF unleased <> '{}' THEN
         RETURN ringfence.lack_of_scopes(unleased, written);
     ELSIF attempt->>'approval' IS NULL THEN
-        RETURN ringfence.request_approval(state, ringfence.mark_unbound(changes), written, uncovered, deleted);
+        RETURN ringfence.request_approval(state, changes, written, uncovered, deleted);
     END IF;
     RETURN ringfence.exceeds_approval(state, changes, written, uncovered, deleted);
 END $$;
@@ -515,8 +531,9 @@ BEGIN
         uncovered := ARRAY(SELECT DISTINCT unnest(uncovered || deleted) COLLATE "C");
     END IF;
     covers := ARRAY(SELECT DISTINCT scope COLLATE "C"
-        FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers))) AS scope ORDER BY 1);
-    summary := ringfence.sealed_summary(state, changes, written, deletes => deleted <> '{}');
+        FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+            AS scope ORDER BY 1);
+    summary := ringfence.sealed_summary(state, changes, deletes => deleted <> '{}');
 
     IF cardinality(covers) > 64 OR summary IS NULL THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
@@ -529,26 +546,35 @@ BEGIN
 END $$;
 
 -- Returns the summary with its seal, and with its rows if the cluster accepts that size. Returns null if even the counts are too large.
-CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], deletes boolean)
-RETURNS jsonb LANGUAGE plpgsql AS $$
+-- A seal has at most 2 KiB, as `covers` has, so that the statement with both stays below the 8 KiB that a proxy allows for a header.
+CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], deletes boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     unprotected oid[] := ringfence.unprotected_tables();
-    limits text := format('%s;%s;%s%s', state #>> '{summary,position}',
+    free text[] := ringfence.free_columns(changes);
+    salt text := left(ringfence.digest_of(gen_random_uuid()::text), 16);
+    limits text := format('%s;%s;%s%s;salt=%s;free=%s;values=%s', state #>> '{summary,position}',
         (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ','),
-        CASE WHEN deletes THEN ';deletes=1' END);
+        CASE WHEN deletes THEN ';deletes=1' END, salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
+    hints text := (SELECT 'hints=' || string_agg(hint, ',' ORDER BY hint) FROM ringfence.value_hints(changes, free, salt));
     lists_rows boolean;
     summary jsonb;
     canonical text;
+    explanation text;
     seal text;
 BEGIN
+    changes := ringfence.mark_unbound(changes, free);
     FOREACH lists_rows IN ARRAY CASE WHEN ringfence.can_list(changes) THEN ARRAY[true, false] ELSE ARRAY[false] END LOOP
         summary := ringfence.summarize(state, changes, unprotected, lists_rows);
         canonical := ringfence.canonical_json(summary);
-        seal := ringfence.seal(state->'attempt', ringfence.digest_of(canonical),
-            concat(limits, ';', CASE WHEN lists_rows THEN ringfence.seal_rows(changes, written) ELSE ringfence.seal_tables(changes) END));
-        IF length(convert_to(canonical, 'UTF8')) <= 16384 AND length(seal) <= 4096 THEN
-            RETURN summary || jsonb_build_object('seal', seal);
-        END IF;
+        CONTINUE WHEN length(convert_to(canonical, 'UTF8')) > 16384;
+
+        FOREACH explanation IN ARRAY ARRAY[CASE WHEN lists_rows THEN hints ELSE concat_ws(';', hints, ringfence.seal_tables(changes)) END, NULL] LOOP
+            seal := ringfence.seal(state->'attempt', ringfence.digest_of(canonical),
+                concat_ws(';', limits, CASE WHEN lists_rows THEN ringfence.seal_marks(changes) END, explanation));
+            IF length(seal) <= 2048 THEN
+                RETURN summary || jsonb_build_object('seal', seal);
+            END IF;
+        END LOOP;
     END LOOP;
     RETURN NULL;
 END $$;
@@ -561,6 +587,7 @@ DECLARE
     limits text[] := string_to_array(state #>> '{attempt,approval,summary,seal}', ';');
     resources text[];
     problem text;
+    advice text;
 BEGIN
     IF limits IS NOT NULL THEN
         PERFORM ringfence.lock_resources(written);
@@ -574,12 +601,14 @@ BEGIN
     END IF;
 
     problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover',
-        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover',
-        CASE WHEN limits IS NOT NULL THEN ringfence.difference_from(limits, changes, written) END);
+        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover');
+    IF problem IS NULL AND limits IS NOT NULL THEN
+        SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
+    END IF;
     IF problem IS NULL THEN
         RETURN NULL;
     END IF;
-    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem);
+    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice);
 END $$;
 
 -- Describes the first change that the parts of a seal do not allow, or returns null.
@@ -594,9 +623,10 @@ BEGIN
 END $$;
 
 -- Builds the rejection for a write that no longer fits its approval. It names the resources to read.
-CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advice text DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
-        'detail', problem || ', so the write needs a new approval; read its resources again, and check whether your change is still needed')))
+        'detail', concat_ws('; ', problem || ', so the write needs a new approval',
+            'read its resources again, and check whether your change is still needed', advice))))
 $$;
 
 -- Allows the current write to commit. One that has failed may commit its fence and its record only after a rollback to a savepoint, which

@@ -7,7 +7,7 @@
 -- the resource that they refer to. `protect` locks a table and outdates every read of it, so this calls it only for those that have changed.
 CREATE FUNCTION ringfence.protect_schema(
     prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}', schema text DEFAULT current_schema()
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
 ) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     tables oid[];
@@ -15,12 +15,12 @@ DECLARE
     scripts text[];
     wanted record;
 BEGIN
-    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema) > 0 OR prefix !~ '^[^{}]+$' THEN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated) > 0 OR prefix !~ '^[^{}]+$' THEN
         RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
     END IF;
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     tables := ringfence.tables_in(schema, exclude);
-    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show), ringfence.check_own_keys(tables, parts);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
 
     -- The entry of a dropped table would fail every write to the resources of which it was a part.
     scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name) FROM ringfence.protected_tables AS known
@@ -29,13 +29,14 @@ BEGIN
 
     FOR wanted IN
         SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
-            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show
+            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show,
+            ringfence.listed_columns(relation, generated) AS generated
         FROM unnest(tables) AS relation
     LOOP
-        CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+        CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
         changed := changed || wanted.relation::text;
-        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L)',
-            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
     END LOOP;
 
     -- All calls are one try, so the tables that are already locked are released while a busy one is awaited. A cascade is a gap only
@@ -162,7 +163,7 @@ BEGIN
 END $$;
 
 -- Returns whether a call of `protect` with these arguments would change nothing.
-CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
+CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[])
 RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     installed record;
@@ -170,7 +171,7 @@ BEGIN
     SELECT recorder.*, prosrc INTO installed
     FROM ringfence.protected_tables AS known JOIN ringfence.installed_recorders() AS recorder USING (number)
         JOIN pg_proc ON oid = to_regproc('ringfence.find_' || number)
-    WHERE relation = of_relation AND table_name = of_relation::text AND template = of_template AND show = of_show
+    WHERE relation = of_relation AND table_name = of_relation::text AND template = of_template AND show = of_show AND generated = of_generated
         AND ignore <@ of_ignore AND of_ignore <@ ignore AND independent <@ of_independent AND of_independent <@ independent;
     IF NOT FOUND OR ringfence.layout_of(of_relation) IS NULL THEN
         RETURN false;

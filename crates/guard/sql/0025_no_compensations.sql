@@ -1,9 +1,42 @@
--- Rejects the compensations of sagas instead of checking them. It changes no table.
+-- Rejects the compensations of sagas instead of checking them.
 -- `../schema/` explains the tables and functions.
+
+-- A seal binds every written value.
+ALTER TABLE ringfence.row_notes ADD COLUMN new_digests jsonb;
+ALTER TYPE ringfence.row_change RENAME ATTRIBUTE new_place TO new_digests;
+ALTER TYPE ringfence.row_change ALTER ATTRIBUTE new_digests TYPE jsonb;
+-- An open connection keeps its plans for the old type until their function is altered.
+DO $$
+DECLARE
+    routine regprocedure;
+BEGIN
+    FOR routine IN SELECT oid FROM pg_proc
+        WHERE pronamespace = 'ringfence'::regnamespace AND 'ringfence.row_change[]'::regtype::oid = ANY (proargtypes::oid[])
+    LOOP
+        EXECUTE format('ALTER FUNCTION %s COST 100', routine);
+    END LOOP;
+END $$;
 
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.lack_of_step;
+DROP FUNCTION ringfence.scopes_for;
+DROP FUNCTION ringfence.outdated_approval;
+DROP FUNCTION ringfence.protect;
+DROP FUNCTION ringfence.check_protectable;
+DROP FUNCTION ringfence.installed_recorders;
+DROP FUNCTION ringfence.create_recorder;
+DROP FUNCTION ringfence.sealed_summary;
+DROP FUNCTION ringfence.is_time;
+DROP FUNCTION ringfence.is_generated;
+DROP FUNCTION ringfence.refers_to_new_row;
+DROP FUNCTION ringfence.mark_unbound;
+DROP FUNCTION ringfence.difference_from;
+DROP FUNCTION ringfence.protect_schema;
+DROP FUNCTION ringfence.is_protected_as;
+DROP FUNCTION ringfence.table_digests;
+DROP FUNCTION ringfence.bound_rows;
+DROP FUNCTION ringfence.seal_rows;
 
 CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
@@ -205,7 +238,770 @@ BEGIN
     RETURN result || jsonb_build_object('finished', is_finished);
 END $$;
 
+CREATE FUNCTION ringfence.protect(
+    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
+    generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
+    columns text[] := ringfence.template_columns(template);
+    key record;
+    earlier ringfence.protected_tables;
+    table_number integer;
+BEGIN
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show, generated);
+    key := ringfence.key_of(relation, of_family, columns);
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    IF NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = of_family) THEN
+        PERFORM ringfence.pause_guarded_writes();
+    END IF;
+
+    SELECT * INTO earlier FROM ringfence.protected_tables
+    WHERE table_name <> relation::text AND family <> of_family AND (family ~ key.pattern OR of_family ~ pattern)
+        AND cardinality(string_to_array(family, '/')) = cardinality(string_to_array(of_family, '/'));
+    IF FOUND THEN
+        RAISE 'cannot protect %: the template % overlaps % of %; use the same form or another prefix',
+            relation, template, earlier.template, earlier.table_name USING ERRCODE = 'RF400';
+    END IF;
+
+    FOR earlier IN SELECT * FROM ringfence.protections_of(relation::text) LOOP
+        IF earlier.template <> template AND ringfence.template_columns(earlier.template) <@ ringfence.columns_of(relation) THEN
+            RAISE '% is already protected as %, and a table has one template; call ringfence.unprotect first', relation, earlier.template
+                USING ERRCODE = 'RF400';
+        END IF;
+        IF earlier.family = of_family THEN
+            table_number := earlier.number;
+            PERFORM ringfence.uninstall(table_number);
+        ELSE
+            PERFORM ringfence.pause_guarded_writes();
+            PERFORM ringfence.remove_protection(earlier);
+        END IF;
+    END LOOP;
+
+    IF table_number IS NULL THEN
+        SELECT coalesce(max(number), 0) + 1 INTO table_number FROM ringfence.protected_tables;
+        WHILE to_regproc('ringfence.record_' || table_number) IS NOT NULL LOOP
+            table_number := table_number + 1;
+        END LOOP;
+    END IF;
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
+    PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
+    PERFORM ringfence.create_triggers(relation, table_number);
+    PERFORM ringfence.transfer_functions(relation, table_number);
+    INSERT INTO ringfence.protected_tables
+    VALUES (table_number, relation::text, template, of_family, key.pattern, ringfence.is_parent(relation, columns), ringfence.layout_of(relation));
+
+    INSERT INTO ringfence.changes
+    SELECT of_family, 1 + CASE WHEN EXISTS (SELECT FROM ringfence.changes WHERE resource = of_family) THEN 0 ELSE unprotected_weight END,
+        txid_current()
+    FROM ringfence.history;
+    UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
+    PERFORM ringfence.ensure_seal_key();
+    PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
+    WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
+END $$;
+
+CREATE FUNCTION ringfence.check_protectable(
+    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
+    columns text[] := ringfence.template_columns(template);
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show || generated) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    class pg_class;
+    problem text;
+BEGIN
+    SELECT * INTO class FROM pg_class WHERE oid = relation;
+    problem := CASE
+        WHEN current_setting('server_version_num')::integer < 130000 THEN 'this needs PostgreSQL 13; upgrade the server'
+        WHEN class.oid IS NULL OR class.relkind NOT IN ('r', 'p') OR class.relpersistence = 't' OR class.relnamespace = 'ringfence'::regnamespace
+            THEN 'this is not a permanent table of your service; name the table that stores the rows'
+        WHEN class.relispartition THEN format('this is a partition; protect %s', pg_partition_root(relation))
+        WHEN class.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation)
+            THEN 'other tables inherit from it, but not its triggers; protect those tables, or use declarative partitioning'
+        WHEN columns = '{}' OR template COLLATE "C" !~ format('^%1$s(/%1$s)*$', segment)
+            THEN format('the template %L is invalid; use a resource ID with at most one column in each segment, such as note/{id}', template)
+        WHEN unknown <> '{}'
+            THEN format('there is no column %L; use one of %s', unknown[1], array_to_string(ringfence.columns_of(relation), ', '))
+        WHEN columns && ignore THEN 'a column of the template cannot be ignored; remove it from ignore'
+        WHEN (columns || ignore) && independent THEN 'an ignored column, or one of the template, cannot be independent; remove it from independent'
+        WHEN ignore && show THEN 'an ignored column cannot be shown, because its changes do not count; remove it from show or from ignore'
+        WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = relation AND attname = ANY (show) AND attgenerated = 'v')
+            THEN 'triggers cannot read a virtual column; remove it from show'
+        WHEN NOT (SELECT bool_and(has_table_privilege('ringfence.changes', needed)) FROM unnest('{SELECT, INSERT, UPDATE, DELETE}'::text[]) AS needed)
+            OR NOT has_schema_privilege('ringfence', 'CREATE') OR NOT pg_has_role(class.relowner, 'USAGE')
+            THEN format('the role %I lacks privileges; use the role that owns the table and the schema ringfence', current_user)
+    END;
+    IF problem IS NOT NULL THEN
+        RAISE 'cannot protect %: %', relation, problem USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
+        FROM unnest(ignore) AS name);
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
+        FROM unnest(independent) AS name);
+    classify text := $classify$
+                IF operation = 'UPDATE' THEN
+                    DECLARE
+                        written record := NEW;
+                    BEGIN
+                        $classify$ || hide_independent || $classify$
+                        independent := CASE WHEN NEW *= OLD THEN 'only' WHEN NEW *<> written THEN 'also' END;
+                        NEW := written;
+                    END;
+                ELSIF operation = 'DELETE' THEN
+                    independent := 'also';
+                END IF;$classify$;
+    read_row_key text := (
+        SELECT 'BEGIN row_key := sha256(record_send(ROW(' || string_agg(format('old.%I', attname), ', ' ORDER BY attnum)
+            || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
+        FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
+        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+    body text := format($body$
+        DECLARE
+            operation text := TG_OP;
+            independent text;
+            old_resource text;
+            new_resource text;
+            ignored boolean;
+        BEGIN
+            IF operation = 'UPDATE' THEN
+                %5$s
+                IF NEW *= OLD THEN
+                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true)) = '' THEN
+                        RETURN NULL;
+                    END IF;
+                    operation := 'UNCHANGED';
+                END IF;
+            END IF;
+            BEGIN
+                old_resource := %3$s;
+                new_resource := %4$s;
+            EXCEPTION WHEN OTHERS THEN
+                operation := 'ALTERED';
+            END;
+            IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                %6$s
+                ignored := ringfence.append_change(new_resource%7$s) IS NULL;
+            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
+                PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
+            ELSIF current_setting('ringfence.summary', true) <> '' THEN
+                DECLARE
+                    new_place tid := NEW.ctid;
+                    row_key bytea;
+                    generated_columns text[] := %12$L;
+                BEGIN
+                    %8$s
+                    %10$s
+                    ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
+                    %11$s
+                END;
+            ELSE
+                %8$s
+                %11$s
+            END IF;
+            RETURN NULL;
+        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
+        ringfence.recording_source(relation, table_number, family, columns), generated);
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
+    EXECUTE format('REVOKE EXECUTE ON FUNCTION ringfence.record_%1$s FROM PUBLIC; GRANT EXECUTE ON FUNCTION ringfence.record_%1$s TO %2$s',
+        table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 25 $$;
+
+CREATE FUNCTION ringfence.array_after(source text, pattern text) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT coalesce(regexp_replace(substring(source FROM pattern || 'E?''((?:[^'']|'''')*)'''), E'([''\\\\])\\1', E'\\1', 'g'), '{}')::text[]
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.refresh_protections() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+    key record;
+    protected ringfence.protected_tables;
+BEGIN
+    INSERT INTO ringfence.protected_tables
+    SELECT number, relation::text, format(replace(family, '{}', '{%s}'), VARIADIC columns), family,
+        '^' || replace(regexp_replace(family, '([.+])', E'[\\1]', 'g'), '{}', '(.+)') || '$', ringfence.is_parent(relation, columns),
+        coalesce(ringfence.layout_of(relation), '')
+    FROM ringfence.installed_recorders() ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        UPDATE ringfence.history SET has_protected_tables = true;
+    END IF;
+    IF EXISTS (SELECT FROM ringfence.protected_tables) THEN
+        PERFORM ringfence.ensure_seal_key();
+    END IF;
+
+    FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
+        SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;
+        BEGIN
+            IF protected.table_name <> recorder.relation::text OR ringfence.layout_of(recorder.relation) IS NULL THEN
+                PERFORM ringfence.reject_altered(protected.table_name);
+            END IF;
+            PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
+
+            IF pg_has_role(recorder.owner, 'USAGE') THEN
+                key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
+                UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
+                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
+                    recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+                EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
+                PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
+                PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
+                PERFORM ringfence.warn_of_gaps(protected);
+            ELSE
+                PERFORM ringfence.protect(recorder.relation, protected.template,
+                    ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.generated) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
+            END IF;
+        EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
+            RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;
+        END;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    earlier_rows bigint := CASE WHEN state #>> '{outer,summary}' = 'on' THEN current_setting('ringfence.changed_rows')::bigint ELSE 0 END;
+    writer text := (ringfence.parse_positions(state #>> '{attempt,positions}')).writer;
+BEGIN
+    state := state #- '{attempt,check_statements}' || jsonb_build_object('summary', jsonb_build_object('needs_approval', needs_approval,
+        'position', concat_ws(',', ringfence.read_position(), 'writer=' || writer), 'earlier_rows', earlier_rows));
+    IF needs_approval AND state #>> '{attempt,approval}' IS NULL THEN
+        state := jsonb_set(state, '{summary,earlier_tables}', to_jsonb(ARRAY(SELECT oid FROM ringfence.written_tables())));
+    END IF;
+    PERFORM set_config('ringfence.write', state::text, true), set_config('ringfence.summary', 'on', true),
+        set_config('ringfence.changed_rows', earlier_rows::text, true),
+        CASE WHEN earlier_rows = 0 THEN set_config('ringfence.lost_rows', '0', true) || set_config('ringfence.noted_kinds', '', true) END;
+    PERFORM ringfence.forbid_commit();
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.note_row(
+    table_number integer, operation text, relation oid, old_place tid, new_place tid, old_resource text, new_resource text,
+    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_changed boolean := operation <> 'UNCHANGED';
+    ordinal bigint;
+    lost_rows integer;
+    kind text := concat(' ', table_number, operation);
+    is_first boolean;
+    place_before text;
+    place_after text;
+    changed_columns text[];
+    old_values jsonb;
+    new_values jsonb;
+    new_digests jsonb := '{}';
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.summary') = 'closed' THEN
+        PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+            'the write changes %s after its handler has ended, which its summary could not show; ask the service''s owner to make that '
+            'change in the handler', relation::regclass))))
+        WHERE is_changed;
+        RETURN;
+    END IF;
+
+    ordinal := current_setting('ringfence.changed_rows')::bigint + 1;
+    IF NOT is_changed THEN
+        SELECT '{}', '{}', '{}' INTO changed_columns, old_values, new_values;
+    ELSE
+        ignored := set_config('ringfence.changed_rows', ordinal::text, true) IS NULL;
+        IF operation <> 'DELETE' THEN
+            new_digests := ringfence.written_values(operation, relation, old_row, new_row);
+        END IF;
+
+        is_first := strpos(concat(current_setting('ringfence.noted_kinds', true)), kind) = 0;
+        IF is_first THEN
+            ignored := set_config('ringfence.noted_kinds', concat(current_setting('ringfence.noted_kinds', true), kind), true) IS NULL;
+        END IF;
+        IF is_first OR (ordinal <= 500 AND (operation = 'UPDATE' OR current_setting('ringfence.lost_rows', true)::integer <= 50)) THEN
+            lost_rows := current_setting('ringfence.lost_rows', true)::integer + CASE operation WHEN 'DELETE' THEN 1 WHEN 'INSERT' THEN -1 ELSE 0 END;
+            ignored := set_config('ringfence.lost_rows', coalesce(lost_rows, 0)::text, true) IS NULL;
+            SELECT compared.* INTO changed_columns, old_values, new_values
+            FROM ringfence.compare_rows(operation, relation, old_row, new_row, shown) AS compared;
+        END IF;
+    END IF;
+
+    place_before := coalesce(relation::text || old_place::text, '+' || relation::text || new_place::text);
+    place_after := relation::text || new_place::text;
+    shown := CASE WHEN changed_columns IS NOT NULL THEN shown END;
+    row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
+    INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
+        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.row_changes(earlier_rows bigint) RETURNS ringfence.row_change[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+BEGIN
+    IF NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND new_place IS NOT NULL)
+        OR NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id
+            INTERSECT SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id)
+    THEN
+        RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place), old_resource, new_resource, sets_independent,
+                shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+            FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows AND is_changed);
+    END IF;
+
+    RETURN ARRAY(
+        WITH RECURSIVE first_places (place) AS (
+            SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows
+            EXCEPT SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows),
+        followed AS (
+            SELECT 1 AS step, note.* FROM first_places,
+                LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = place LIMIT 1) AS note
+            UNION ALL
+            SELECT step + 1, own_id, known.ordinal, known.table_number, known.old_place, note.new_place, known.old_resource,
+                CASE WHEN note.new_place IS NULL THEN known.new_resource ELSE note.new_resource END,
+                known.is_changed OR note.is_changed, known.sets_independent OR note.sets_independent, known.shown,
+                ARRAY(SELECT DISTINCT unnest(known.changed_columns || note.changed_columns)),
+                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key, known.new_digests || note.new_digests
+            FROM followed AS known,
+                LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = known.new_place LIMIT 1) AS note)
+        SELECT (ordinal, table_number, change, old_resource, CASE WHEN change IS DISTINCT FROM 'deleted' THEN new_resource END,
+            sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+        FROM (
+            SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place) AS change
+            FROM followed ORDER BY old_place, step DESC) AS net
+        WHERE is_changed);
+END $$;
+
+CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 2048) RETURNS text[]
+LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    collections jsonb := (SELECT jsonb_object_agg(resource || '/**', ringfence.collection_of(resource, family)) FROM unnest(written) WHERE is_new);
+    scopes text[] := resources;
+    subtrees jsonb;
+BEGIN
+    IF collections IS NOT NULL THEN
+        scopes := ARRAY(SELECT DISTINCT coalesce((SELECT collections->>above FROM unnest(ringfence.covering(resource)) AS above
+            WHERE collections->>above IS NOT NULL ORDER BY length(above) LIMIT 1), resource) FROM unnest(resources) AS resource);
+        subtrees := (SELECT coalesce(jsonb_object_agg(scope, true), '{}') FROM unnest(scopes) AS scope WHERE right(scope, 3) = '/**');
+        scopes := ARRAY(SELECT scope FROM unnest(scopes) AS scope
+            WHERE NOT subtrees ?| array_remove(ringfence.covering(ringfence.resource_of(scope)), scope));
+    END IF;
+
+    FOR segments IN REVERSE (SELECT coalesce(max(cardinality(string_to_array(scope, '/'))), 0) - 1 FROM unnest(scopes) AS scope)..1 LOOP
+        EXIT WHEN cardinality(scopes) <= room AND octet_length(to_json(scopes)::text) <= room_bytes;
+        scopes := ARRAY(SELECT CASE count(*) WHEN 1 THEN min(scope) ELSE prefix || '/**' END
+            FROM unnest(scopes) AS scope, array_to_string((string_to_array(ringfence.resource_of(scope), '/'))[:segments], '/') AS prefix
+            GROUP BY prefix);
+    END LOOP;
+    RETURN ARRAY(SELECT scope FROM unnest(scopes) AS scope ORDER BY scope COLLATE "C");
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_summary(state jsonb) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    attempt jsonb := state->'attempt';
+    needs_approval boolean := state #> '{summary,needs_approval}';
+    unleased text[] := ringfence.postponed('out_of_scope');
+    covered jsonb := coalesce(nullif(attempt->'covers', 'null'), '[]') || coalesce(nullif(attempt #> '{approval,covers}', 'null'), '[]')
+        || CASE WHEN needs_approval THEN jsonb_build_array((attempt->>'resource') || '/**') ELSE '[]' END;
+    uncovered text[] := ringfence.postponed('approval_required', covered);
+    is_clear boolean := unleased = '{}' AND uncovered = '{}'
+        AND CASE WHEN attempt->>'approval' IS NULL THEN NOT needs_approval ELSE attempt #>> '{approval,summary}' IS NULL END;
+    may_hide_deletion boolean := ringfence.may_hide_deletion(attempt);
+    deleted text[] := '{}';
+    changes ringfence.row_change[];
+    written ringfence.written_resource[];
+BEGIN
+    IF is_clear AND NOT may_hide_deletion THEN
+        RETURN NULL;
+    END IF;
+    changes := ringfence.row_changes((state #>> '{summary,earlier_rows}')::bigint);
+    IF may_hide_deletion THEN
+        deleted := ringfence.held_deletions(attempt, changes);
+    END IF;
+    IF is_clear AND deleted = '{}' THEN
+        RETURN NULL;
+    END IF;
+    written := ringfence.resources_of(state, changes);
+
+    IF unleased <> '{}' THEN
+        RETURN ringfence.lack_of_scopes(unleased, written);
+    ELSIF attempt->>'approval' IS NULL THEN
+        RETURN ringfence.request_approval(state, changes, written, uncovered, deleted);
+    END IF;
+    RETURN ringfence.exceeds_approval(state, changes, written, uncovered, deleted);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.request_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := state->'attempt';
+    overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
+    covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
+    actions text[] := (ringfence.actions_of(attempt))[2:];
+    summary jsonb;
+BEGIN
+    IF overtaken <> '{}' THEN
+        RETURN ringfence.refusal('busy', jsonb_build_object('resource', overtaken[1],
+            'detail', format('%s changed during the request; retry with the same key', overtaken[1])));
+    END IF;
+
+    IF deleted <> '{}' THEN
+        actions := actions || 'delete'::text;
+        uncovered := ARRAY(SELECT DISTINCT unnest(uncovered || deleted) COLLATE "C");
+    END IF;
+    covers := ARRAY(SELECT DISTINCT scope COLLATE "C"
+        FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+            AS scope ORDER BY 1);
+    summary := ringfence.sealed_summary(state, changes, deletes => deleted <> '{}');
+
+    IF cardinality(covers) > 64 OR summary IS NULL THEN
+        RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
+            'the write changes too many tables or collections for one approval; split it into smaller writes'));
+    END IF;
+    RETURN ringfence.refusal('approval_required', jsonb_build_object('summary', summary,
+        'detail', 'this write requires an approval; request one with the `summary` and any `covers` and `further_actions` of this response, '
+            'and send the statement in `Ringfence-Approval`'))
+        || jsonb_strip_nulls(jsonb_build_object('covers', nullif(covers, '{}'), 'further_actions', nullif(actions, '{}')));
+END $$;
+
+CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], deletes boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    unprotected oid[] := ringfence.unprotected_tables();
+    free text[] := ringfence.free_columns(changes);
+    salt text := left(ringfence.digest_of(gen_random_uuid()::text), 16);
+    limits text := format('%s;%s;%s%s;salt=%s;free=%s;values=%s', state #>> '{summary,position}',
+        (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ','),
+        CASE WHEN deletes THEN ';deletes=1' END, salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
+    hints text := (SELECT 'hints=' || string_agg(hint, ',' ORDER BY hint) FROM ringfence.value_hints(changes, free, salt));
+    lists_rows boolean;
+    summary jsonb;
+    canonical text;
+    explanation text;
+    seal text;
+BEGIN
+    changes := ringfence.mark_unbound(changes, free);
+    FOREACH lists_rows IN ARRAY CASE WHEN ringfence.can_list(changes) THEN ARRAY[true, false] ELSE ARRAY[false] END LOOP
+        summary := ringfence.summarize(state, changes, unprotected, lists_rows);
+        canonical := ringfence.canonical_json(summary);
+        CONTINUE WHEN length(convert_to(canonical, 'UTF8')) > 16384;
+
+        FOREACH explanation IN ARRAY ARRAY[CASE WHEN lists_rows THEN hints ELSE concat_ws(';', hints, ringfence.seal_tables(changes)) END, NULL] LOOP
+            seal := ringfence.seal(state->'attempt', ringfence.digest_of(canonical),
+                concat_ws(';', limits, CASE WHEN lists_rows THEN ringfence.seal_marks(changes) END, explanation));
+            IF length(seal) <= 2048 THEN
+                RETURN summary || jsonb_build_object('seal', seal);
+            END IF;
+        END LOOP;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.exceeds_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    limits text[] := string_to_array(state #>> '{attempt,approval,summary,seal}', ';');
+    resources text[];
+    problem text;
+    advice text;
+BEGIN
+    IF limits IS NOT NULL THEN
+        PERFORM ringfence.lock_resources(written);
+        resources := ringfence.changed_after(state->'attempt', limits[1], written);
+        IF resources <> '{}' THEN
+            RETURN ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
+                CASE WHEN cardinality(resources) > 64 THEN 'more than 64 resources' ELSE array_to_string(resources, ', ') END)
+                || ' after the summary was made');
+        END IF;
+        problem := ringfence.excess_over(limits, changes);
+    END IF;
+
+    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover',
+        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover');
+    IF problem IS NULL AND limits IS NOT NULL THEN
+        SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
+    END IF;
+    IF problem IS NULL THEN
+        RETURN NULL;
+    END IF;
+    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice);
+END $$;
+
+CREATE FUNCTION ringfence.written_values(operation text, relation oid, old_row anyelement, new_row anyelement) RETURNS jsonb LANGUAGE plpgsql
+SET plan_cache_mode = 'force_generic_plan' SET extra_float_digits = 3 SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET TimeZone = 'UTC'
+SET bytea_output = 'hex' AS $$
+DECLARE
+    field constant text := '[(,](?:"(?:[^"]|"")*"|[^,)"]*)';
+    old_text text COLLATE "C" := CASE WHEN operation = 'UPDATE' THEN old_row::text END;
+    new_text text COLLATE "C" := new_row::text;
+BEGIN
+    RETURN (SELECT coalesce(jsonb_object_agg(name, left(ringfence.digest_of(nullif(substr(new_field[1], 2), '')), 32)), '{}')
+        FROM ROWS FROM (
+            unnest(ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped ORDER BY attnum)),
+            regexp_matches(old_text, field, 'g'), regexp_matches(new_text, field, 'g')) AS compared (name, old_field, new_field)
+        WHERE old_field IS DISTINCT FROM new_field);
+END $$;
+
+CREATE FUNCTION ringfence.is_timestamp(type_id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    type pg_type;
+BEGIN
+    SELECT * INTO type FROM pg_type WHERE oid = type_id;
+    RETURN CASE
+        WHEN type.typtype = 'd' THEN ringfence.is_timestamp(type.typbasetype)
+        WHEN type.typcategory = 'A' THEN ringfence.is_timestamp(type.typelem)
+        WHEN type.typtype = 'r' THEN ringfence.is_timestamp((SELECT rngsubtype FROM pg_range WHERE rngtypid = type_id))
+        ELSE type_id IN ('timestamp'::regtype, 'timestamptz'::regtype) END;
+END $$;
+
+CREATE FUNCTION ringfence.is_identity(relation oid, number smallint) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND number = ANY (conkey))
+        AND (attidentity <> ''
+            OR coalesce((SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = relation AND adnum = number), typdefault, '')
+                ~ '(^|[ (.])(nextval|gen_random_uuid|uuidv[47]|uuid_generate_v(1|1mc|4))[(]'
+            OR ('uuid'::regtype IN (atttypid, typbasetype) AND EXISTS (SELECT FROM pg_index
+                WHERE indrelid = relation AND indisunique AND indkey[indnkeyatts - 1] = number AND (indnkeyatts = 1 OR indisprimary))))
+    FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid WHERE attrelid = relation AND attnum = number
+$$;
+
+CREATE FUNCTION ringfence.row_identities(changes ringfence.row_change[]) RETURNS TABLE (row_index bigint, table_number integer, identity text)
+LANGUAGE sql STABLE AS $$
+    SELECT ordinality, table_number, concat_ws(' ', table_number, change, old_resource, encode(row_key, 'hex'))
+    FROM unnest(changes) WITH ORDINALITY WHERE change IS NOT NULL
+$$;
+
+CREATE FUNCTION ringfence.mark_unbound(changes ringfence.row_change[], free text[]) RETURNS ringfence.row_change[] LANGUAGE plpgsql AS $$
+DECLARE
+    marks record;
+    item ringfence.row_change;
+BEGIN
+    IF NOT ringfence.can_list(changes) THEN
+        RETURN changes;
+    END IF;
+    FOR marks IN
+        SELECT row_index, coalesce(array_agg(name) FILTER (WHERE can_differ), '{}') AS names FROM ringfence.bound_values(changes, free) GROUP BY 1
+    LOOP
+        item := changes[marks.row_index];
+        item.unbound := marks.names;
+        changes[marks.row_index] := item;
+    END LOOP;
+    RETURN changes;
+END $$;
+
+CREATE FUNCTION ringfence.difference_from(limits text[], changes ringfence.row_change[], OUT problem text, OUT advice text) LANGUAGE plpgsql AS $$
+DECLARE
+    salt text := ringfence.seal_field(limits, 'salt');
+    free text[] := string_to_array(ringfence.seal_field(limits, 'free'), ',');
+    hints text[] := string_to_array(ringfence.seal_field(limits, 'hints'), ',');
+    other record;
+BEGIN
+    IF salt IS NULL THEN
+        problem := 'the summary was made before the service''s upgrade, and does not bind every value';
+        RETURN;
+    ELSIF ringfence.values_digest(changes, free, salt) = ringfence.seal_field(limits, 'values') THEN
+        RETURN;
+    END IF;
+
+    SELECT table_name, bool_or(name IS NULL) AS has_other_rows, array_agg(name ORDER BY name COLLATE "C") AS names INTO other
+    FROM ringfence.value_hints(changes, free, salt) WHERE hint <> ALL (hints) GROUP BY table_name ORDER BY 2 DESC, 1 LIMIT 1;
+    IF other.has_other_rows THEN
+        problem := format('the write changes other rows of %s than its summary', other.table_name);
+        RETURN;
+    END IF;
+
+    problem := CASE
+        WHEN other.names IS NULL THEN 'the rows of the write differ from the summary'
+        WHEN cardinality(other.names) = 1 THEN format('the column %s of %s differs from the summary', other.names[1], other.table_name)
+        ELSE format('the columns %s of %s differ from the summary', ringfence.list_of(other.names, ' and '), other.table_name) END;
+    advice := 'if the next approval fails in the same way, stop asking: the service''s owner must list each column that gets a new value '
+        'in each run as `generated`';
+END $$;
+
+CREATE FUNCTION ringfence.protect_schema(
+    prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
+) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    tables oid[];
+    changed text[] := '{}';
+    scripts text[];
+    wanted record;
+BEGIN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated) > 0 OR prefix !~ '^[^{}]+$' THEN
+        RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
+    END IF;
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    tables := ringfence.tables_in(schema, exclude);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
+
+    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name) FROM ringfence.protected_tables AS known
+        WHERE (parse_ident(known.table_name))[1] = schema AND to_regclass(known.table_name) IS NULL
+            AND number NOT IN (SELECT number FROM ringfence.installed_recorders()));
+
+    FOR wanted IN
+        SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
+            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show,
+            ringfence.listed_columns(relation, generated) AS generated
+        FROM unnest(tables) AS relation
+    LOOP
+        CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+        changed := changed || wanted.relation::text;
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+    END LOOP;
+
+    PERFORM set_config('ringfence.defers_warnings', 'on', true);
+    PERFORM ringfence.run_yielding('protect the schema ' || schema, scripts);
+    PERFORM set_config('ringfence.defers_warnings', '', true);
+    PERFORM ringfence.warn_of_gaps(known) FROM ringfence.protected_tables AS known WHERE known.table_name = ANY (changed);
+
+    RETURN QUERY SELECT known.table_name, known.template, known.table_name = ANY (changed) FROM ringfence.protected_tables AS known
+    WHERE known.table_name IN (SELECT unnest(tables)::regclass::text) ORDER BY known.table_name COLLATE "C";
+END $$;
+
+CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[])
+RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    installed record;
+BEGIN
+    SELECT recorder.*, prosrc INTO installed
+    FROM ringfence.protected_tables AS known JOIN ringfence.installed_recorders() AS recorder USING (number)
+        JOIN pg_proc ON oid = to_regproc('ringfence.find_' || number)
+    WHERE relation = of_relation AND table_name = of_relation::text AND template = of_template AND show = of_show AND generated = of_generated
+        AND ignore <@ of_ignore AND of_ignore <@ ignore AND independent <@ of_independent AND of_independent <@ independent;
+    IF NOT FOUND OR ringfence.layout_of(of_relation) IS NULL THEN
+        RETURN false;
+    END IF;
+
+    RETURN strpos(installed.prosrc, (ringfence.key_of(of_relation, installed.family, installed.columns)).condition) > 0;
+END $$;
+
+CREATE FUNCTION ringfence.installed_recorders()
+RETURNS TABLE (
+    number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+) LANGUAGE sql STABLE AS $$
+    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ringfence.array_after(prosrc, 'shown => '), ringfence.array_after(prosrc, 'generated_columns text[[][]] := ')
+    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
+    WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
+$$;
+
+CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advice text DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
+        'detail', concat_ws('; ', problem || ', so the write needs a new approval',
+            'read its resources again, and check whether your change is still needed', advice))))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.seal_tables(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT concat('tables=', string_agg(table_number || ':' || ringfence.short_digest(identities, 16), ',' ORDER BY table_name COLLATE "C"))
+    FROM (
+        SELECT table_number, string_agg(identity, ',' ORDER BY identity) AS identities
+        FROM (SELECT table_number, concat(change, ' ', old_resource, ' ', row_key) COLLATE "C" AS identity FROM unnest(changes)
+            WHERE change <> 'inserted') AS existing
+        GROUP BY table_number) AS joined
+    JOIN ringfence.protected_tables ON number = table_number
+$$;
+
+CREATE FUNCTION ringfence.seal_marks(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'unbound=' || string_agg(place || ':' || marks, ',' ORDER BY place)
+    FROM ringfence.listed_rows(changes) JOIN ringfence.protected_tables ON number = (item).table_number,
+        LATERAL (SELECT concat_ws('.', CASE WHEN (item).change = 'inserted' AND (item).unbound && ringfence.template_columns(template) THEN 'r' END,
+                string_agg((ordinality - 1)::text, '.' ORDER BY ordinality))
+            FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY WHERE value->>'name' = ANY ((item).unbound)) AS marked (marks)
+    WHERE marks <> ''
+$$;
+
+CREATE FUNCTION ringfence.written_columns(changes ringfence.row_change[])
+RETURNS TABLE (table_number integer, change text, name text, relation oid, column_number smallint, code text) LANGUAGE sql STABLE AS $$
+    SELECT table_number, change, name, attrelid, attnum, concat(table_number, left(change, 1), attnum)
+    FROM (SELECT DISTINCT table_number, change, jsonb_object_keys(new_digests) AS name FROM unnest(changes) WHERE change <> 'deleted') AS written
+    JOIN ringfence.installed_recorders() ON number = table_number JOIN pg_attribute ON attrelid = relation AND attname = name
+$$;
+
+CREATE FUNCTION ringfence.free_columns(changes ringfence.row_change[]) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(SELECT code FROM ringfence.written_columns(changes) AS written
+        JOIN pg_attribute ON attrelid = relation AND attnum = column_number
+        WHERE ringfence.is_timestamp(atttypid) OR attgenerated <> '' OR (change = 'inserted' AND ringfence.is_identity(attrelid, attnum))
+            OR name IN (SELECT unnest(generated) FROM ringfence.installed_recorders() WHERE number = table_number)
+        ORDER BY table_number, change, column_number)
+$$;
+
+CREATE FUNCTION ringfence.bound_values(changes ringfence.row_change[], free text[])
+RETURNS TABLE (row_index bigint, name text, value text, can_differ boolean, target bigint)
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH RECURSIVE columns AS MATERIALIZED (SELECT *, code = ANY (free) AS is_free FROM ringfence.written_columns(changes)),
+    written AS MATERIALIZED (
+        SELECT row_index, change, name, digest, relation, column_number, coalesce(is_free AND digest IS NOT NULL, false) AS is_free
+        FROM (SELECT ordinality AS row_index, table_number, change, key AS name, value AS digest
+            FROM unnest(changes) WITH ORDINALITY, jsonb_each_text(new_digests) WHERE change <> 'deleted') AS noted
+        LEFT JOIN columns USING (table_number, change, name)),
+    links AS MATERIALIZED (
+        SELECT conrelid, own_number, confrelid, other_number FROM pg_constraint, unnest(conkey, confkey) AS pair (own_number, other_number)
+        WHERE contype = 'f' AND conrelid IN (SELECT relation FROM columns)),
+    copies (row_index, change, relation, column_number, digest, target) AS (
+        SELECT NULL::bigint, change, relation, column_number, digest, min(row_index) FROM written
+        WHERE is_free AND (relation, column_number) IN (SELECT confrelid, other_number FROM links)
+        GROUP BY change, relation, column_number, digest HAVING count(*) = 1
+        UNION
+        SELECT own.row_index, own.change, own.relation, own.column_number, own.digest, other.target
+        FROM copies AS other JOIN links ON (confrelid, other_number) = (other.relation, other.column_number)
+        JOIN written AS own ON (own.relation, own.column_number, own.digest) = (conrelid, own_number, other.digest)
+        WHERE other.change = 'inserted')
+    SELECT row_index, name, CASE WHEN target IS NOT NULL THEN 'new row' WHEN is_free THEN 'free' ELSE digest END, is_free OR target IS NOT NULL, target
+    FROM written LEFT JOIN (SELECT row_index, column_number, min(target) AS target FROM copies GROUP BY 1, 2) AS linked USING (row_index, column_number)
+$$;
+
+CREATE FUNCTION ringfence.values_digest(changes ringfence.row_change[], free text[], salt text) RETURNS text
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH bound AS MATERIALIZED (SELECT * FROM ringfence.bound_values(changes, free)),
+    replaced AS (
+        SELECT ordinality AS row_index, jsonb_object_agg(key, value) AS shown_values FROM unnest(changes) WITH ORDINALITY, jsonb_each(old_values)
+        WHERE (SELECT ringfence.can_list(changes)) AND (change = 'deleted' OR (change = 'updated' AND new_digests ? key)) GROUP BY 1),
+    contents AS MATERIALIZED (
+        SELECT row_index, ringfence.digest_of(jsonb_build_array(identity, shown_values, new_values)::text) AS content
+        FROM ringfence.row_identities(changes) LEFT JOIN replaced USING (row_index)
+        LEFT JOIN (SELECT row_index, jsonb_object_agg(name, value) AS new_values FROM bound GROUP BY 1) AS written USING (row_index)),
+    parents AS (
+        SELECT bound.row_index, string_agg(content, ',' ORDER BY name) AS parent_contents
+        FROM bound JOIN contents ON contents.row_index = target GROUP BY 1),
+    labels AS MATERIALIZED (
+        SELECT row_index, content || row_number() OVER (PARTITION BY content ORDER BY parent_contents, ordinal, row_index) AS label
+        FROM contents LEFT JOIN parents USING (row_index)
+        JOIN (SELECT ordinality AS row_index, ordinal FROM unnest(changes) WITH ORDINALITY) AS noted USING (row_index)),
+    parts (part) AS (
+        SELECT label FROM labels
+        UNION ALL
+        SELECT jsonb_build_array(own.label, name, other.label)::text
+        FROM bound JOIN labels AS own USING (row_index) JOIN labels AS other ON other.row_index = target)
+    SELECT ringfence.short_digest(concat(salt, ' ', string_agg(part, ',' ORDER BY part COLLATE "C")), 22) FROM parts
+$$;
+
+CREATE FUNCTION ringfence.value_hints(changes ringfence.row_change[], free text[], salt text) RETURNS TABLE (table_name text, name text, hint text)
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH identities AS MATERIALIZED (SELECT * FROM ringfence.row_identities(changes)),
+    sums (table_number, name, total) AS (
+        SELECT table_number, NULL, sum(hashtextextended(identity, 0)) FROM identities GROUP BY 1
+        UNION ALL
+        SELECT table_number, name, sum(hashtextextended(concat_ws(' ', identity, value), 0))
+        FROM identities JOIN ringfence.bound_values(changes, free) USING (row_index) GROUP BY 1, 2)
+    SELECT table_name, name, ringfence.short_digest(concat_ws(' ', salt, table_number, total, name), 4)
+    FROM sums JOIN ringfence.protected_tables ON number = table_number
+$$;
 
 -- END GENERATED
 

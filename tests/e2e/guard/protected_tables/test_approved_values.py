@@ -1,11 +1,13 @@
-"""An approved write changes the rows that its summary listed, and gives them the values that it showed."""
+"""An approved write changes the rows that its summary listed, and writes the values of its dry run."""
+
+import json
 
 import pytest
 from ringfence.guard import migrate
 
 from guard.sql.support import migrations, value
 
-from .inventory import HELD, PRICE, STALE, Inventory, approved
+from .inventory import DELETE, HELD, PRICE, STALE, Inventory, approved
 from .support import OK, version
 
 SHOP = """
@@ -23,6 +25,7 @@ SHOP = """
 PAY = "INSERT INTO payouts ({0}) SELECT {1} FROM suppliers WHERE is_chosen"
 CHOOSE_OTHER = "UPDATE suppliers SET is_chosen = NOT is_chosen"
 CHOSEN = "(SELECT id FROM suppliers WHERE is_chosen)"
+DIFFERS = "the column {} of public.payouts differs from the summary"
 OTHER_ROWS = "the write changes other rows of public.{} than its summary"
 
 
@@ -48,10 +51,13 @@ def problem_after(inventory, handler, edit):
     return result["detail"].partition(", so the write needs a new approval")[0]
 
 
+def fields_of(summary):
+    return dict(field.split("=", 1) for field in summary["seal"].split(";")[3:-1])
+
+
 def unbound(summary):
     """Return the names of the values that the seal marks, for each row."""
-    fields = dict(field.split("=", 1) for field in summary["seal"].split(";")[3:-1])
-    marks = dict(each.split(":") for each in fields.get("unbound", "").split(",") if each)
+    marks = dict(each.split(":") for each in fields_of(summary).get("unbound", "").split(",") if each)
     return [
         [item if item == "r" else row["columns"][int(item)]["name"] for item in items.split(".") if item]
         for index, row in enumerate(summary["rows"])
@@ -118,39 +124,117 @@ def test_the_rows_that_match_a_filter_are_bound(inventory, table, fill, change, 
 
 def test_the_resource_that_gains_a_part_is_bound(inventory):
     handler = f"INSERT INTO lines (device) VALUES ({CHOSEN})"
-    assert problem_after(inventory, handler, CHOOSE_OTHER) == OTHER_ROWS.format("lines")
+    assert "the column device of public.lines" in problem_after(inventory, handler, CHOOSE_OTHER)
 
 
 def test_one_approved_row_does_not_stand_for_two(inventory):
-    attempt = approve(inventory, "INSERT INTO payouts (account, cents) VALUES (NULL, 1), (NULL, 900)")
-    twice = inventory.run(attempt, "INSERT INTO payouts (account, cents) VALUES (NULL, 900), (NULL, 900)")
-    assert twice["detail"].startswith("the rows of public.payouts differ from the summary")
-    assert inventory.run(attempt, "INSERT INTO payouts (account, cents) VALUES (NULL, 900)")["outcome"] == OK
+    insert = "INSERT INTO payouts (account, cents) VALUES (NULL, {}), (NULL, {})"
+    attempt = approve(inventory, insert.format(1, 900))
+    assert inventory.run(attempt, insert.format(900, 900))["detail"].startswith(DIFFERS.format("cents"))
+    assert inventory.run(attempt, insert.format(900, 1))["outcome"] == OK
 
 
-def test_beyond_50_rows_no_value_is_bound(inventory):
-    inventory.database.execute("INSERT INTO devices (id) SELECT generate_series(4, 51)")
-    attempt = approve(inventory, "UPDATE devices SET cents = 9")
-    assert inventory.run(attempt, "UPDATE devices SET cents = 8")["outcome"] == OK
+@pytest.mark.parametrize("rows", [51, 501])
+def test_values_are_bound_in_any_number_of_rows(inventory, rows):
+    inventory.database.execute(f"INSERT INTO devices (id) SELECT generate_series(4, {rows})")
+    handler = f"UPDATE devices SET cents = CASE id WHEN {rows} THEN {CHOSEN} ELSE 9 END"
+    assert "the column cents of" in problem_after(inventory, handler, CHOOSE_OTHER)
 
 
-@pytest.mark.parametrize("is_protected", [True, False])
-def test_times_generated_keys_and_foreign_keys_to_them_are_marked_and_pass(inventory, is_protected):
-    if not is_protected:
-        inventory.database.execute("SELECT ringfence.unprotect('payouts')")
+@pytest.mark.parametrize(
+    ("definition", "copied"),
+    [
+        ("text", "account"),
+        ("integer DEFAULT usual_fee()", "cents"),
+        ("date", "current_date + id"),
+        ("uuid", "md5(account)::uuid"),
+        ("json", r"""format('["\u0000", "(,", %s]', id)::json"""),
+        ("text", "CASE id WHEN 1 THEN '' END"),
+    ],
+)
+def test_a_column_that_is_not_shown_is_bound(inventory, definition, copied):
+    inventory.database.execute(f"""CREATE FUNCTION usual_fee() RETURNS integer LANGUAGE sql AS 'SELECT 500';
+        ALTER TABLE payouts DROP valid, ADD hidden {definition}, ADD last text DEFAULT 'a'""")
+    handler = PAY.format("account, hidden", f"NULL, {copied}")
+    assert problem_after(inventory, handler, CHOOSE_OTHER) == DIFFERS.format("hidden")
+
+
+def test_new_rows_cannot_exchange_their_children(inventory):
+    def pay(*payouts):
+        return ";".join(
+            f"""INSERT INTO payouts (account) VALUES ('{account}');
+            INSERT INTO lines (payout, label, device) VALUES (currval('payouts_id_seq'), '{label}', 1)"""
+            for account, label in payouts
+        )
+
+    attempt = approve(inventory, pay(("a", 5), ("b", 5000), ("c", 5)))
+    assert inventory.run(attempt, pay(("a", 5000), ("b", 5), ("c", 5)))["outcome"] == STALE
+    assert inventory.run(attempt, pay(("c", 5), ("b", 5000), ("a", 5)))["outcome"] == OK
+
+
+def test_a_new_key_passes_through_composite_keys_and_updates(inventory):
+    inventory.database.execute("""
+        CREATE TABLE orders (tenant integer, id serial, PRIMARY KEY (tenant, id));
+        CREATE TABLE bills (tenant integer, id bigint PRIMARY KEY,
+            FOREIGN KEY (tenant, id) REFERENCES orders);
+        ALTER TABLE devices ADD bill integer REFERENCES bills;
+        SELECT ringfence.protect('orders', 'note/order/{id}', show => '{tenant, id}');
+        SELECT ringfence.protect('bills', 'note/bill/{id}', show => '{tenant, id}')""")
+    handler = """INSERT INTO orders VALUES (7); INSERT INTO bills VALUES (7, currval('orders_id_seq'));
+        UPDATE devices SET bill = currval('orders_id_seq') WHERE id = 1"""
+    attempt = inventory.attempt("device/**", resource="device")
+    result = inventory.run(attempt, handler)
+    assert unbound(result["summary"]) == [["bill"], ["r", "id"], ["r", "id"]]
+    assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
+
+
+def test_timestamps_generated_keys_and_foreign_keys_to_them_are_marked_and_pass(inventory):
+    inventory.database.execute("""ALTER TABLE payouts ADD number text DEFAULT 'P-' || nextval('lines_id_seq'),
+        ADD next integer GENERATED ALWAYS AS (id + 1) STORED""")
     handler = """
         INSERT INTO payouts (account, public_id, sent, valid)
         VALUES ('DE11', gen_random_uuid(), clock_timestamp(), tstzrange(now(), NULL));
-        INSERT INTO lines (payout, label, device) VALUES (lastval(), 'fee', 1)""".replace(
-        "lastval()", "currval('payouts_id_seq')"
-    )
+        INSERT INTO lines (payout, label, device) VALUES (currval('payouts_id_seq'), 'fee', 1)"""
     attempt = inventory.attempt("device/**", resource="device")
     result = inventory.run(attempt, handler)
 
-    line, payout = ["payout"], ["r", "id", "token", "public_id", "sent", "valid"]
-    assert unbound(result["summary"]) == [line, payout][: 1 + is_protected]
-    assert not is_protected or result["summary"]["title"] == "Create 1 row of lines and 1 payout"
+    assert unbound(result["summary"]) == [["payout"], ["r", "id", "token", "public_id", "sent", "valid"]]
+    assert result["summary"]["title"] == "Create 1 row of lines and 1 payout"
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
+
+
+def test_a_random_value_passes_once_it_is_listed_as_generated(inventory):
+    database, handler = inventory.database, "INSERT INTO payouts (account) VALUES (random())"
+    detail = inventory.run(approve(inventory, handler), handler)["detail"]
+    assert detail.startswith(DIFFERS.format("account")) and "`generated`" in detail
+
+    database.execute("""SELECT ringfence.protect('payouts', 'note/payout/{id}',
+        show => '{account, cents}', generated => '{account}'); SELECT ringfence.refresh_protections()""")
+    attempt = inventory.attempt("device/**", resource="device")
+    result = inventory.run(attempt, handler)
+    assert unbound(result["summary"]) == [["r", "account"]]
+    assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
+
+
+def test_a_later_change_of_the_table_does_not_free_a_value(inventory):
+    edit = f"ALTER TABLE payouts ALTER cents SET DEFAULT nextval('lines_id_seq'); {CHOOSE_OTHER}"
+    handler = PAY.format("cents", "cents")
+    assert problem_after(inventory, handler, edit) == DIFFERS.format("cents")
+
+
+def test_two_seals_do_not_reveal_that_their_values_are_equal(inventory):
+    first, second = (fields_of(inventory.summary(PRICE)) for _ in range(2))
+    assert first["values"] != second["values"] and first["hints"] != second["hints"]
+
+
+def test_the_covers_and_the_seal_of_50_rows_fit_into_a_header(inventory):
+    inventory.database.execute("""
+        CREATE TABLE files (id text PRIMARY KEY, device integer REFERENCES devices ON DELETE CASCADE);
+        INSERT INTO files SELECT repeat(md5(n::text), 3), 1 FROM generate_series(1, 49) AS n;
+        DELETE FROM ports; SELECT ringfence.protect('files', 'note/file/{id}', show => '{id}')""")
+    attempt = inventory.approve(inventory.attempt("note/**"), DELETE)
+    assert attempt["approval"]["covers"] == ["note/file/**"] and len(json.dumps(attempt["approval"])) < 2048
+    assert inventory.run(attempt, DELETE)["outcome"] == OK
 
 
 def test_the_new_time_of_an_update_is_marked_and_passes(inventory):
@@ -165,13 +249,16 @@ def test_many_shown_values_fit_into_the_seal(inventory):
     handler = """INSERT INTO payouts (account, cents, public_id, sent)
         SELECT n, n, gen_random_uuid(), now() FROM generate_series(1, 30) AS n"""
     attempt = approve(inventory, handler)
-    assert ";rows=" in attempt["approval"]["summary"]["seal"]
+    assert ";unbound=" in attempt["approval"]["summary"]["seal"]
     assert inventory.run(attempt, handler)["outcome"] == OK
 
 
-def test_an_approval_from_before_the_upgrade_asks_once_more(empty):
-    empty.execute(migrations("00[01]*") + migrations("002[0-3]*"))
+@pytest.mark.parametrize("last", [23, 24])
+def test_an_approval_from_before_the_upgrade_asks_once_more(empty, last):
+    empty.execute(migrations("00[01]*") + migrations(f"002[0-{last - 20}]*"))
     inventory = Inventory(empty)
+    # The connection keeps these plans through the migration.
+    empty.execute("SET plan_cache_mode = force_generic_plan")
     attempt, seen = approve(inventory, PRICE), version(empty, "device/1")
     migrate(empty)
 

@@ -236,10 +236,11 @@ def test_a_statement_is_verified_and_used_even_if_only_a_changed_row_needs_it(in
         ("UPDATE ports SET name = '' WHERE id = 1", "has updated 1 row of public.ports"),
         ("INSERT INTO audit VALUES ('a')", "may change the unprotected table public.audit"),
         ("DELETE FROM ports WHERE id = 3", "changes port/3, which its approval does not cover"),
-        ("DELETE FROM ports WHERE id = 2", None),
+        ("DELETE FROM ports WHERE id = 2", "changes other rows of public.ports"),
+        ("DELETE FROM ports WHERE id IN (2, 1)", None),
     ],
 )
-def test_an_approved_write_may_do_less_but_not_more(inventory, handler, problem):
+def test_an_approved_write_does_neither_more_nor_less(inventory, handler, problem):
     attempt = inventory.approve(inventory.attempt("port/**"), "DELETE FROM ports WHERE id <= 2")
     result = inventory.run(attempt, handler)
     assert result["outcome"] == (STALE if problem else OK)

@@ -74,10 +74,13 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
         "ignore": ["orders.seen"],
         "independent": ["orders.sold"],
         "show": ["orders.state", "orders.id"],
+        "generated": ["orders.state"],
     }
     assert len(changed(shop)) == 6 and changed(shop, **options) == ["orders"]
     installed = "SELECT ignore, independent, show FROM ringfence.installed_recorders() WHERE show <> '{}'"
     assert shop.execute(installed).fetchall() == [(["seen"], ["sold"], ["state", "id"])]
+
+    assert changed(shop, **options | {"generated": []}) == changed(shop, **options) == ["orders"]
 
     seen = version(shop, ORDER)
     shop.execute("ALTER TABLE orders ADD note text")

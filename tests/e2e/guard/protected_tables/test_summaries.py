@@ -51,6 +51,13 @@ def test_a_cascade_lists_its_rows(inventory):
     assert "unprotected_tables" not in summary
 
 
+@pytest.mark.parametrize("children", [60, 600])
+def test_a_parent_that_is_deleted_after_its_children_is_named(inventory, children):
+    inventory.database.execute(f"INSERT INTO ports (device) SELECT 1 FROM generate_series(49, {children})")
+    summary = inventory.summary(f"DELETE FROM ports; {DELETE}")
+    assert summary["title"] == f"Delete device core-1 and {children} ports"
+
+
 def test_a_bulk_write_leads_with_the_rows_of_its_collection(inventory):
     handler = "DELETE FROM ports WHERE id = 1; DELETE FROM devices WHERE id > 1"
     summary = inventory.summary(handler, resource="device")

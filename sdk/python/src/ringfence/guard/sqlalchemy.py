@@ -22,6 +22,7 @@ def protect_models(
     ignore: Collection[str] = (),
     independent: Collection[str] = (),
     show: Sequence[str] = (),
+    generated: Collection[str] = (),
 ) -> ProtectedModels:
     """Name a resource for the rows of every table. Call this once, after you have imported the models.
 
@@ -40,6 +41,8 @@ def protect_models(
         independent: The columns that change independently, such as `"stock.quantity"`.
         show: The columns whose values a summary has, such as `"products.name"`. A table's first one names
             its rows. The agent and its whole tenant can read a summary.
+        generated: The columns that get a new value in each run of a handler, such as `"orders.code"`,
+            besides a primary key whose default is a function. An approval does not bind their values.
 
     Raises:
         ConfigurationError: A table's parent is not known. The error has the candidates for `parts`.
@@ -48,7 +51,7 @@ def protect_models(
     if not isinstance(metadata, MetaData):
         raise ConfigurationError(f"{base!r} has no tables; pass the base class of the models")
     models = ProtectedModels(
-        Resources(metadata, prefix, exclude, resources or {}, parts, ignore, independent, show)
+        Resources(metadata, prefix, exclude, resources or {}, parts, ignore, independent, show, generated)
     )
 
     def protect(_: MetaData, connection: Connection, **__: object) -> None:

@@ -148,7 +148,7 @@ def test_an_approver_sees_the_interfaces_that_go_with_a_device(api, cleanup):
     problem = api.write("DELETE", url, None, read).json()
     assert problem["summary"]["title"].startswith("Delete device core-1 and 48 interfaces, and possibly rows")
     assert "public.extras_objectchange" in problem["summary"]["unprotected_tables"]
-    assert len(problem["covers"]) == 48 and api.read(url).status_code == 200
+    assert problem["covers"] == ["dcim/interface/**"] and api.read(url).status_code == 200
     assert api.write("DELETE", url, None, read, approval=api.approve(problem)).status_code == 204
 
 

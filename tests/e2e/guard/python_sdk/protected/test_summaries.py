@@ -240,3 +240,18 @@ def test_sqlalchemy_shows_columns_in_the_declared_order(dsn, postgres):
 
     assert postgres.sql(dsn, "SELECT show FROM ringfence.installed_recorders()") == "{name,cents}"
     assert postgres.sql(dsn, "SELECT count(*) FROM ringfence.changes") == "1"
+
+
+def test_sqlalchemy_lists_a_key_that_it_draws_as_generated(dsn, postgres):
+    tables = MetaData()
+    Table(
+        "orders",
+        tables,
+        Column("tenant", Text, primary_key=True, default=lambda: "a"),
+        Column("id", Text, primary_key=True, default=lambda: "b"),
+        Column("account", Text, default=lambda: "c"),
+        Column("code", Text),
+    )
+    protect_models(tables, prefix="food", generated=["orders.code"])
+    tables.create_all(create_engine(url_of(dsn), poolclass=NullPool))
+    assert postgres.sql(dsn, "SELECT generated FROM ringfence.installed_recorders()") == "{code,id}"

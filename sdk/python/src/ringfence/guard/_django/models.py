@@ -47,6 +47,7 @@ def protect_models(
     ignore: Collection[str] = (),
     independent: Collection[str] = (),
     show: Sequence[str] = (),
+    generated: Collection[str] = (),
     using: str = DEFAULT_DB_ALIAS,
 ) -> None:
     """Make every `migrate` protect the tables of all models. Call this once, in an `AppConfig.ready`.
@@ -64,10 +65,12 @@ def protect_models(
         independent: The fields that change independently, such as `"shop.Stock.quantity"`.
         show: The fields whose values a summary has, such as `"shop.Product.name"`. A model's first one names
             its rows. The agent and its whole tenant can read a summary.
+        generated: The fields that get a new value in each run of a handler, such as `"shop.Order.code"`,
+            besides a primary key whose default is a function. An approval does not bind their values.
         using: The database.
     """
     connection_of(using)
-    declared = Resources(using, exclude, resources or {}, parts, ignore, independent, show)
+    declared = Resources(using, exclude, resources or {}, parts, ignore, independent, show, generated)
     if vars(_declared.setdefault(using, declared)) != vars(declared):
         raise ConfigurationError("`protect_models` was already called with other arguments; merge the calls")
 
@@ -177,6 +180,7 @@ def _declarations(using: str) -> list[Declaration]:
             resources.ignored_columns(model),
             resources.independent_columns(model),
             resources.shown_columns(model),
+            resources.generated_columns(model),
         )
         for model, naming in resources.namings.items()
     ]

@@ -31,6 +31,7 @@ class Resources:
         ignore: Collection[str],
         independent: Collection[str],
         show: Sequence[str],
+        generated: Collection[str],
     ) -> None:
         excluded = {model for label in listed("exclude", exclude) for model in _excluded_by(label)}
         self._models = [
@@ -46,6 +47,7 @@ class Resources:
         self._ignored = self._fields("ignore", ignore)
         self._independent = self._fields("independent", independent)
         self._shown = self._fields("show", show)
+        self._generated = self._fields("generated", generated)
         self.namings = {model: self._naming(model, ()) for model in self._models}
 
         owners: dict[str, type[Model]] = {}
@@ -66,6 +68,12 @@ class Resources:
 
     def shown_columns(self, model: type[Model]) -> list[str]:
         return [field.column for field in self._shown if field.model is model]
+
+    def generated_columns(self, model: type[Model]) -> set[str]:
+        # The database cannot see a default that Django computes.
+        key: Any = model._meta.pk
+        drawn = {key.column} if callable(key.default) and key.has_default() and not key.is_relation else set()
+        return drawn | {field.column for field in self._generated if field.model is model}
 
     def ignored_columns(self, model: type[Model]) -> set[str]:
         # Every save sets these, so they would turn each independent change into an ordinary one.

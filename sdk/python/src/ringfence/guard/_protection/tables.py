@@ -11,13 +11,13 @@ from .naming import Naming, cannot_protect
 Query = Callable[[str, Sequence[object]], Sequence[Any]]
 """Returns the rows of a statement whose parameters are written as `%s`."""
 
-_HAS_SCHEMA = "SELECT to_regproc('ringfence.note_row') IS NOT NULL"
+_HAS_SCHEMA = "SELECT to_regproc('ringfence.free_columns') IS NOT NULL"
 _COLUMNS = """
     SELECT to_regclass(name)::oid, ringfence.columns_of(to_regclass(name))
     FROM unnest(CAST(%s AS text[])) AS name"""
 # This leaves out a table that was renamed, or whose triggers are disabled.
 _INSTALLED = """
-    SELECT relation::oid, template, ignore, independent, show
+    SELECT relation::oid, template, ignore, independent, show, generated
     FROM ringfence.installed_recorders() JOIN ringfence.protected_tables USING (number)
     WHERE to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL"""
 _HAS_SAME_KEY_TYPE = """
@@ -35,7 +35,8 @@ _OTHER_TEMPLATE = """
     WHERE template <> %s AND ringfence.template_columns(template) <@ ringfence.columns_of(wanted::regclass)"""
 _PROTECT = """
     SELECT ringfence.protect(
-        CAST(%s AS text)::regclass, %s, CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
+        CAST(%s AS text)::regclass, %s,
+        CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
 
 
 class Declaration(NamedTuple):
@@ -48,6 +49,7 @@ class Declaration(NamedTuple):
     independent: set[str]
     show: list[str]
     """The shown columns, of which the first names a row."""
+    generated: set[str]
 
 
 class Protection(NamedTuple):
@@ -55,6 +57,7 @@ class Protection(NamedTuple):
     ignore: list[str]
     independent: list[str]
     show: list[str]
+    generated: list[str]
 
 
 class Table(NamedTuple):
@@ -66,8 +69,8 @@ class Table(NamedTuple):
 
 def read_tables(query: Query, declarations: Sequence[Declaration]) -> Iterator[Table]:
     installed = {
-        relation: Protection(template, sorted(ignore), sorted(independent), show)
-        for relation, template, ignore, independent, show in query(_INSTALLED, [])
+        relation: Protection(template, sorted(ignore), sorted(independent), show, sorted(generated))
+        for relation, template, ignore, independent, show, generated in query(_INSTALLED, [])
     }
 
     found = query(_COLUMNS, [[each.name for each in declarations]])
@@ -76,7 +79,8 @@ def read_tables(query: Query, declarations: Sequence[Declaration]) -> Iterator[T
         if (present := set(columns)).issuperset(each.naming.key):
             ignore, independent = sorted(present & each.ignore), sorted(present & each.independent)
             show = [column for column in dict.fromkeys(each.show) if column in present]
-            wanted = Protection(each.naming.template, ignore, independent, show)
+            generated = sorted(present & each.generated)
+            wanted = Protection(each.naming.template, ignore, independent, show, generated)
             yield Table(each.label, each.name, wanted, installed.get(relation))
 
 

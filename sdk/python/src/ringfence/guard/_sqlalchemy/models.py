@@ -76,6 +76,7 @@ class ProtectedModels:
             resources.ignored_columns(table),
             resources.independent_columns(table),
             resources.shown_columns(table),
+            resources.generated_columns(table),
         )
 
     def _translated(self, query: Query, schemas: Mapping[str | None, str]) -> Iterator[Declaration]:

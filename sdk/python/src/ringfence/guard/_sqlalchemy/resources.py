@@ -31,6 +31,7 @@ class Resources:
         ignore: Collection[str],
         independent: Collection[str],
         show: Sequence[str],
+        generated: Collection[str],
     ) -> None:
         if not is_resource_id(prefix):
             raise ConfigurationError(f"invalid prefix={prefix!r}; use the application's name, such as `shop`")
@@ -49,6 +50,7 @@ class Resources:
         self._ignored = self._columns("ignore", ignore)
         self._independent = self._columns("independent", independent)
         self._shown = self._columns("show", show)
+        self._generated = self._columns("generated", generated)
 
         self._require_parents()
         self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
@@ -65,6 +67,11 @@ class Resources:
 
     def shown_columns(self, table: Table) -> list[str]:
         return [column.name for column in self._shown if column.table is table]
+
+    def generated_columns(self, table: Table) -> set[str]:
+        # The first columns of a composite key name something that exists, such as a tenant.
+        drawn = {key.name for key in list(table.primary_key)[-1:] if _has_drawn_value(key)}
+        return drawn | {column.name for column in self._generated if column.table is table}
 
     def ignored_columns(self, table: Table) -> set[str]:
         # Every update sets these, so they would turn each independent change into an ordinary one.
@@ -179,6 +186,11 @@ def _is_secret(key: Column[Any]) -> bool:
     is_random = getattr(getattr(key.default, "arg", None), "__module__", None) == "secrets"
     is_named = _SECRET_NAME.search(key.name) or _SECRET_NAME.search(key.table.name)
     return bool(is_random or is_named or _SESSION_TABLE.fullmatch(key.table.name))
+
+
+def _has_drawn_value(key: Column[Any]) -> bool:
+    """The database cannot see a default that SQLAlchemy computes."""
+    return key.default is not None and key.default.is_callable and not key.foreign_keys
 
 
 def _is_update_time(column: Column[Any]) -> bool:

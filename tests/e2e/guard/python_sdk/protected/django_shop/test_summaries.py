@@ -1,8 +1,10 @@
 """`guard_router` with `summary`, and the shown fields of `protect_models`."""
 
 import uuid
+from unittest import mock
 
 import jwt
+from django.db import connection
 from django.test import SimpleTestCase, override_settings
 from ringfence.guard import Guard
 from ringfence.guard.django import connect, guard_router
@@ -59,3 +61,15 @@ class Summaries(SimpleTestCase):
             assert outdated_by_migrate() == {"shop/product/{}"}
             assert not outdated_by_migrate()
         assert columns() == [{"name": "price", "old": "10", "new": "9"}]
+
+    def test_listed_fields_and_a_key_that_django_draws_are_generated(self):
+        self.addCleanup(outdated_by_migrate)
+        drawn_key = mock.patch.object(Product._meta.pk, "default", lambda: 1)
+        with drawn_key, declaring(generated=["shop.Product.price"]):
+            assert outdated_by_migrate() == {"shop/product/{}"}
+
+        with connection.cursor() as cursor:
+            cursor.execute(
+                "SELECT generated FROM ringfence.installed_recorders() WHERE 'price' = ANY (generated)"
+            )
+            assert cursor.fetchall() == [(["id", "price"],)]
