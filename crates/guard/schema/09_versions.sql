@@ -97,7 +97,7 @@ BEGIN
         ELSE
             inexact_families := inexact_families || protected.family;
         END IF;
-        has_new_layout := has_new_layout OR layout <> protected.layout;
+        has_new_layout := has_new_layout OR ringfence.is_new_layout(protected.layout, layout);
     END LOOP;
     is_exact := families IS NOT NULL;
     families := coalesce(families, inexact_families);
@@ -123,26 +123,32 @@ BEGIN
     END IF;
 END $$;
 
--- Returns a value that changes if rows may have changed without a trigger, or null if a trigger is missing or disabled now.
+-- Returns three digests, of a table's triggers, files and columns, from which `is_new_layout` tells whether rows may have changed
+-- without a trigger. Returns null if the row trigger is missing or disabled now.
 --
--- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `protect`
--- enables its triggers ALWAYS, so one that is merely enabled has been disabled in between.
+-- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `xmin`
+-- changes with each update of a catalog row, so it also shows that a trigger was disabled and enabled again.
 CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    PERFORM FROM pg_trigger WHERE tgrelid = relation AND tgname = 'ringfence_record' AND tgenabled = 'A'
-        AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation);
-    IF FOUND THEN
-        RETURN '';
-    END IF;
-
     RETURN (
         WITH RECURSIVE tree (member) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
-        SELECT CASE WHEN bool_and(coalesce(recorder.tgenabled IN ('A', 'O'), false)) THEN
-            hashtextextended(string_agg(concat_ws(' ', member, recorder.xmin,
-                CASE WHEN NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'ringfence_truncate')
-                THEN pg_relation_filenode(member) END), ' ' ORDER BY member), 0)::text END
-        FROM tree LEFT JOIN pg_trigger AS recorder ON tgrelid = member AND tgname = 'ringfence_record');
+        SELECT CASE WHEN bool_and(is_recorded) THEN concat_ws(' ',
+            sum(hashtextextended(concat_ws(' ', member, revisions, CASE WHEN sees_truncate IS NOT TRUE THEN file END), 0)),
+            coalesce(sum(hashoidextended(file, 0)), 0),
+            (SELECT sum(hashtextextended(xmin::text, attnum)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)) END
+        FROM tree, pg_relation_filenode(member) AS file, LATERAL (
+            SELECT coalesce(bool_or(tgname = 'ringfence_record' AND tgenabled IN ('A', 'O')), false) AS is_recorded,
+                bool_or(tgname = 'ringfence_truncate' AND tgenabled IN ('A', 'O')) AS sees_truncate,
+                sum(hashtextextended(xmin::text || tgname, 0)) AS revisions
+            FROM pg_trigger WHERE tgrelid = member AND tgname IN ('ringfence_record', 'ringfence_truncate')) AS triggers);
 END $$;
+
+-- Compares two results of `layout_of`. `ALTER COLUMN … TYPE … USING` changes the values, and both the files and the columns. `VACUUM FULL`
+-- and `TRUNCATE` change only the files, and most other migrations only the columns.
+CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT split_part(known, ' ', 1) <> split_part(present, ' ', 1)
+        OR (split_part(known, ' ', 2) <> split_part(present, ' ', 2) AND split_part(known, ' ', 3) <> split_part(present, ' ', 3))
+$$;
 
 -- Advances all versions of the tables whose layout has changed.
 CREATE FUNCTION ringfence.notice_layouts() RETURNS void LANGUAGE plpgsql AS $$
@@ -151,7 +157,7 @@ BEGIN
         UPDATE ringfence.protected_tables SET layout = ringfence.layout_of(to_regclass(table_name))
         -- Another service may have protected tables in a schema that this role cannot use.
         WHERE number > 0 AND CASE WHEN has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE')
-            THEN layout <> ringfence.layout_of(to_regclass(table_name)) END
+            THEN ringfence.is_new_layout(layout, ringfence.layout_of(to_regclass(table_name))) END
         RETURNING family)
     INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
 END $$;

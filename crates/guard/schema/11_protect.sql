@@ -268,20 +268,19 @@ BEGIN
     END IF;
 END $$;
 
--- Creates the trigger function `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
+-- Returns the source of `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
-CREATE FUNCTION ringfence.create_recorder(
-    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}'
-) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.recorder_source(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[]
+) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
-    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
-        FROM unnest(ignore) AS name);
-    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
-        FROM unnest(independent) AS name);
+    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(ignore) COLLATE "C") AS listed (name));
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(independent) COLLATE "C") AS listed (name));
     -- A person's update needs only the first comparison, and so skips this copy of the row.
     classify text := $classify$
                 IF operation = 'UPDATE' THEN
@@ -350,6 +349,17 @@ DECLARE
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
         ringfence.recording_source(relation, table_number, family, columns));
 BEGIN
+    RETURN body;
+END $$;
+
+-- Creates the trigger function `record_N`.
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show);
+BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
     -- The table's owner needs the privilege to add a partition.
@@ -357,19 +367,20 @@ BEGIN
         table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
 END $$;
 
--- Creates `find_N(resource, parts)` for `find_rows`. A long segment ends in a hash, so only a scan can find its row. A part that is not
+-- Returns the source of `find_N`. A long segment ends in a hash, so only a scan can find its row. A part that is not
 -- a value of its column's type names no row.
 --
 -- A null `resource` asks for any row instead of all, so partial indexes are tried first. Their columns may have been dropped since.
 -- Under FORCE ROW LEVEL SECURITY, a policy can hide the row or fail for lack of a tenant. The name then comes from the parts.
-CREATE FUNCTION ringfence.create_finder(relation regclass, table_number integer, family text, columns text[]) RETURNS void
+CREATE FUNCTION ringfence.finder_source(relation regclass, family text, columns text[]) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
     query text := format('SELECT count(*), min(%s) INTO row_count, stored_name FROM %s AS NEW WHERE %s', key.new_name, relation, key.condition);
     try_partial_indexes text := (
         SELECT string_agg(format('BEGIN %s AND (%s); IF row_count > 0 THEN RETURN; END IF; '
-            'EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN NULL; END;', query, pg_get_expr(indpred, indrelid)), ' ')
+            'EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN NULL; END;', query, pg_get_expr(indpred, indrelid)), ' '
+            ORDER BY pg_get_expr(indpred, indrelid) COLLATE "C")
         FROM ringfence.key_indexes(relation, columns) HAVING bool_and(indpred IS NOT NULL));
     body text := format($body$
         BEGIN
@@ -397,6 +408,15 @@ DECLARE
             WHEN undefined_table OR undefined_column OR undefined_function OR undefined_object THEN
                 PERFORM ringfence.reject_altered(%1$L);
         END $body$, relation, key.new_name, query, try_partial_indexes, key.parts_name);
+BEGIN
+    RETURN body;
+END $$;
+
+-- Creates `find_N(resource, parts)` for `find_rows`.
+CREATE FUNCTION ringfence.create_finder(relation regclass, table_number integer, family text, columns text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.finder_source(relation, family, columns);
 BEGIN
     -- If the key has no index, the callers' `enable_seqscan` makes the plan look expensive enough to compile.
     EXECUTE format('CREATE FUNCTION ringfence.find_%s(text, text[], OUT row_count bigint, OUT stored_name text) '
@@ -428,6 +448,14 @@ BEGIN
 EXCEPTION WHEN object_in_use THEN
     RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
 END $$;
+
+-- Returns whether a table and its partitions have the triggers as `create_triggers` leaves them.
+CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT bool_and(3 = (SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
+        WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
+        ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
+    FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
+$$;
 
 -- Gives a table's functions to its owner, because the role that called `protect` may lose its privileges, and every write would then fail.
 CREATE FUNCTION ringfence.transfer_functions(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$

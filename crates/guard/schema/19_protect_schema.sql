@@ -163,19 +163,22 @@ END $$;
 
 -- Returns whether a call of `protect` with these arguments would change nothing.
 CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
-RETURNS boolean LANGUAGE plpgsql AS $$
+RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    installed record;
+    columns text[] := ringfence.template_columns(of_template);
+    known ringfence.protected_tables;
 BEGIN
-    SELECT recorder.*, prosrc INTO installed
-    FROM ringfence.protected_tables AS known JOIN ringfence.installed_recorders() AS recorder USING (number)
-        JOIN pg_proc ON oid = to_regproc('ringfence.find_' || number)
-    WHERE relation = of_relation AND table_name = of_relation::text AND template = of_template AND show = of_show
-        AND ignore <@ of_ignore AND of_ignore <@ ignore AND independent <@ of_independent AND of_independent <@ independent;
-    IF NOT FOUND OR ringfence.layout_of(of_relation) IS NULL THEN
+    SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
+    IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
+        OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE
+        OR known.is_parent <> ringfence.is_parent(of_relation, columns)
+    THEN
         RETURN false;
     END IF;
 
-    -- The type of a key column may have changed.
-    RETURN strpos(installed.prosrc, (ringfence.key_of(of_relation, installed.family, installed.columns)).condition) > 0;
+    -- The sources depend on the arguments, and on the table's keys, their types and their indexes.
+    RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
+            AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show))
+        AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
+            AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;

@@ -1,6 +1,9 @@
 -- Rejects the compensations of sagas instead of checking them. It changes no table.
 -- `../schema/` explains the tables and functions.
 
+-- `layout_of` gets another form, so the changes that its old form shows must be recorded first.
+DO $$ BEGIN PERFORM ringfence.notice_layouts(); END $$;
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.lack_of_step;
@@ -174,6 +177,64 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.tables_of(resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    layout text;
+    inexact_families text[];
+BEGIN
+    has_new_layout := false;
+    FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
+        CONTINUE WHEN resource !~ protected.pattern;
+        layout := ringfence.layout_of(to_regclass(protected.table_name));
+        IF layout IS NULL THEN
+            PERFORM ringfence.reject_altered(protected.table_name);
+        END IF;
+        IF current_setting('server_version_num')::integer >= 180000 THEN
+            PERFORM ringfence.reject_virtual_key(protected);
+        END IF;
+        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/')) THEN
+            families := families || protected.family;
+        ELSE
+            inexact_families := inexact_families || protected.family;
+        END IF;
+        has_new_layout := has_new_layout OR ringfence.is_new_layout(protected.layout, layout);
+    END LOOP;
+    is_exact := families IS NOT NULL;
+    families := coalesce(families, inexact_families);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.layout_of(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (
+        WITH RECURSIVE tree (member) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
+        SELECT CASE WHEN bool_and(is_recorded) THEN concat_ws(' ',
+            sum(hashtextextended(concat_ws(' ', member, revisions, CASE WHEN sees_truncate IS NOT TRUE THEN file END), 0)),
+            coalesce(sum(hashoidextended(file, 0)), 0),
+            (SELECT sum(hashtextextended(xmin::text, attnum)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)) END
+        FROM tree, pg_relation_filenode(member) AS file, LATERAL (
+            SELECT coalesce(bool_or(tgname = 'ringfence_record' AND tgenabled IN ('A', 'O')), false) AS is_recorded,
+                bool_or(tgname = 'ringfence_truncate' AND tgenabled IN ('A', 'O')) AS sees_truncate,
+                sum(hashtextextended(xmin::text || tgname, 0)) AS revisions
+            FROM pg_trigger WHERE tgrelid = member AND tgname IN ('ringfence_record', 'ringfence_truncate')) AS triggers);
+END $$;
+
+CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT split_part(known, ' ', 1) <> split_part(present, ' ', 1)
+        OR (split_part(known, ' ', 2) <> split_part(present, ' ', 2) AND split_part(known, ' ', 3) <> split_part(present, ' ', 3))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.notice_layouts() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    WITH changed AS (
+        UPDATE ringfence.protected_tables SET layout = ringfence.layout_of(to_regclass(table_name))
+        WHERE number > 0 AND CASE WHEN has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE')
+            THEN ringfence.is_new_layout(layout, ringfence.layout_of(to_regclass(table_name))) END
+        RETURNING family)
+    INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.conclude(
     attempt jsonb, status integer, headers jsonb, body bytea, made bigint, fields jsonb, is_deferred boolean,
     reference text DEFAULT NULL, times integer DEFAULT NULL
@@ -205,8 +266,190 @@ BEGIN
     RETURN result || jsonb_build_object('finished', is_finished);
 END $$;
 
+CREATE FUNCTION ringfence.recorder_source(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[]
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(ignore) COLLATE "C") AS listed (name));
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(independent) COLLATE "C") AS listed (name));
+    classify text := $classify$
+                IF operation = 'UPDATE' THEN
+                    DECLARE
+                        written record := NEW;
+                    BEGIN
+                        $classify$ || hide_independent || $classify$
+                        independent := CASE WHEN NEW *= OLD THEN 'only' WHEN NEW *<> written THEN 'also' END;
+                        NEW := written;
+                    END;
+                ELSIF operation = 'DELETE' THEN
+                    independent := 'also';
+                END IF;$classify$;
+    read_row_key text := (
+        SELECT 'BEGIN row_key := sha256(record_send(ROW(' || string_agg(format('old.%I', attname), ', ' ORDER BY attnum)
+            || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
+        FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
+        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+    body text := format($body$
+        DECLARE
+            operation text := TG_OP;
+            independent text;
+            old_resource text;
+            new_resource text;
+            ignored boolean;
+        BEGIN
+            IF operation = 'UPDATE' THEN
+                %5$s
+                IF NEW *= OLD THEN
+                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true)) = '' THEN
+                        RETURN NULL;
+                    END IF;
+                    operation := 'UNCHANGED';
+                END IF;
+            END IF;
+            BEGIN
+                old_resource := %3$s;
+                new_resource := %4$s;
+            EXCEPTION WHEN OTHERS THEN
+                operation := 'ALTERED';
+            END;
+            IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                %6$s
+                ignored := ringfence.append_change(new_resource%7$s) IS NULL;
+            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
+                PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
+            ELSIF current_setting('ringfence.summary', true) <> '' THEN
+                DECLARE
+                    new_place tid := NEW.ctid;
+                    row_key bytea;
+                BEGIN
+                    %8$s
+                    %10$s
+                    ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
+                    %11$s
+                END;
+            ELSE
+                %8$s
+                %11$s
+            END IF;
+            RETURN NULL;
+        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
+        ringfence.recording_source(relation, table_number, family, columns));
+BEGIN
+    RETURN body;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show);
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
+    EXECUTE format('REVOKE EXECUTE ON FUNCTION ringfence.record_%1$s FROM PUBLIC; GRANT EXECUTE ON FUNCTION ringfence.record_%1$s TO %2$s',
+        table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
+END $$;
+
+CREATE FUNCTION ringfence.finder_source(relation regclass, family text, columns text[]) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+    query text := format('SELECT count(*), min(%s) INTO row_count, stored_name FROM %s AS NEW WHERE %s', key.new_name, relation, key.condition);
+    try_partial_indexes text := (
+        SELECT string_agg(format('BEGIN %s AND (%s); IF row_count > 0 THEN RETURN; END IF; '
+            'EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN NULL; END;', query, pg_get_expr(indpred, indrelid)), ' '
+            ORDER BY pg_get_expr(indpred, indrelid) COLLATE "C")
+        FROM ringfence.key_indexes(relation, columns) HAVING bool_and(indpred IS NOT NULL));
+    body text := format($body$
+        BEGIN
+            IF $1 IS NULL THEN
+                %4$s
+            END IF;
+            BEGIN
+                IF strpos($1, '~~') > 0 THEN
+                    SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE %2$s = $1;
+                ELSE
+                    %3$s;
+                END IF;
+            EXCEPTION WHEN data_exception OR undefined_object OR insufficient_privilege OR plpgsql_error THEN
+                IF NOT row_security_active(%1$L::text) THEN
+                    RAISE;
+                END IF;
+                row_count := 0;
+            END;
+            IF row_count = 0 AND row_security_active(%1$L::text) THEN
+                stored_name := CASE WHEN strpos($1, '~~') > 0 THEN $1 ELSE %5$s END;
+            END IF;
+        EXCEPTION
+            WHEN data_exception THEN
+                row_count := 0;
+            WHEN undefined_table OR undefined_column OR undefined_function OR undefined_object THEN
+                PERFORM ringfence.reject_altered(%1$L);
+        END $body$, relation, key.new_name, query, try_partial_indexes, key.parts_name);
+BEGIN
+    RETURN body;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.create_finder(relation regclass, table_number integer, family text, columns text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.finder_source(relation, family, columns);
+BEGIN
+    EXECUTE format('CREATE FUNCTION ringfence.find_%s(text, text[], OUT row_count bigint, OUT stored_name text) '
+        'LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, body);
+END $$;
+
+CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT bool_and(3 = (SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
+        WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
+        ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
+    FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 25 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
+RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    columns text[] := ringfence.template_columns(of_template);
+    known ringfence.protected_tables;
+BEGIN
+    SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
+    IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
+        OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE
+        OR known.is_parent <> ringfence.is_parent(of_relation, columns)
+    THEN
+        RETURN false;
+    END IF;
+
+    RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
+            AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show))
+        AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
+            AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
+END $$;
+
 -- END GENERATED
+
+-- Stores the layouts in their new form, and regenerates the functions of each table, so that neither looks like a change to it.
+DO $$
+DECLARE
+    own_level text := current_setting('client_min_messages');
+BEGIN
+    UPDATE ringfence.protected_tables AS known SET layout = coalesce(ringfence.layout_of(relation), layout)
+    FROM ringfence.installed_recorders() AS recorder WHERE recorder.number = known.number
+        AND has_schema_privilege((SELECT relnamespace FROM pg_class WHERE oid = relation), 'USAGE');
+
+    -- `protect` has already warned of each table's gaps.
+    SET LOCAL client_min_messages = error;
+    PERFORM ringfence.refresh_protections();
+    PERFORM set_config('client_min_messages', own_level, true);
+END $$;
 
 INSERT INTO ringfence.migrations VALUES (25);

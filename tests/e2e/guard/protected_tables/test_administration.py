@@ -31,7 +31,7 @@ from .support import (
 [GRANDCHILDREN] = [block for block in blocks("guides/guard-postgres.md", "sql") if "replies" in block]
 ODD_NAMES = """CREATE TABLE "Odd.s" ("a ""b" text, day date, "Seen" date, PRIMARY KEY (day, "a ""b"));
     SELECT ringfence.protect('"Odd.s"', 'odd+/{day}/{a "b}.md', '{Seen}');"""
-PROTECTIONS = "TABLE ringfence.protected_tables ORDER BY number"
+PROTECTIONS = "SELECT to_jsonb(known) - 'layout' FROM ringfence.protected_tables AS known ORDER BY number"
 
 
 @pytest.mark.parametrize("upgrader", [None, "owner", pytest.param("administrator", marks=pytest.mark.matrix)])

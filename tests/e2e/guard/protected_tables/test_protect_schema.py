@@ -89,6 +89,26 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
     assert version(shop, ORDER) > seen
 
 
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE lines ALTER id TYPE bigint USING id * 10",
+        "ALTER TABLE lines DISABLE TRIGGER USER; ALTER TABLE lines ENABLE TRIGGER USER",
+        "DROP TRIGGER ringfence_truncate ON lines",
+        "ALTER TABLE lines DISABLE TRIGGER ringfence_yield",
+        "ALTER TABLE lines RENAME id TO line_id",
+        "ALTER TABLE lines DROP CONSTRAINT lines_pkey CASCADE, ADD PRIMARY KEY (area, number)",
+    ],
+)
+def test_a_repeat_repairs_what_protect_would(shop, change):
+    parts = ["lines.number", "related.tag"]
+    changed(shop, parts=parts)
+    seen = version(shop, ORDER)
+    shop.execute(change)
+    assert changed(shop, parts=parts) == ["lines"] and version(shop, ORDER) > seen
+    assert changed(shop, parts=parts) == []
+
+
 def test_only_the_named_schema_is_protected(shop):
     shop.execute("CREATE SCHEMA other; CREATE TABLE other.items (id integer PRIMARY KEY)")
     with shop.transaction(force_rollback=True):

@@ -61,6 +61,12 @@ def test_lost_key_or_trigger_stops_only_agents(agent, person, migration, table, 
     assert write(agent, request(version(agent)), update)["outcome"] == OK
 
 
+@pytest.mark.parametrize("rewrite", ["VACUUM FULL notes", "TRUNCATE comments"])
+def test_a_new_file_alone_outdates_no_later_read(agent, rewrite):
+    agent.execute(rewrite)
+    assert write(agent, request(version(agent)))["outcome"] == OK
+
+
 def test_wider_key_rejects_no_open_session(person):
     person.execute(edit(1))
     seen = version(person)
@@ -79,9 +85,12 @@ def test_wider_key_rejects_no_open_session(person):
         "ALTER TABLE events DETACH PARTITION early",
         "CREATE TABLE more (note_id, day) AS SELECT 1, 3; ALTER TABLE events ATTACH PARTITION more DEFAULT",
         f"ALTER TABLE notes DISABLE TRIGGER USER; {edit(1)} ALTER TABLE notes ENABLE TRIGGER USER",
+        f"ALTER TABLE notes DISABLE TRIGGER USER; {edit(1)}"
+        "ALTER TABLE notes ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate",
+        "ALTER TABLE notes ALTER body TYPE text USING upper(body)",
     ],
 )
-def test_partitions_and_disabled_triggers_hide_no_change(agent, change):
+def test_partitions_rewrites_and_disabled_triggers_hide_no_change(agent, change):
     agent.execute(PARTITIONS)
     assert write(agent, request(version(agent)))["outcome"] == "stale_version"
     seen = write(agent, request(version(agent)))["version"]
@@ -90,10 +99,12 @@ def test_partitions_and_disabled_triggers_hide_no_change(agent, change):
     assert write(agent, request(version(agent)))["outcome"] == OK
 
 
-def test_dump_keeps_versions_and_checks(agent, postgres, dsn):
+def test_dump_keeps_the_checks_and_outdates_earlier_reads(agent, postgres, dsn):
     seen = write(agent, request(version(agent)))["version"]
     with owned_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:
         postgres.sql(copy, subprocess.check_output([postgres.bin_dir / "pg_dump", dsn], text=True))
+        assert write(restored, request(seen))["outcome"] == "stale_version"
+        seen = version(restored)
         assert write(restored, request(seen), edit(2))["outcome"] == "out_of_scope"
         assert write(restored, request(seen))["version"] == seen + 1
 
@@ -104,6 +115,20 @@ def test_pooled_connection_keeps_no_grant(connect, dsn):
         pooled.execute(edit(1) + edit(2))
         assert write(pooled, request(seen))["outcome"] == "stale_version"
         assert value(pooled, "SHOW lock_timeout") == "0"
+
+
+def test_upgrade_outdates_only_the_reads_of_a_changed_layout(empty):
+    released = migrations().removesuffix(migrations("0025*"))
+    empty.execute(TABLES + released)
+    empty.execute(PROTECT + "CREATE TABLE events (id integer) PARTITION BY LIST (id)")
+    empty.execute("CREATE TABLE early PARTITION OF events DEFAULT; INSERT INTO events VALUES (1)")
+    empty.execute("SELECT ringfence.protect('events', 'event/{id}')")
+    note, event = version(empty), version(empty, "event/1")
+    empty.execute("CREATE TABLE late PARTITION OF events FOR VALUES IN (2)")
+
+    empty.execute(migrations("0025*"))
+    assert write(empty, request(note))["outcome"] == OK
+    assert write(empty, request(event, "event/1"), "DELETE FROM events")["outcome"] == "stale_version"
 
 
 def test_unprotect_removes_everything(agent):

@@ -109,6 +109,10 @@ def test_migrate_follows_the_schema_but_renames_no_resource(metadata, dsn, postg
     assert postgres.sql(dsn, PROTECTED) == "food/tags/{id}"
     assert postgres.sql(dsn, "SELECT ringfence.version('food/tags/1')") == version
 
+    postgres.sql(dsn, "ALTER TABLE tags DISABLE TRIGGER USER; ALTER TABLE tags ENABLE TRIGGER USER")
+    migrate()
+    assert int(postgres.sql(dsn, "SELECT ringfence.version('food/tags/1')")) > int(version)
+
     with pytest.raises(ConfigurationError, match=r"SELECT ringfence.unprotect\('public.tags'\)"):
         migrate(resources={"tags": "tag/{id}"})
 

@@ -20,10 +20,9 @@ _INSTALLED = """
     SELECT relation::oid, template, ignore, independent, show
     FROM ringfence.installed_recorders() JOIN ringfence.protected_tables USING (number)
     WHERE to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL"""
-_HAS_SAME_KEY_TYPE = """
-    SELECT strpos(prosrc, (ringfence.key_of(table_name::regclass, family,
-        ringfence.template_columns(template))).condition) > 0
-    FROM ringfence.protections_of(%s) JOIN pg_proc ON oid = to_regproc('ringfence.find_' || number)"""
+_IS_PROTECTED = """
+    SELECT ringfence.is_protected_as(
+        CAST(%s AS text)::regclass, %s, CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
 _UNPROTECT_DROPPED = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables
     WHERE to_regclass(table_name) IS NULL AND split_part(template, '/', 1) = ANY (CAST(%s AS text[]))
@@ -140,9 +139,7 @@ def _require_same_templates(query: Query, tables: Sequence[Table]) -> None:
 
 def _protect_if_changed(query: Query, connection: Any, table: Table) -> None:
     """A call of `protect` locks the table, and outdates every read of it."""
-    if table.installed == table.wanted and [row[0] for row in query(_HAS_SAME_KEY_TYPE, [table.name])] == [
-        True
-    ]:
+    if query(_IS_PROTECTED, [table.name, *table.wanted])[0][0]:
         return
 
     log.info("protecting %s as %s", table.name, table.wanted.template)
