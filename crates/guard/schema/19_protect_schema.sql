@@ -130,7 +130,7 @@ BEGIN
     RETURN link;
 END $$;
 
--- Returns the template of a table. A part has that of its parent, unless its foreign key lacks a column of that template.
+-- Returns the template of a table. A part has that of its parent, unless it is a grandchild whose foreign key lacks a column of that template.
 CREATE FUNCTION ringfence.template_of(relation oid, prefix text, parts text[], tables oid[], children oid[] DEFAULT '{}') RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -146,6 +146,9 @@ BEGIN
             ORDER BY place);
         IF cardinality(key) = cardinality(ringfence.template_columns(parent)) THEN
             RETURN format('%s/{%s}', split_part(parent, '/{', 1), array_to_string(key, '}/{'));
+        ELSIF ringfence.listed_columns(link.confrelid, parts) = '{}' THEN
+            RAISE 'cannot protect %: its foreign key lacks the key of %; refer to the primary key of %, or remove the column from parts',
+                relation::regclass, parent, link.confrelid::regclass USING ERRCODE = 'RF400';
         ELSIF children = '{}' THEN
             RAISE NOTICE '% has its own resources, because its foreign key lacks the key of %', relation::regclass, parent;
         END IF;

@@ -415,6 +415,38 @@ $$;
 
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 25 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.template_of(relation oid, prefix text, parts text[], tables oid[], children oid[] DEFAULT '{}') RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    link pg_constraint := ringfence.link_of_part(relation, parts, tables, children);
+    parent text;
+    key text[];
+BEGIN
+    IF link.oid IS NOT NULL THEN
+        parent := ringfence.template_of(link.confrelid, prefix, parts, tables, children || relation);
+        key := ARRAY(SELECT own.attname FROM unnest(ringfence.template_columns(parent)) WITH ORDINALITY AS wanted (name, place)
+            JOIN pg_attribute AS theirs ON theirs.attrelid = link.confrelid AND theirs.attname = wanted.name
+            JOIN pg_attribute AS own ON own.attrelid = relation AND own.attnum = link.conkey[array_position(link.confkey, theirs.attnum)]
+            ORDER BY place);
+        IF cardinality(key) = cardinality(ringfence.template_columns(parent)) THEN
+            RETURN format('%s/{%s}', split_part(parent, '/{', 1), array_to_string(key, '}/{'));
+        ELSIF ringfence.listed_columns(link.confrelid, parts) = '{}' THEN
+            RAISE 'cannot protect %: its foreign key lacks the key of %; refer to the primary key of %, or remove the column from parts',
+                relation::regclass, parent, link.confrelid::regclass USING ERRCODE = 'RF400';
+        ELSIF children = '{}' THEN
+            RAISE NOTICE '% has its own resources, because its foreign key lacks the key of %', relation::regclass, parent;
+        END IF;
+    END IF;
+
+    key := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+        WHERE conrelid = relation AND contype = 'p' ORDER BY array_position(conkey, attnum));
+    IF key = '{}' THEN
+        key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation
+            AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND attnum = ANY (conkey)) ORDER BY attnum);
+    END IF;
+    RETURN format('%s/%s/{%s}', prefix, (SELECT relname FROM pg_class WHERE oid = relation), array_to_string(key, '}/{'));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
 RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

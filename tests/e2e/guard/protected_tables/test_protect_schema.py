@@ -138,6 +138,14 @@ def test_an_invalid_call_gets_advice_and_changes_nothing(shop, arguments, messag
     assert value(shop, "SELECT count(*) FROM ringfence.protected_tables") == 0
 
 
+def test_a_foreign_key_to_a_unique_column_makes_no_part(shop):
+    shop.execute("""CREATE TABLE users (id integer PRIMARY KEY, email text UNIQUE);
+        CREATE TABLE phones (id integer PRIMARY KEY, email text REFERENCES users (email))""")
+    with pytest.raises(psycopg.DatabaseError, match=r"phones: .* lacks the key of shop/users/\{id\}"):
+        changed(shop, parts=[*PARTS, "phones.email"])
+    assert "phones" in changed(shop)
+
+
 def test_resources_are_never_renamed(shop):
     shop.execute("SELECT ringfence.protect('remarks', 'remark/{id}')")
     with pytest.raises(psycopg.DatabaseError, match=r"already protected as remark/\{id\}"):

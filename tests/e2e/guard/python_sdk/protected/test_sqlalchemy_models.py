@@ -121,6 +121,14 @@ def test_migrate_follows_the_schema_but_renames_no_resource(metadata, dsn, postg
     assert postgres.sql(dsn, PROTECTED) == "food/recipes/{id}"
 
 
+def test_a_foreign_key_to_a_unique_column_makes_no_part(metadata):
+    Table("cooks", metadata, key(), Column("badge", Integer, unique=True))
+    Table("shifts", metadata, key(), Column("badge", ForeignKey("cooks.badge")))
+    with pytest.raises(ConfigurationError, match=r"shifts: .* lacks the key of food/cooks/\{id\}"):
+        protect_models(metadata, prefix="food", parts=[*PARTS, "shifts.badge"])
+    protect_models(metadata, prefix="food", parts=PARTS)
+
+
 def test_a_grandchild_with_the_resources_key_is_a_part(metadata, dsn, postgres):
     UniqueConstraint(*metadata.tables["steps"].columns)
     own = (Column(name, Integer, nullable=False) for name in ("step", "recipe"))

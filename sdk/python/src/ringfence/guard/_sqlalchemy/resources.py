@@ -150,7 +150,7 @@ class Resources:
         return Naming(f"{self.prefix}/{label}", tuple(column.name for column in key))
 
     def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming | None:
-        """Name a row after the one to which its foreign key points, unless it lacks that resource's key.
+        """Name a row after the one to which its foreign key points. A grandchild may lack that key.
 
         While that key is null, the triggers make the row its own resource.
         """
@@ -168,6 +168,12 @@ class Resources:
         parent = self._naming(links[0].referred_table, (*children, table))
         own = {each.column.name: each.parent.name for link in links for each in link.elements}
         if not own.keys() >= {*parent.key}:
+            if not any(each.table is links[0].referred_table for each in self._parts):
+                problem = (
+                    f"`{column.name}` lacks the key of {parent.template}; refer to that key, "
+                    "choose the parent's template in `resources`, or remove the column from `parts`"
+                )
+                raise cannot_protect(table.fullname, problem)
             log.info("%s has its own resources, because it lacks the key of %s", table, parent.template)
             return None
         return replace(parent, key=tuple(own[name] for name in parent.key), is_part=True)
