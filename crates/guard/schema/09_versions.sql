@@ -137,10 +137,10 @@ BEGIN
             coalesce(sum(hashoidextended(file, 0)), 0),
             (SELECT sum(hashtextextended(xmin::text, attnum)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)) END
         FROM tree, pg_relation_filenode(member) AS file, LATERAL (
-            SELECT coalesce(bool_or(tgname = 'ringfence_record' AND tgenabled IN ('A', 'O')), false) AS is_recorded,
+            SELECT coalesce(bool_or(ringfence.is_row_trigger(tgname, tgtype) AND tgenabled IN ('A', 'O')), false) AS is_recorded,
                 bool_or(tgname = 'ringfence_truncate' AND tgenabled IN ('A', 'O')) AS sees_truncate,
                 sum(hashtextextended(xmin::text || tgname, 0)) AS revisions
-            FROM pg_trigger WHERE tgrelid = member AND tgname IN ('ringfence_record', 'ringfence_truncate')) AS triggers);
+            FROM pg_trigger WHERE tgrelid = member AND starts_with(tgname, 'ringfence_') AND tgname <> 'ringfence_yield') AS triggers);
 END $$;
 
 -- Compares two results of `layout_of`. `ALTER COLUMN … TYPE … USING` changes the values, and both the files and the columns. `VACUUM FULL`

@@ -49,6 +49,14 @@ BEGIN
         END IF;
     END LOOP;
 
+    -- A table that has become a partition now has the resources of this one.
+    FOR earlier IN SELECT * FROM ringfence.protected_tables WHERE to_regproc('ringfence.record_' || number) IN (
+        SELECT tgfoid FROM pg_partition_tree(relation) JOIN pg_trigger ON tgrelid = relid WHERE level > 0 AND tgname = 'ringfence_record')
+    LOOP
+        PERFORM ringfence.pause_guarded_writes();
+        PERFORM ringfence.remove_protection(earlier);
+    END LOOP;
+
     IF table_number IS NULL THEN
         SELECT coalesce(max(number), 0) + 1 INTO table_number FROM ringfence.protected_tables;
         -- A dump without data can contain the functions of a dropped table.
@@ -431,23 +439,39 @@ $$;
 
 -- Creates a table's triggers. PostgreSQL copies a row trigger to all present and future partitions, but not a statement trigger.
 -- ALWAYS makes them fire under `session_replication_role = replica` too, which bulk loaders set.
+--
+-- A protected table is recognized by a trigger named `ringfence_record`, which is normally its row trigger. But a table cannot become a
+-- partition if it already has a trigger with the name of such a copy. So the row trigger of a partitioned table has the table's number in
+-- its name, and its TRUNCATE trigger takes the plain name.
 CREATE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+    is_partitioned boolean := (SELECT relkind = 'p' FROM pg_class WHERE oid = relation);
+    row_trigger text := 'ringfence_record' || CASE WHEN is_partitioned THEN '_' || table_number ELSE '' END;
     member regclass;
 BEGIN
-    -- This also locks the partitions, so the other statements do not wait.
-    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY[format('CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %s '
-        'FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()', relation, table_number)]);
+    -- This also locks the partitions, so the other statements do not wait. A table that has been a partition of another one still has
+    -- its statement triggers.
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY(
+            SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+            WHERE tgrelid IN (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AND tgname IN ('ringfence_truncate', 'ringfence_yield'))
+        || format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
+            row_trigger, relation, table_number));
     FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
         EXECUTE format($commands$
-            CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER %4$I AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
             CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
-            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate
-            $commands$, member, table_number);
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER %3$I, ENABLE ALWAYS TRIGGER %4$I
+            $commands$, member, table_number, row_trigger,
+            CASE WHEN is_partitioned AND member = relation THEN 'ringfence_record' ELSE 'ringfence_truncate' END);
     END LOOP;
 EXCEPTION WHEN object_in_use THEN
     RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
 END $$;
+
+-- Returns whether a trigger records the changes of rows, given its name and type in `pg_trigger`.
+CREATE FUNCTION ringfence.is_row_trigger(of_name name, of_type smallint) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT starts_with(of_name, 'ringfence_record') AND of_type & 1 = 1
+$$;
 
 -- Returns whether a table and its partitions have the triggers as `create_triggers` leaves them.
 CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
@@ -504,7 +528,7 @@ BEGIN
         SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
         WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
     SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
-    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'ringfence_record');
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype));
     IF names IS NOT NULL THEN
         RAISE WARNING 'changes to % cascade to %, where an agent can remove rows that it has not seen; protect those tables too', relation, names;
     END IF;

@@ -22,17 +22,26 @@ BEGIN
     tables := ringfence.tables_in(schema, exclude);
     PERFORM ringfence.check_columns(tables, parts || ignore || independent || show), ringfence.check_own_keys(tables, parts);
 
-    -- The entry of a dropped table would fail every write to the resources of which it was a part.
-    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name) FROM ringfence.protected_tables AS known
-        WHERE (parse_ident(known.table_name))[1] = schema AND to_regclass(known.table_name) IS NULL
-            AND number NOT IN (SELECT number FROM ringfence.installed_recorders()));
+    -- The entry of a dropped table would fail every write to the resources of which it was a part. A table that has left its name to
+    -- another one leaves its resources too.
+    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name)
+        FROM ringfence.protected_tables AS known LEFT JOIN ringfence.installed_recorders() AS recorder USING (number)
+        WHERE CASE WHEN (parse_ident(known.table_name))[1] <> schema THEN false
+            WHEN relation IS NULL THEN to_regclass(known.table_name) IS NULL
+            ELSE relation <> to_regclass(known.table_name) AND to_regclass(known.table_name) = ANY (tables) END);
 
     FOR wanted IN
         SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
             ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show
         FROM unnest(tables) AS relation
     LOOP
-        CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+        BEGIN
+            CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+            PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
+            PERFORM ringfence.key_of(wanted.relation, '{}', ARRAY[name]) FROM unnest(ringfence.template_columns(wanted.template)) AS name;
+        EXCEPTION WHEN SQLSTATE 'RF400' THEN
+            RAISE '%, or list the table in exclude', SQLERRM USING ERRCODE = 'RF400';
+        END;
         changed := changed || wanted.relation::text;
         scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L)',
             wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
@@ -161,8 +170,21 @@ BEGIN
         key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation
             AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND attnum = ANY (conkey)) ORDER BY attnum);
     END IF;
-    RETURN format('%s/%s/{%s}', prefix, (SELECT relname FROM pg_class WHERE oid = relation), array_to_string(key, '}/{'));
+    RETURN format('%s/{%s}', ringfence.template_start(relation, prefix, key, tables), array_to_string(key, '}/{'));
 END $$;
+
+-- Returns the start of a table's own template. A renamed table keeps the one that it has, because rules and leases name its resources,
+-- unless another table has taken its name.
+CREATE FUNCTION ringfence.template_start(of_relation oid, prefix text, key text[], tables oid[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT prefix || '/' || coalesce((
+        SELECT earlier FROM ringfence.protected_tables AS known
+            JOIN pg_trigger ON tgrelid = of_relation AND tgname = 'ringfence_record' AND tgfoid = to_regproc('ringfence.record_' || number),
+            split_part(substr(family, length(prefix) + 2), '/', 1) AS earlier
+        WHERE is_parent AND family = prefix || '/' || earlier || repeat('/{}', cardinality(key))
+            AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tables) AND relname = earlier)
+            AND NOT EXISTS (SELECT FROM unnest(tables) AS other WHERE other <> of_relation AND other::regclass::text = known.table_name)),
+        (SELECT relname::text FROM pg_class WHERE oid = of_relation))
+$$;
 
 -- Returns whether a call of `protect` with these arguments would change nothing.
 CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])

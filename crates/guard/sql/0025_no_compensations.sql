@@ -214,10 +214,10 @@ BEGIN
             coalesce(sum(hashoidextended(file, 0)), 0),
             (SELECT sum(hashtextextended(xmin::text, attnum)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)) END
         FROM tree, pg_relation_filenode(member) AS file, LATERAL (
-            SELECT coalesce(bool_or(tgname = 'ringfence_record' AND tgenabled IN ('A', 'O')), false) AS is_recorded,
+            SELECT coalesce(bool_or(ringfence.is_row_trigger(tgname, tgtype) AND tgenabled IN ('A', 'O')), false) AS is_recorded,
                 bool_or(tgname = 'ringfence_truncate' AND tgenabled IN ('A', 'O')) AS sees_truncate,
                 sum(hashtextextended(xmin::text || tgname, 0)) AS revisions
-            FROM pg_trigger WHERE tgrelid = member AND tgname IN ('ringfence_record', 'ringfence_truncate')) AS triggers);
+            FROM pg_trigger WHERE tgrelid = member AND starts_with(tgname, 'ringfence_') AND tgname <> 'ringfence_yield') AS triggers);
 END $$;
 
 CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -264,6 +264,75 @@ BEGIN
         WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
         ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
     RETURN result || jsonb_build_object('finished', is_finished);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.protect(
+    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
+    columns text[] := ringfence.template_columns(template);
+    key record;
+    earlier ringfence.protected_tables;
+    table_number integer;
+BEGIN
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show);
+    key := ringfence.key_of(relation, of_family, columns);
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    IF NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = of_family) THEN
+        PERFORM ringfence.pause_guarded_writes();
+    END IF;
+
+    SELECT * INTO earlier FROM ringfence.protected_tables
+    WHERE table_name <> relation::text AND family <> of_family AND (family ~ key.pattern OR of_family ~ pattern)
+        AND cardinality(string_to_array(family, '/')) = cardinality(string_to_array(of_family, '/'));
+    IF FOUND THEN
+        RAISE 'cannot protect %: the template % overlaps % of %; use the same form or another prefix',
+            relation, template, earlier.template, earlier.table_name USING ERRCODE = 'RF400';
+    END IF;
+
+    FOR earlier IN SELECT * FROM ringfence.protections_of(relation::text) LOOP
+        IF earlier.template <> template AND ringfence.template_columns(earlier.template) <@ ringfence.columns_of(relation) THEN
+            RAISE '% is already protected as %, and a table has one template; call ringfence.unprotect first', relation, earlier.template
+                USING ERRCODE = 'RF400';
+        END IF;
+        IF earlier.family = of_family THEN
+            table_number := earlier.number;
+            PERFORM ringfence.uninstall(table_number);
+        ELSE
+            PERFORM ringfence.pause_guarded_writes();
+            PERFORM ringfence.remove_protection(earlier);
+        END IF;
+    END LOOP;
+
+    FOR earlier IN SELECT * FROM ringfence.protected_tables WHERE to_regproc('ringfence.record_' || number) IN (
+        SELECT tgfoid FROM pg_partition_tree(relation) JOIN pg_trigger ON tgrelid = relid WHERE level > 0 AND tgname = 'ringfence_record')
+    LOOP
+        PERFORM ringfence.pause_guarded_writes();
+        PERFORM ringfence.remove_protection(earlier);
+    END LOOP;
+
+    IF table_number IS NULL THEN
+        SELECT coalesce(max(number), 0) + 1 INTO table_number FROM ringfence.protected_tables;
+        WHILE to_regproc('ringfence.record_' || table_number) IS NOT NULL LOOP
+            table_number := table_number + 1;
+        END LOOP;
+    END IF;
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show);
+    PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
+    PERFORM ringfence.create_triggers(relation, table_number);
+    PERFORM ringfence.transfer_functions(relation, table_number);
+    INSERT INTO ringfence.protected_tables
+    VALUES (table_number, relation::text, template, of_family, key.pattern, ringfence.is_parent(relation, columns), ringfence.layout_of(relation));
+
+    INSERT INTO ringfence.changes
+    SELECT of_family, 1 + CASE WHEN EXISTS (SELECT FROM ringfence.changes WHERE resource = of_family) THEN 0 ELSE unprotected_weight END,
+        txid_current()
+    FROM ringfence.history;
+    UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
+    PERFORM ringfence.ensure_seal_key();
+    PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
+    WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
 END $$;
 
 CREATE FUNCTION ringfence.recorder_source(
@@ -406,6 +475,33 @@ BEGIN
         'LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, body);
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_partitioned boolean := (SELECT relkind = 'p' FROM pg_class WHERE oid = relation);
+    row_trigger text := 'ringfence_record' || CASE WHEN is_partitioned THEN '_' || table_number ELSE '' END;
+    member regclass;
+BEGIN
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY(
+            SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+            WHERE tgrelid IN (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AND tgname IN ('ringfence_truncate', 'ringfence_yield'))
+        || format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
+            row_trigger, relation, table_number));
+    FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
+        EXECUTE format($commands$
+            CREATE TRIGGER %4$I AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER %3$I, ENABLE ALWAYS TRIGGER %4$I
+            $commands$, member, table_number, row_trigger,
+            CASE WHEN is_partitioned AND member = relation THEN 'ringfence_record' ELSE 'ringfence_truncate' END);
+    END LOOP;
+EXCEPTION WHEN object_in_use THEN
+    RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
+END $$;
+
+CREATE FUNCTION ringfence.is_row_trigger(of_name name, of_type smallint) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT starts_with(of_name, 'ringfence_record') AND of_type & 1 = 1
+$$;
+
 CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT bool_and(3 = (SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
         WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
@@ -413,7 +509,96 @@ CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) 
     FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.warn_of_gaps(protected ringfence.protected_tables) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    relation regclass := protected.table_name;
+    columns text[] := ringfence.template_columns(protected.template);
+    names text;
+BEGIN
+    SELECT min(table_name) INTO names FROM ringfence.protected_tables
+    WHERE family = protected.family AND number <> protected.number AND (parse_ident(table_name))[2] = (parse_ident(protected.table_name))[2];
+    IF names IS NOT NULL THEN
+        RAISE WARNING '% and % share the resources %; if each schema is a tenant, call ringfence.unprotect and name the tenant in the template, '
+            'as in %', relation, names, protected.template, (parse_ident(protected.table_name))[1] || '/' || protected.template;
+    END IF;
+
+    WITH RECURSIVE reached (member, is_deleted) AS (
+        SELECT relation::oid, true
+        UNION
+        SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
+        WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
+    SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype));
+    IF names IS NOT NULL THEN
+        RAISE WARNING 'changes to % cascade to %, where an agent can remove rows that it has not seen; protect those tables too', relation, names;
+    END IF;
+
+    IF NOT EXISTS (SELECT FROM ringfence.key_indexes(relation, columns) WHERE indpred IS NULL)
+        AND NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = protected.family AND is_parent)
+        AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f'
+            AND conkey @> ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = relation AND attname = ANY (columns)))
+    THEN
+        RAISE WARNING 'no index has the keys of all rows of %, so looking up a resource can scan the table; run CREATE INDEX ON % (%)',
+            relation, relation, (SELECT string_agg(quote_ident(name), ', ') FROM unnest(columns) AS name);
+    END IF;
+
+    BEGIN
+        PERFORM ringfence.reject_virtual_key(protected);
+    EXCEPTION WHEN SQLSTATE 'RF500' THEN
+        RAISE WARNING '%', SQLERRM;
+    END;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 25 $$;
+
+CREATE OR REPLACE FUNCTION ringfence.protect_schema(
+    prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema()
+) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    tables oid[];
+    changed text[] := '{}';
+    scripts text[];
+    wanted record;
+BEGIN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema) > 0 OR prefix !~ '^[^{}]+$' THEN
+        RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
+    END IF;
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    tables := ringfence.tables_in(schema, exclude);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show), ringfence.check_own_keys(tables, parts);
+
+    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name)
+        FROM ringfence.protected_tables AS known LEFT JOIN ringfence.installed_recorders() AS recorder USING (number)
+        WHERE CASE WHEN (parse_ident(known.table_name))[1] <> schema THEN false
+            WHEN relation IS NULL THEN to_regclass(known.table_name) IS NULL
+            ELSE relation <> to_regclass(known.table_name) AND to_regclass(known.table_name) = ANY (tables) END);
+
+    FOR wanted IN
+        SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
+            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show
+        FROM unnest(tables) AS relation
+    LOOP
+        BEGIN
+            CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+            PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
+            PERFORM ringfence.key_of(wanted.relation, '{}', ARRAY[name]) FROM unnest(ringfence.template_columns(wanted.template)) AS name;
+        EXCEPTION WHEN SQLSTATE 'RF400' THEN
+            RAISE '%, or list the table in exclude', SQLERRM USING ERRCODE = 'RF400';
+        END;
+        changed := changed || wanted.relation::text;
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+    END LOOP;
+
+    PERFORM set_config('ringfence.defers_warnings', 'on', true);
+    PERFORM ringfence.run_yielding('protect the schema ' || schema, scripts);
+    PERFORM set_config('ringfence.defers_warnings', '', true);
+    PERFORM ringfence.warn_of_gaps(known) FROM ringfence.protected_tables AS known WHERE known.table_name = ANY (changed);
+
+    RETURN QUERY SELECT known.table_name, known.template, known.table_name = ANY (changed) FROM ringfence.protected_tables AS known
+    WHERE known.table_name IN (SELECT unnest(tables)::regclass::text) ORDER BY known.table_name COLLATE "C";
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.template_of(relation oid, prefix text, parts text[], tables oid[], children oid[] DEFAULT '{}') RETURNS text
 LANGUAGE plpgsql STABLE AS $$
@@ -444,8 +629,19 @@ BEGIN
         key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation
             AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND attnum = ANY (conkey)) ORDER BY attnum);
     END IF;
-    RETURN format('%s/%s/{%s}', prefix, (SELECT relname FROM pg_class WHERE oid = relation), array_to_string(key, '}/{'));
+    RETURN format('%s/{%s}', ringfence.template_start(relation, prefix, key, tables), array_to_string(key, '}/{'));
 END $$;
+
+CREATE FUNCTION ringfence.template_start(of_relation oid, prefix text, key text[], tables oid[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT prefix || '/' || coalesce((
+        SELECT earlier FROM ringfence.protected_tables AS known
+            JOIN pg_trigger ON tgrelid = of_relation AND tgname = 'ringfence_record' AND tgfoid = to_regproc('ringfence.record_' || number),
+            split_part(substr(family, length(prefix) + 2), '/', 1) AS earlier
+        WHERE is_parent AND family = prefix || '/' || earlier || repeat('/{}', cardinality(key))
+            AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tables) AND relname = earlier)
+            AND NOT EXISTS (SELECT FROM unnest(tables) AS other WHERE other <> of_relation AND other::regclass::text = known.table_name)),
+        (SELECT relname::text FROM pg_class WHERE oid = of_relation))
+$$;
 
 CREATE OR REPLACE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
 RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -466,6 +662,14 @@ BEGIN
         AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$
+    SELECT ARRAY(SELECT DISTINCT coalesce(pg_partition_root(written.oid)::oid, written.oid) FROM ringfence.written_tables() AS written
+        WHERE relpersistence <> 't' AND NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+            WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype) AND strpos(prosrc, 'ringfence.note_row') > 0
+                AND (tgenabled = 'A' OR (tgenabled = 'O' AND current_setting('session_replication_role') <> 'replica')))
+        ORDER BY 1)
+$$;
 
 -- END GENERATED
 

@@ -8,7 +8,7 @@ import pytest
 from guard.sql.grants import await_block
 from guard.sql.support import value
 
-from .support import version, warnings_of
+from .support import OK, request, version, warnings_of, write
 
 SHOP = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables;
@@ -151,6 +151,56 @@ def test_resources_are_never_renamed(shop):
     with pytest.raises(psycopg.DatabaseError, match=r"already protected as remark/\{id\}"):
         changed(shop)
     assert "remarks" not in changed(shop, parts=["related.tag"], exclude=["log", "remarks"])
+
+
+def test_a_partition_is_detached_and_attached_again(shop):
+    tag = "00000000-0000-0000-0000-000000000001"
+    changed(shop)
+    shop.execute('ALTER TABLE "Tag" DETACH PARTITION all_tags')
+    assert changed(shop) == ['"Tag"', "all_tags"]
+    shop.execute("INSERT INTO all_tags VALUES (%s)", [tag])
+    assert version(shop, f"shop/all_tags/{tag}")
+
+    shop.execute('ALTER TABLE "Tag" ATTACH PARTITION all_tags FOR VALUES WITH (MODULUS 1, REMAINDER 0)')
+    assert changed(shop) == ['"Tag"'] and changed(shop) == []
+    assert value(shop, "SELECT count(*) FROM ringfence.protected_tables") == 6
+    resource = f"shop/Tag/{tag}"
+    seen = version(shop, resource)
+    assert write(shop, request(seen, resource), "UPDATE all_tags SET parent = id")["version"] == seen + 1
+
+
+def test_a_detached_partition_is_protected_before_its_table(shop):
+    changed(shop)
+    shop.execute('ALTER TABLE "Tag" DETACH PARTITION all_tags')
+    shop.execute("SELECT ringfence.protect('all_tags', 'shop/all_tags/{id}')")
+    assert changed(shop) == ['"Tag"'] and changed(shop) == []
+
+
+def test_a_renamed_table_keeps_its_resources(shop):
+    changed(shop)
+    seen = version(shop, ORDER)
+    shop.execute("ALTER TABLE orders RENAME TO purchases")
+    assert changed(shop) == ["purchases"] and changed(shop) == []
+    assert write(shop, request(seen, ORDER), "DELETE FROM purchases")["outcome"] == "stale_version"
+    assert write(shop, request(version(shop, ORDER), ORDER), "DELETE FROM purchases")["outcome"] == OK
+
+
+@pytest.mark.parametrize("old", ["archive", "retired"])
+def test_a_table_that_takes_a_name_takes_its_resources(shop, old):
+    shop.execute("CREATE TABLE items AS SELECT 1 AS id; ALTER TABLE items ADD PRIMARY KEY (id)")
+    changed(shop)
+    seen = version(shop, "shop/items/1")
+    shop.execute(f"""ALTER TABLE items RENAME TO {old};
+        CREATE TABLE items (id integer PRIMARY KEY); INSERT INTO items VALUES (1)""")
+    assert set(changed(shop)) == {"items", old} and changed(shop) == []
+    assert version(shop, "shop/items/1") > seen and version(shop, f"shop/{old}/1")
+
+
+def test_a_table_that_cannot_be_protected_can_be_excluded(shop):
+    shop.execute("CREATE TABLE samples (taken timestamptz PRIMARY KEY)")
+    with pytest.raises(psycopg.DatabaseError, match=r"samples: .* or list the table in exclude"):
+        changed(shop)
+    assert len(changed(shop, exclude=["log", "samples"])) == 6
 
 
 def test_people_write_to_other_tables_while_one_is_busy(shop, connect):

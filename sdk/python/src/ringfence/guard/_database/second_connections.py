@@ -19,7 +19,7 @@ REMEDY = "write through the connection or session that the guard uses, or after 
 # The second connection resolves the names with its own search path, and needs no privileges on our schema.
 _FIND_PROTECTED = f"""
     SELECT tgrelid::regclass::text, {IDENTITY} FROM pg_catalog.pg_trigger
-    WHERE tgname = 'ringfence_record' AND tgrelid IN ({{}}) LIMIT 1"""
+    WHERE starts_with(tgname, 'ringfence_record') AND tgrelid IN ({{}}) LIMIT 1"""
 # Hexadecimal text needs no quoting, and the drivers have different placeholders.
 _TABLE = "to_regclass(convert_from(decode('{}', 'hex'), 'UTF8'))"
 

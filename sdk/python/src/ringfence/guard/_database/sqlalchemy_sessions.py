@@ -22,7 +22,7 @@ from .translated_tables import quoted_name
 
 _PROTECTED_NAMES = """
     SELECT coalesce(array_agg(relname::text), '{}') FROM pg_catalog.pg_trigger, pg_catalog.pg_class AS class
-    WHERE tgname = 'ringfence_record' AND class.oid = tgrelid
+    WHERE starts_with(tgname, 'ringfence_record') AND class.oid = tgrelid
         AND CAST(%s AS jsonb) @> to_jsonb(relname::text)"""
 
 Transact = Callable[..., Awaitable[Any]]
