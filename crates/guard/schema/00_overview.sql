@@ -25,6 +25,7 @@
 --  18. Rules on deletions
 --  19. Protecting a schema
 --  20. Rows without a parent
+--  21. Keys that are credentials
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

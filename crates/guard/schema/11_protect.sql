@@ -18,6 +18,7 @@ DECLARE
     table_number integer;
 BEGIN
     PERFORM ringfence.check_protectable(relation, template, ignore, independent, show);
+    PERFORM ringfence.reject_secret_key(relation, columns);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     -- The writes in progress already track a known family. They may be waiting for a table that this transaction has altered.

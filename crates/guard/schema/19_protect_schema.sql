@@ -35,6 +35,7 @@ BEGIN
             ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show
         FROM unnest(tables) AS relation
     LOOP
+        PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
         BEGIN
             CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
             PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
@@ -186,13 +187,14 @@ CREATE FUNCTION ringfence.template_start(of_relation oid, prefix text, key text[
         (SELECT relname::text FROM pg_class WHERE oid = of_relation))
 $$;
 
--- Returns whether a call of `protect` with these arguments would change nothing.
+-- Returns whether a call of `protect` with these arguments would change nothing. Fails if `protect` would reject the key.
 CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
 RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     columns text[] := ringfence.template_columns(of_template);
     known ringfence.protected_tables;
 BEGIN
+    PERFORM ringfence.reject_secret_key(of_relation, columns);
     SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
     IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
         OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE

@@ -277,6 +277,7 @@ DECLARE
     table_number integer;
 BEGIN
     PERFORM ringfence.check_protectable(relation, template, ignore, independent, show);
+    PERFORM ringfence.reject_secret_key(relation, columns);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     IF NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = of_family) THEN
@@ -579,6 +580,7 @@ BEGIN
             ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show
         FROM unnest(tables) AS relation
     LOOP
+        PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
         BEGIN
             CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
             PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
@@ -649,6 +651,7 @@ DECLARE
     columns text[] := ringfence.template_columns(of_template);
     known ringfence.protected_tables;
 BEGIN
+    PERFORM ringfence.reject_secret_key(of_relation, columns);
     SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
     IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
         OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE
@@ -661,6 +664,39 @@ BEGIN
             AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show))
         AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
+END $$;
+
+CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
+        ~ '^token$|(password|passwd|passphrase|secret|(api|private|secret|secretaccess|session)key|(access|api|auth|bearer|refresh|session)token)$'
+$$;
+
+CREATE FUNCTION ringfence.reject_secret_key(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+    secret text := (
+        SELECT min(attname::text) FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+        WHERE attrelid = relation AND attname = ANY (columns) AND typcategory IN ('S', 'U')
+            AND (ringfence.is_credential_name(attname) OR ringfence.is_credential_name(singular || attname)
+                OR (attname = 'key' AND ringfence.is_credential_name(singular))));
+BEGIN
+    IF secret IS NOT NULL THEN
+        RAISE 'cannot protect %: the column % has the name of a credential, which rejections would reveal to agents; '
+            'use another unique column in the template', relation, secret USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.reject_table_of_secrets(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+BEGIN
+    IF (singular ~ '^((auth|login|user|web)_?)?session$' OR ringfence.is_credential_name(singular)) AND ringfence.is_parent(relation, columns)
+        AND EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+            WHERE attrelid = relation AND attname = ANY (columns) AND typcategory = 'S')
+    THEN
+        RAISE 'cannot protect %: its key may be a credential, which rejections would reveal to agents; list the table in exclude, '
+            'and if the key is public, call ringfence.protect for it', relation USING ERRCODE = 'RF400';
+    END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$

@@ -203,6 +203,37 @@ def test_a_table_that_cannot_be_protected_can_be_excluded(shop):
     assert len(changed(shop, exclude=["log", "samples"])) == 6
 
 
+@pytest.mark.parametrize(
+    ("table", "key", "is_named_secret"),
+    [
+        ("logins", "token", True),
+        ("logins", '"sessionToken"', True),
+        ("api_keys", "key", True),
+        ("session", "sid", False),
+        ("tokens", "id", False),
+    ],
+)
+def test_a_key_that_may_be_a_credential_is_rejected(shop, table, key, is_named_secret):
+    shop.execute(f"CREATE TABLE {table} ({key} text PRIMARY KEY, number integer UNIQUE)")
+    with pytest.raises(psycopg.DatabaseError, match=r"credential.* list the table in exclude"):
+        changed(shop)
+    assert len(changed(shop, exclude=["log", table])) == 6
+
+    protect, column = "SELECT ringfence.protect(%s, 'login/{' || %s || '}')", key.strip('"')
+    if is_named_secret:
+        with pytest.raises(psycopg.DatabaseError, match=r"credential.* use another unique column"):
+            shop.execute(protect, [table, column])
+        column = "number"
+    shop.execute(protect, [table, column])
+
+
+def test_other_keys_are_no_credentials(shop):
+    shop.execute("""CREATE TABLE settings (key text PRIMARY KEY);
+        CREATE TABLE tokens (token bigint PRIMARY KEY);
+        CREATE TABLE chat_sessions (id text PRIMARY KEY); CREATE TABLE api_keys (id uuid PRIMARY KEY)""")
+    assert len(changed(shop)) == 10
+
+
 def test_people_write_to_other_tables_while_one_is_busy(shop, connect):
     slow, person = connect(), connect()
     with ThreadPoolExecutor(1) as threads:

@@ -2,7 +2,7 @@
 
 import secrets
 import uuid
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import psycopg
 import pytest
@@ -186,7 +186,7 @@ def test_only_a_time_that_every_update_sets_is_ignored(farm):
 
 
 @pytest.mark.parametrize(
-    ("name", "key", "options", "warns"),
+    ("name", "key", "options", "is_secret"),
     [
         ("logins", Column("token", Text), {}, True),
         ("api_keys", Column("key", Text), {}, True),
@@ -199,7 +199,8 @@ def test_only_a_time_that_every_update_sets_is_ignored(farm):
         ("tokens", Column("id", Text), {"resources": {"tokens": "farm/tokens/{id}"}}, False),
     ],
 )
-def test_a_secret_primary_key_is_reported(caplog, name, key, options, warns):
+def test_a_secret_primary_key_is_rejected(name, key, options, is_secret):
     key.primary_key = True
-    protect_models(Table(name, MetaData(), key).metadata, prefix="farm", **options)
-    assert (f"the primary key of {name} looks like a secret" in caplog.text) == warns
+    rejection = pytest.raises(ConfigurationError, match=f"{name}: its primary key looks like a secret")
+    with rejection if is_secret else nullcontext():
+        protect_models(Table(name, MetaData(), key).metadata, prefix="farm", **options)

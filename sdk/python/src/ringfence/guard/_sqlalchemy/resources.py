@@ -52,7 +52,7 @@ class Resources:
 
         self._require_parents()
         self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
-        self._warn_of_secret_keys()
+        self._reject_secret_keys()
 
     def owner(self, table: Table) -> Table:
         """Return the table after whose rows those of `table` are named."""
@@ -72,19 +72,18 @@ class Resources:
         stamps -= {*self.namings[table].key, *self.independent_columns(table)}
         return stamps | {column.name for column in self._ignored if column.table is table}
 
-    def _warn_of_secret_keys(self) -> None:
+    def _reject_secret_keys(self) -> None:
         for table, naming in self.namings.items():
             if (
                 not naming.is_part
                 and table not in self._templates
                 and any(map(_is_secret, table.primary_key))
             ):
-                log.warning(
-                    "the primary key of %s looks like a secret, which the names of its resources (%s) would "
-                    "reveal in rejections and summaries; list the table in `exclude`, "
-                    "or if its key is public, give it that template in `resources`",
+                raise cannot_protect(
                     table.fullname,
-                    naming.template,
+                    "its primary key looks like a secret, which the names of its resources "
+                    f"({naming.template}) would reveal in rejections and summaries; "
+                    "choose a template with a public key in `resources`",
                 )
 
     def _table(self, option: str, label: str) -> Table:

@@ -1,0 +1,43 @@
+-- 21. Keys that are credentials
+--
+-- A resource's name is not secret: rejections and summaries give it to an agent that has never read the row. So it must not contain
+-- a session token or an API key.
+
+-- Returns whether a column or a JSON member has the name of a credential, such as `password`, `apiKey` or `session_token`.
+-- Every guard has this list, and sdk/vectors/credentials.json keeps them equal.
+CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
+        ~ '^token$|(password|passwd|passphrase|secret|(api|private|secret|secretaccess|session)key|(access|api|auth|bearer|refresh|session)token)$'
+$$;
+
+-- Fails if a column of a template is named as a credential, alone or together with its table, as `api_keys.key` is.
+CREATE FUNCTION ringfence.reject_secret_key(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+    secret text := (
+        SELECT min(attname::text) FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+        -- These categories have text and UUIDs.
+        WHERE attrelid = relation AND attname = ANY (columns) AND typcategory IN ('S', 'U')
+            AND (ringfence.is_credential_name(attname) OR ringfence.is_credential_name(singular || attname)
+                OR (attname = 'key' AND ringfence.is_credential_name(singular))));
+BEGIN
+    IF secret IS NOT NULL THEN
+        RAISE 'cannot protect %: the column % has the name of a credential, which rejections would reveal to agents; '
+            'use another unique column in the template', relation, secret USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+-- Fails if a table of sessions or credentials has a text key. Many libraries call their token `id` or `sid`, but such a key can also be
+-- public. So only `protect_schema` calls this, and the owner can still choose that key with `protect`.
+CREATE FUNCTION ringfence.reject_table_of_secrets(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+BEGIN
+    IF (singular ~ '^((auth|login|user|web)_?)?session$' OR ringfence.is_credential_name(singular)) AND ringfence.is_parent(relation, columns)
+        AND EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+            WHERE attrelid = relation AND attname = ANY (columns) AND typcategory = 'S')
+    THEN
+        RAISE 'cannot protect %: its key may be a credential, which rejections would reveal to agents; list the table in exclude, '
+            'and if the key is public, call ringfence.protect for it', relation USING ERRCODE = 'RF400';
+    END IF;
+END $$;
