@@ -42,13 +42,11 @@ class Case:
     scope: str = "item/1"
     has_new_leases: bool = False
     next_version: str = "version + 1"
-    setup: str = ""
 
 
 CASES = {
     "`judge`": Case("judge"),
     "`judge`, first write of each lease": Case("judge", has_new_leases=True),
-    "`judge`, `watch_timeline`": Case("judge", setup="SELECT ringfence.watch_timeline()"),
     "`pass`": Case("pass"),
     "`pass`, subtree": Case("pass", "item/**"),
     "`pass`, `next_version`": Case("pass", next_version="ringfence.next_version(version)"),
@@ -61,7 +59,7 @@ class Writer:
     def __init__(self, postgres: Postgres, schema: str, case: Case) -> None:
         self.case, self.grant = case, Grant("cluster", 1, {case.scope: "x"})
         self.database = psycopg.connect(postgres.create_database(), autocommit=True)
-        self.database.execute(f"{schema}{TABLES.format(rows=1)}; {case.setup}")
+        self.database.execute(schema + TABLES.format(rows=1))
         announce(self.database, self.grant)
         observe(self.database, self.grant)
         self.turn()

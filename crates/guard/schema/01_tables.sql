@@ -136,7 +136,7 @@ CREATE TABLE ringfence.history (
     is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row),
     -- A restore or a failover may have lost versions up to this one, so `next_version` continues above it.
     version_floor bigint NOT NULL DEFAULT 0,
-    -- The last known result of `timeline`. Null unless `watch_timeline` is on.
+    -- The last known result of `timeline`. Section 7 gives it that default.
     timeline text,
     -- The time at which the guard last found another timeline.
     failover_unix_ms bigint,
@@ -145,7 +145,10 @@ CREATE TABLE ringfence.history (
     -- The highest sum of change records that `unprotect` has deleted.
     unprotected_weight bigint NOT NULL DEFAULT 0,
     -- The time of the last reseed or failover, which has begun a new `epoch`.
-    restored_unix_ms bigint
+    restored_unix_ms bigint,
+    -- The result of `last_start` when this row was inserted, and its last known result.
+    first_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
+    last_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time())
 );
 INSERT INTO ringfence.history (has_several_clusters) SELECT count(*) > 1 FROM ringfence.lives;
 

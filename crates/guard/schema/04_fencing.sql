@@ -25,7 +25,7 @@ LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM ringfence.see(claims);
     PERFORM ringfence.notice_failover();
-    PERFORM ringfence.notice_layouts(), ringfence.notice_recovery() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
+    PERFORM ringfence.notice_layouts(), ringfence.notice_start() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
 END $$;
 
 -- Raises the marks of all scopes of a grant, takes their locks, and checks the grant's fence. With `exclusively`, the locks are

@@ -19,7 +19,7 @@ BEGIN
         PERFORM set_config('idle_in_transaction_session_timeout', '10s', true);
     END IF;
     -- The sooner a failover is noticed, the more leases have been renewed by the time of their next write.
-    PERFORM ringfence.notice_failover();
+    PERFORM ringfence.notice_failover(), ringfence.notice_start();
     INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive, shared, optimistic, is_announced)
     SELECT of_cluster, of_tenant, s,
         coalesce(max(greatest(fence, CASE WHEN ended <> 'released' THEN end_fence END)) FILTER (WHERE m = 'x'), 0),

@@ -159,14 +159,31 @@ END $$;
 CREATE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
-        THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || '/' || 'ringfence.history'::regclass::oid END;
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid) END;
 END $$;
 
--- Makes every write check `timeline`. Calling it again keeps the known value, so that a restart cannot hide a failover.
-CREATE FUNCTION ringfence.watch_timeline(enabled boolean DEFAULT true) RETURNS void LANGUAGE sql AS $$
-    UPDATE ringfence.history SET timeline = CASE WHEN enabled THEN ringfence.timeline() END
-    WHERE is_only_row AND (timeline IS NULL) = enabled
-$$;
+ALTER TABLE ringfence.history ALTER timeline SET DEFAULT ringfence.timeline();
+UPDATE ringfence.history SET timeline = DEFAULT;
+
+-- Returns the time of the server's last start or recovery. Either may have lost commits and kept the timeline, as a start from a disk
+-- snapshot does. A standby returns the time that its primary has stored, so that both have the same versions.
+CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN stored_unix_ms;
+    END IF;
+    -- If this transaction cannot store the time of a recovery, the present time keeps its versions above the lost ones.
+    RETURN greatest(stored_unix_ms, (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint,
+        coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery(), ringfence.now_of('{}')));
+END $$;
+
+-- Stores `last_start` for the standbys.
+CREATE FUNCTION ringfence.notice_start() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    started_unix_ms bigint := (SELECT ringfence.last_start(last_start_unix_ms) FROM ringfence.history WHERE is_only_row AND has_protected_tables);
+BEGIN
+    UPDATE ringfence.history SET last_start_unix_ms = started_unix_ms WHERE is_only_row AND last_start_unix_ms < started_unix_ms;
+END $$;
 
 -- Protects the database if its timeline has changed. The marks may be too low, but the cluster signs a grant only for a live lease. So
 -- every lease must present a grant that was signed after this call, which its holder gets with its next renewal.

@@ -62,10 +62,14 @@ END $$;
 -- Versions start above 10^10, so that an ETag from a version column never matches and `skip_versions` ignores them. One bulk statement
 -- can add a million, so a reseed moves them 1,024 times as far as it moves the floor. Unlike a bitmap scan, an index scan marks the
 -- entries of compacted records, so that later scans skip them.
+--
+-- A start or a recovery moves them by 1,024 for each millisecond since the previous one, which is more than it can have lost. That needs
+-- no write, so a read has the new version at once. It leaves the floor alone, for which a 32-bit column has little room.
 CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
 LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
 BEGIN
-    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + version_floor * 1024 FROM ringfence.history WHERE is_only_row),
+    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + (version_floor + ringfence.last_start(last_start_unix_ms) - first_start_unix_ms) * 1024
+            FROM ringfence.history WHERE is_only_row),
         count(*) FILTER (WHERE resource = of_resource)
     INTO version, records FROM ringfence.changes WHERE resource = ANY (families || of_resource);
 END $$;
@@ -128,19 +132,38 @@ END $$;
 --
 -- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `xmin`
 -- changes with each update of a catalog row, so it also shows that a trigger was disabled and enabled again.
-CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    members oid[] := ARRAY[relation];
+    member oid;
+    own record;
+    file oid;
+    triggers text := '';
+    files text := '';
 BEGIN
-    RETURN (
-        WITH RECURSIVE tree (member) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
-        SELECT CASE WHEN bool_and(is_recorded) THEN concat_ws(' ',
-            sum(hashtextextended(concat_ws(' ', member, revisions, CASE WHEN sees_truncate IS NOT TRUE THEN file END), 0)),
-            coalesce(sum(hashoidextended(file, 0)), 0),
-            (SELECT sum(hashtextextended(xmin::text, attnum)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)) END
-        FROM tree, pg_relation_filenode(member) AS file, LATERAL (
-            SELECT coalesce(bool_or(ringfence.is_row_trigger(tgname, tgtype) AND tgenabled IN ('A', 'O')), false) AS is_recorded,
-                bool_or(tgname = 'ringfence_truncate' AND tgenabled IN ('A', 'O')) AS sees_truncate,
-                sum(hashtextextended(xmin::text || tgname, 0)) AS revisions
-            FROM pg_trigger WHERE tgrelid = member AND starts_with(tgname, 'ringfence_') AND tgname <> 'ringfence_yield') AS triggers);
+    -- Every read and write gets here, and most tables have no partitions.
+    IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
+        members := ARRAY(
+            WITH RECURSIVE tree (id) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id)
+            SELECT id FROM tree ORDER BY id);
+    END IF;
+
+    FOREACH member IN ARRAY members LOOP
+        SELECT bool_or(ringfence.is_row_trigger(tgname, tgtype)) AS sees_rows, bool_or(tgname = 'ringfence_truncate') AS sees_truncate,
+            sum(hashtext(xmin::text || tgname)) AS revisions
+        INTO own FROM pg_trigger
+        WHERE tgrelid = member AND tgname >= 'ringfence_record' AND tgname <= 'ringfence_truncate' AND tgenabled IN ('A', 'O');
+        IF own.sees_rows IS NOT TRUE THEN
+            RETURN NULL;
+        END IF;
+        file := pg_relation_filenode(member);
+        triggers := concat_ws(' ', triggers, member, own.revisions, CASE WHEN NOT own.sees_truncate THEN file END);
+        files := concat_ws(' ', files, file);
+    END LOOP;
+
+    RETURN concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0),
+        (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
 END $$;
 
 -- Compares two results of `layout_of`. `ALTER COLUMN … TYPE … USING` changes the values, and both the files and the columns. `VACUUM FULL`

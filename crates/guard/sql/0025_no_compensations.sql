@@ -1,12 +1,20 @@
--- Rejects the compensations of sagas instead of checking them. It changes no table.
+-- Rejects the compensations of sagas instead of checking them, and notices restores and altered tables without being asked.
 -- `../schema/` explains the tables and functions.
 
 -- `layout_of` gets another form, so the changes that its old form shows must be recorded first.
 DO $$ BEGIN PERFORM ringfence.notice_layouts(); END $$;
+-- Versions move with each later start of the server, and stay as they are now.
+ALTER TABLE ringfence.history
+    ADD first_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
+    ADD last_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
+    ALTER timeline SET DEFAULT ringfence.timeline();
+UPDATE ringfence.history SET first_start_unix_ms = noticed_unix_ms, last_start_unix_ms = noticed_unix_ms
+FROM ringfence.notice_recovery() AS noticed_unix_ms WHERE noticed_unix_ms > first_start_unix_ms;
 
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.lack_of_step;
+DROP FUNCTION ringfence.watch_timeline;
 
 CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
@@ -177,6 +185,76 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.observe(claims jsonb) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.see(claims);
+    PERFORM ringfence.notice_failover();
+    PERFORM ringfence.notice_layouts(), ringfence.notice_start() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.learn(of_cluster text, of_tenant text, events jsonb, now_unix_ms bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('lock_timeout') = '0' THEN
+        PERFORM set_config('lock_timeout', '3s', true);
+    END IF;
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', '10s', true);
+    END IF;
+    PERFORM ringfence.notice_failover(), ringfence.notice_start();
+    INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive, shared, optimistic, is_announced)
+    SELECT of_cluster, of_tenant, s,
+        coalesce(max(greatest(fence, CASE WHEN ended <> 'released' THEN end_fence END)) FILTER (WHERE m = 'x'), 0),
+        coalesce(max(fence) FILTER (WHERE m = 's'), 0), coalesce(max(fence) FILTER (WHERE m = 'o'), 0), true
+    FROM jsonb_to_recordset(events) AS event (fence bigint, scopes jsonb, ended text, end_fence bigint),
+        jsonb_to_recordset(scopes) AS entry (s text, m text)
+    GROUP BY s ORDER BY s
+    ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive),
+        shared = greatest(mark.shared, excluded.shared), optimistic = greatest(mark.optimistic, excluded.optimistic)
+    WHERE excluded.exclusive > mark.exclusive OR excluded.shared > mark.shared OR excluded.optimistic > mark.optimistic;
+    DELETE FROM ringfence.ends WHERE until_unix_ms <= now_unix_ms;
+    INSERT INTO ringfence.ends AS known (cluster, lease, fence, until_unix_ms)
+    SELECT of_cluster, event->>'lease', max((event->>'end_fence')::bigint), now_unix_ms + 2 * 3600000
+    FROM jsonb_array_elements(events) AS event
+    WHERE event->>'ended' <> 'released' AND event->>'end_fence' IS NOT NULL
+        AND NOT EXISTS (SELECT FROM jsonb_array_elements(event->'scopes') AS scope WHERE scope->>'m' = 'x')
+    GROUP BY event->>'lease' ORDER BY event->>'lease'
+    ON CONFLICT (cluster, lease) DO UPDATE SET
+        fence = excluded.fence, until_unix_ms = greatest(known.until_unix_ms, excluded.until_unix_ms);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE WHEN NOT pg_is_in_recovery()
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid) END;
+END $$;
+
+CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN stored_unix_ms;
+    END IF;
+    RETURN greatest(stored_unix_ms, (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint,
+        coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery(), ringfence.now_of('{}')));
+END $$;
+
+CREATE FUNCTION ringfence.notice_start() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    started_unix_ms bigint := (SELECT ringfence.last_start(last_start_unix_ms) FROM ringfence.history WHERE is_only_row AND has_protected_tables);
+BEGIN
+    UPDATE ringfence.history SET last_start_unix_ms = started_unix_ms WHERE is_only_row AND last_start_unix_ms < started_unix_ms;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
+LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
+BEGIN
+    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + (version_floor + ringfence.last_start(last_start_unix_ms) - first_start_unix_ms) * 1024
+            FROM ringfence.history WHERE is_only_row),
+        count(*) FILTER (WHERE resource = of_resource)
+    INTO version, records FROM ringfence.changes WHERE resource = ANY (families || of_resource);
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.tables_of(resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean)
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -205,19 +283,37 @@ BEGIN
     families := coalesce(families, inexact_families);
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.layout_of(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION ringfence.layout_of(relation regclass) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    members oid[] := ARRAY[relation];
+    member oid;
+    own record;
+    file oid;
+    triggers text := '';
+    files text := '';
 BEGIN
-    RETURN (
-        WITH RECURSIVE tree (member) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
-        SELECT CASE WHEN bool_and(is_recorded) THEN concat_ws(' ',
-            sum(hashtextextended(concat_ws(' ', member, revisions, CASE WHEN sees_truncate IS NOT TRUE THEN file END), 0)),
-            coalesce(sum(hashoidextended(file, 0)), 0),
-            (SELECT sum(hashtextextended(xmin::text, attnum)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)) END
-        FROM tree, pg_relation_filenode(member) AS file, LATERAL (
-            SELECT coalesce(bool_or(ringfence.is_row_trigger(tgname, tgtype) AND tgenabled IN ('A', 'O')), false) AS is_recorded,
-                bool_or(tgname = 'ringfence_truncate' AND tgenabled IN ('A', 'O')) AS sees_truncate,
-                sum(hashtextextended(xmin::text || tgname, 0)) AS revisions
-            FROM pg_trigger WHERE tgrelid = member AND starts_with(tgname, 'ringfence_') AND tgname <> 'ringfence_yield') AS triggers);
+    IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
+        members := ARRAY(
+            WITH RECURSIVE tree (id) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id)
+            SELECT id FROM tree ORDER BY id);
+    END IF;
+
+    FOREACH member IN ARRAY members LOOP
+        SELECT bool_or(ringfence.is_row_trigger(tgname, tgtype)) AS sees_rows, bool_or(tgname = 'ringfence_truncate') AS sees_truncate,
+            sum(hashtext(xmin::text || tgname)) AS revisions
+        INTO own FROM pg_trigger
+        WHERE tgrelid = member AND tgname >= 'ringfence_record' AND tgname <= 'ringfence_truncate' AND tgenabled IN ('A', 'O');
+        IF own.sees_rows IS NOT TRUE THEN
+            RETURN NULL;
+        END IF;
+        file := pg_relation_filenode(member);
+        triggers := concat_ws(' ', triggers, member, own.revisions, CASE WHEN NOT own.sees_truncate THEN file END);
+        files := concat_ws(' ', files, file);
+    END LOOP;
+
+    RETURN concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0),
+        (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
 END $$;
 
 CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -708,6 +804,8 @@ CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE
 $$;
 
 -- END GENERATED
+
+UPDATE ringfence.history SET timeline = DEFAULT WHERE timeline IS NULL;
 
 -- Stores the layouts in their new form, and regenerates the functions of each table, so that neither looks like a change to it.
 DO $$

@@ -86,8 +86,7 @@ def test_reseed_after_a_promotion_rejects_lost_versions(deployment):
 
 
 @each_language(TYPESCRIPT)
-def test_watched_database_protects_itself_after_a_failover(deployment):
-    query(deployment.database.dsn, "SELECT ringfence.watch_timeline()")
+def test_database_protects_itself_after_a_failover(deployment):
     history, survivor = LostHistory(deployment), deployment.acquire("other")
     other = deployment.write(survivor, Note("other"))
     replica = deployment.database.lagging_replica()

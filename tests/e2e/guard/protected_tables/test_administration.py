@@ -31,6 +31,7 @@ from .support import (
 [GRANDCHILDREN] = [block for block in blocks("guides/guard-postgres.md", "sql") if "replies" in block]
 ODD_NAMES = """CREATE TABLE "Odd.s" ("a ""b" text, day date, "Seen" date, PRIMARY KEY (day, "a ""b"));
     SELECT ringfence.protect('"Odd.s"', 'odd+/{day}/{a "b}.md', '{Seen}');"""
+HISTORY = "SELECT timeline = ringfence.timeline(), version_floor, has_protected_tables FROM ringfence.history"
 PROTECTIONS = "SELECT to_jsonb(known) - 'layout' FROM ringfence.protected_tables AS known ORDER BY number"
 
 
@@ -81,7 +82,7 @@ def test_migrate_completes_a_dump_without_data(empty, postgres, schema):
     with owned_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:
         postgres.sql(copy, dump)
         migrate(restored)
-        for query in (PROTECTIONS, "TABLE ringfence.migrations ORDER BY 1", "TABLE ringfence.history"):
+        for query in (PROTECTIONS, "TABLE ringfence.migrations ORDER BY 1", HISTORY):
             assert restored.execute(query).fetchall() == empty.execute(query).fetchall()
 
         if PROTECT not in schema:

@@ -303,7 +303,9 @@ def test_a_restart_between_the_dry_run_and_the_write_needs_a_new_approval(invent
     attempt = inventory.approve(inventory.attempt("device/**"), PRICE)
     # PostgreSQL empties this table in a crash recovery.
     inventory.database.execute("DELETE FROM ringfence.last_recovery")
-    result = inventory.run(attempt, PRICE)
+    assert inventory.run(attempt, PRICE)["outcome"] == STALE
+    present = inventory.attempt()["expected_versions"]
+    result = inventory.run(attempt | {"expected_versions": present}, PRICE)
     assert result["outcome"] == STALE and "the database restarted" in result["detail"]
 
 

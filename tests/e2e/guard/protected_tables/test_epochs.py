@@ -18,7 +18,7 @@ from guard.sql.test_durability import WAL_WRITER, is_disconnected, pause_if_idle
 from harness import Postgres, wait_until
 
 from .shop import SHOP, STALE, checked, position
-from .support import OK, dsn_of, owned_database, write
+from .support import OK, dsn_of, owned_database, request, version, write
 
 EDIT = "UPDATE products SET price = price + 1 WHERE id = 1"
 # Each recovery empties the table in this way. The first tests show that with real crashes.
@@ -71,14 +71,15 @@ def test_epoch_rises_with_a_promotion_and_with_a_later_crash(postgres, cleanup):
     query(standby.dsn, f"ALTER SYSTEM SET primary_conninfo = '{database.primary.dsn}'")
     query(standby.dsn, "SELECT pg_reload_conf()")
 
-    postgres.sql(database.dsn, migrations() + SHOP)
+    postgres.sql(database.dsn, f"{migrations()}{SHOP}{FORGET}; SELECT ringfence.notice_start()")
     first = epoch(database.dsn)
     [sent] = query(database.dsn, "SELECT pg_current_wal_flush_lsn()")
     replayed = "SELECT pg_last_wal_replay_lsn() >= %s"
     wait_until("the standby has caught up", lambda: query(standby.dsn, replayed, sent)[0])
     with pytest.raises(psycopg.DatabaseError, match="send the reads of agents to the primary"):
         epoch(standby.dsn)
-    assert query(standby.dsn, "SELECT ringfence.version('product/1')") != [None]
+    read = "SELECT ringfence.version('product/1')"
+    assert query(standby.dsn, read) == query(database.dsn, read) != [None]
 
     database.fail_over(standby)
     with psycopg.connect(database.dsn, autocommit=True) as connection:
@@ -91,6 +92,10 @@ def test_epoch_rises_with_a_promotion_and_with_a_later_crash(postgres, cleanup):
     with wait_until("PostgreSQL has recovered", lambda: reconnect(database.dsn)) as connection:
         recovered = position(connection)
         assert first < promoted[:20] < recovered[:20]
+        assert write(connection, checked(promoted), EDIT)["outcome"] == "grant_expired"
+        # This stands for a renewal of the lease.
+        connection.execute("UPDATE ringfence.history SET failover_unix_ms = NULL")
+        recovered = position(connection)
         assert write(connection, checked(promoted), EDIT)["outcome"] == STALE
         assert write(connection, checked(promoted, f"product/1={recovered}"), EDIT)["outcome"] == OK
 
@@ -118,6 +123,37 @@ def test_restored_copies_have_their_own_epochs(postgres, cleanup, tmp_path):
         database.restore(database.dump(*flags))
         epochs.append(epoch(database.dsn))
     assert len({*epochs, FOREIGN[:20]}) == 6
+
+
+def test_a_copy_of_the_disk_reuses_no_version(postgres, cleanup, tmp_path):
+    database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
+    database.start()
+    postgres.sql(database.dsn, migrations() + SHOP)
+    server = database.primary
+    server.shut_down()
+    subprocess.run(["cp", "-a", server.directory, tmp_path / "copy"], check=True)
+    server.start()
+    [lost] = query(database.dsn, "SELECT ringfence.version('product/1')")
+    postgres.sql(database.dsn, EDIT)
+
+    server.shut_down()
+    shutil.rmtree(server.directory)
+    subprocess.run(["cp", "-a", tmp_path / "copy", server.directory], check=True)
+    server.start()
+    with psycopg.connect(database.dsn, autocommit=True) as connection:
+        connection.execute("UPDATE products SET price = 0 WHERE id = 1")
+        present = version(connection, "product/1")
+        assert write(connection, request(lost + 1, "product/1"), EDIT)["outcome"] == STALE
+        assert write(connection, request(present, "product/1"), EDIT)["outcome"] == OK
+
+
+def test_a_recovery_outdates_only_earlier_versions(agent):
+    agent.execute(SHOP)
+    earlier = version(agent, "product/1")
+    agent.execute(FORGET)
+    present = version(agent, "product/1")
+    assert write(agent, request(earlier, "product/1"), EDIT)["outcome"] == STALE
+    assert write(agent, request(present, "product/1"), EDIT)["version"] == present + 1 > earlier + 1
 
 
 def test_conflict_with_an_earlier_epoch_does_not_claim_a_change(agent, person):

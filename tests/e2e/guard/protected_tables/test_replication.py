@@ -81,6 +81,9 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     pair.catch_up()
 
     pair.subscriber.execute(PROTECT)
+    assert write(pair.subscriber, request(seen))["outcome"] == "grant_expired"
+    # This stands for a renewal of the lease.
+    pair.subscriber.execute("UPDATE ringfence.history SET failover_unix_ms = NULL")
     assert version(pair.subscriber) > seen
     assert write(pair.subscriber, request(version(pair.subscriber)))["outcome"] == OK
 

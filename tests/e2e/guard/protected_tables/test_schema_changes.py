@@ -103,7 +103,10 @@ def test_dump_keeps_the_checks_and_outdates_earlier_reads(agent, postgres, dsn):
     seen = write(agent, request(version(agent)))["version"]
     with owned_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:
         postgres.sql(copy, subprocess.check_output([postgres.bin_dir / "pg_dump", dsn], text=True))
-        assert write(restored, request(seen))["outcome"] == "stale_version"
+        assert write(restored, request(seen))["outcome"] == "grant_expired"
+        # This stands for a renewal of the lease.
+        restored.execute("UPDATE ringfence.history SET failover_unix_ms = NULL")
+        assert version(restored) > seen + 2**30
         seen = version(restored)
         assert write(restored, request(seen), edit(2))["outcome"] == "out_of_scope"
         assert write(restored, request(seen))["version"] == seen + 1

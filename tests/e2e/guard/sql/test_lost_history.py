@@ -85,12 +85,10 @@ def test_four_hundred_reseeds_fit_32_bits_and_their_steps_vary(database):
 
 
 def test_failover_requires_a_renewed_grant_and_keeps_replays(database):
-    database.execute("SELECT ringfence.watch_timeline()")
     for grant in (NOTE, ORDER):
         repeated(database, grant)
     assert by_judge(database, NOTE, key="before") and next_version(database) == 1
     fail_over(database)
-    database.execute("SELECT ringfence.watch_timeline()")
     assert not by_pass(database, NOTE) and not by_pass(database, ORDER)
     assert verdict_of(database, NOTE)["failover"]
     within_margin = replace(NOTE, issued_unix_s=int(time.time()) + 4)
@@ -111,13 +109,12 @@ def test_failover_is_recorded_without_a_write(database, call):
     assert next_version(database) > STEP
 
 
-@pytest.mark.parametrize("is_watched", [True, False])
-def test_restored_dump_is_noticed_only_while_the_timeline_is_watched(postgres, dsn, database, is_watched):
-    database.execute(f"SELECT ringfence.watch_timeline(); SELECT ringfence.watch_timeline({is_watched})")
+def test_restored_dump_is_noticed(postgres, dsn, database):
     repeated(database, NOTE)
     dump = subprocess.check_output([postgres.bin_dir / "pg_dump", dsn], text=True)
     postgres.sql(dsn, f"DROP SCHEMA ringfence CASCADE;\n{dump}")
-    assert by_judge(database, NOTE) != is_watched
+    assert not by_judge(database, NOTE) and next_version(database) > STEP
+    assert by_judge(database, renewed(NOTE))
 
 
 def test_upgrade_keeps_marks_and_needs_no_new_privileges_or_replica_identity(dsn, name):
@@ -129,7 +126,7 @@ def test_upgrade_keeps_marks_and_needs_no_new_privileges_or_replica_identity(dsn
             GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA ringfence TO {role}""")
         assert by_judge(database, replace(NOTE, cluster="earlier"), key="paid")
         repeated(database, NOTE)
-        database.execute(migrations("001*") + f"SET ROLE {role}; SELECT ringfence.watch_timeline()")
+        database.execute(migrations("00[12]*") + f"SET ROLE {role}")
         assert by_pass(database, NOTE) and not by_judge(database, replace(NOTE, fence=4))
         assert judge(database, NOTE.attempt(key="paid")) == "outcome_unknown"
         database.execute("SELECT ringfence.decide_cluster('cluster', 'default', 'earlier', 'adopt')")

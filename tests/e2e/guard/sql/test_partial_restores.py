@@ -1,6 +1,7 @@
 """A reseed fails if the service's tables were restored without the guard's, and only then."""
 
 import subprocess
+from dataclasses import replace
 
 import psycopg
 import pytest
@@ -89,7 +90,8 @@ def test_complete_restore_passes_before_and_after_the_first_write(database, rest
     for _ in range(2):
         restore("public, ringfence", flags=flags)
         assert reseed(database) == "reseeded"
-        assert by_judge(database, NOTE)
+        database.execute("SELECT ringfence.notice_failover()")
+        assert by_judge(database, replace(NOTE, issued_unix_s=2**39))
 
 
 def test_complete_dump_of_an_earlier_schema_passes(database, restore):

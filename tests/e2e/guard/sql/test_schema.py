@@ -39,6 +39,7 @@ CATALOG = {
 }
 FUNCTIONS = """SELECT proname, pg_get_functiondef(oid), coalesce(proacl, acldefault('f', proowner))::text
     FROM pg_proc WHERE pronamespace = 'ringfence'::regnamespace ORDER BY oid::regprocedure::text"""
+IS_TIMELINE_KNOWN = "UPDATE ringfence.history SET timeline = timeline = ringfence.timeline()"
 TABLES = "SELECT tablename FROM pg_tables WHERE schemaname = 'ringfence'"
 
 
@@ -55,6 +56,8 @@ def describe(postgres):
                     found[f"{kind} {name}"] = properties
             for name, definition, privileges in database.execute(FUNCTIONS):
                 found.setdefault(f"function {name}", []).append((tokens(definition), privileges))
+            # The timeline includes the table's object ID.
+            database.execute(IS_TIMELINE_KNOWN if "ringfence.history" in script else "")
             for (table,) in database.execute(TABLES):
                 rows = sql.SQL("SELECT stored::text FROM {} AS stored ORDER BY 1")
                 query = rows.format(sql.Identifier("ringfence", table))

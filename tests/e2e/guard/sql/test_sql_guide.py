@@ -13,7 +13,7 @@ _, PROTECT, WATCH_VERSION, _, PROTECT_ALL = blocks("guides/guard-postgres.md", "
 READ, PROTECTED_WRITE, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT, TRIGGER = blocks(
     "reference/guard-porting.md", "sql"
 )
-SKIP_VERSIONS, WATCH = blocks("guides/guard-production.md", "sql")
+[SKIP_VERSIONS] = blocks("guides/guard-production.md", "sql")
 RELEASES = """CREATE TABLE releases (id text PRIMARY KEY, version bigint, artifact text);
     INSERT INTO releases VALUES ('prod-eu', 7, '1.4.1');"""
 
@@ -65,7 +65,7 @@ def test_protected_table_is_read_and_written(psql, run):
 
 
 def test_service_that_counts_by_itself_skips_lost_versions(psql, run, name):
-    psql(WATCH + "CREATE TABLE notes (id text, version integer); INSERT INTO notes VALUES ('old', 1)")
+    psql("CREATE TABLE notes (id text, version integer); INSERT INTO notes VALUES ('old', 1)")
     psql("SELECT ringfence.reseed(:'claims')", claims=attempt_for(run.acquire(f"ops/{name}"))["grant"])
     psql(SKIP_VERSIONS + "INSERT INTO notes (id) VALUES ('new')")
     assert psql(f"SELECT count(*) FROM notes WHERE version > {2**20}") == ["2"]

@@ -98,6 +98,8 @@ def test_restore_stops_a_job_until_it_is_redone(
 
     shop.close()
     postgres.sql(restored := postgres.create_database(), dump)
+    # As after a start from a disk snapshot, the leases need not be renewed.
+    postgres.sql(restored, "UPDATE ringfence.history SET timeline = DEFAULT")
     shop = cleanup.enter_context(GuardedShop(restored, upstream, tenant))
     for order in orders:
         order.shop = shop

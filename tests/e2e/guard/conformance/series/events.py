@@ -55,14 +55,11 @@ class Series:
         self._lose_work_and_reseed(lambda: self._database.fail_over(replica))
 
     def unattended_failover(self) -> None:
-        query(self._database.dsn, "SELECT ringfence.watch_timeline()")
         replica = self._database.lagging_replica()
         self._wait_for_work()
         assert query(replica.dsn, _EDITS) < query(self._database.dsn, _EDITS), "the replica does not lag"
         self._database.fail_over(replica)
         self._wait_for_work()
-        # Otherwise the watch would make up for a later reseed that does not work.
-        query(self._database.dsn, "SELECT ringfence.watch_timeline(false)")
 
     def database_outage(self) -> None:
         primary, outcomes = self._database.primary, self._history.outcomes
@@ -84,6 +81,8 @@ class Series:
         edits = query(self._database.dsn, _EDITS)
         go_back()
         assert query(self._database.dsn, _EDITS) < edits, "no write was lost"
+        # A disk snapshot keeps the timeline. A new one would make up for a reseed that does not work.
+        query(self._database.dsn, "UPDATE ringfence.history SET timeline = DEFAULT")
         self._deployment.start_service(self._reseed)
 
     def _create_notes(self) -> None:
