@@ -62,10 +62,14 @@ END $$;
 -- Versions start above 10^10, so that an ETag from a version column never matches and `skip_versions` ignores them. One bulk statement
 -- can add a million, so a reseed moves them 1,024 times as far as it moves the floor. Unlike a bitmap scan, an index scan marks the
 -- entries of compacted records, so that later scans skip them.
+--
+-- A start or a recovery moves them by 1,024 for each millisecond since the previous one, which is more than it can have lost. That needs
+-- no write, so a read has the new version at once. It leaves the floor alone, for which a 32-bit column has little room.
 CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
 LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
 BEGIN
-    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + version_floor * 1024 FROM ringfence.history WHERE is_only_row),
+    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + (version_floor + ringfence.last_start(last_start_unix_ms) - first_start_unix_ms) * 1024
+            FROM ringfence.history WHERE is_only_row),
         count(*) FILTER (WHERE resource = of_resource)
     INTO version, records FROM ringfence.changes WHERE resource = ANY (families || of_resource);
 END $$;
@@ -97,7 +101,7 @@ BEGIN
         ELSE
             inexact_families := inexact_families || protected.family;
         END IF;
-        has_new_layout := has_new_layout OR layout <> protected.layout;
+        has_new_layout := has_new_layout OR ringfence.is_new_layout(protected.layout, layout);
     END LOOP;
     is_exact := families IS NOT NULL;
     families := coalesce(families, inexact_families);
@@ -123,26 +127,51 @@ BEGIN
     END IF;
 END $$;
 
--- Returns a value that changes if rows may have changed without a trigger, or null if a trigger is missing or disabled now.
+-- Returns three digests, of a table's triggers, files and columns, from which `is_new_layout` tells whether rows may have changed
+-- without a trigger. Returns null if the row trigger is missing or disabled now.
 --
--- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `protect`
--- enables its triggers ALWAYS, so one that is merely enabled has been disabled in between.
-CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `xmin`
+-- changes with each update of a catalog row, so it also shows that a trigger was disabled and enabled again.
+CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    members oid[] := ARRAY[relation];
+    member oid;
+    own record;
+    file oid;
+    triggers text := '';
+    files text := '';
 BEGIN
-    PERFORM FROM pg_trigger WHERE tgrelid = relation AND tgname = 'ringfence_record' AND tgenabled = 'A'
-        AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation);
-    IF FOUND THEN
-        RETURN '';
+    -- Every read and write gets here, and most tables have no partitions.
+    IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
+        members := ARRAY(
+            WITH RECURSIVE tree (id) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id)
+            SELECT id FROM tree ORDER BY id);
     END IF;
 
-    RETURN (
-        WITH RECURSIVE tree (member) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
-        SELECT CASE WHEN bool_and(coalesce(recorder.tgenabled IN ('A', 'O'), false)) THEN
-            hashtextextended(string_agg(concat_ws(' ', member, recorder.xmin,
-                CASE WHEN NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'ringfence_truncate')
-                THEN pg_relation_filenode(member) END), ' ' ORDER BY member), 0)::text END
-        FROM tree LEFT JOIN pg_trigger AS recorder ON tgrelid = member AND tgname = 'ringfence_record');
+    FOREACH member IN ARRAY members LOOP
+        SELECT bool_or(ringfence.is_row_trigger(tgname, tgtype)) AS sees_rows, bool_or(tgname = 'ringfence_truncate') AS sees_truncate,
+            sum(hashtext(xmin::text || tgname)) AS revisions
+        INTO own FROM pg_trigger
+        WHERE tgrelid = member AND tgname >= 'ringfence_record' AND tgname <= 'ringfence_truncate' AND tgenabled IN ('A', 'O');
+        IF own.sees_rows IS NOT TRUE THEN
+            RETURN NULL;
+        END IF;
+        file := pg_relation_filenode(member);
+        triggers := concat_ws(' ', triggers, member, own.revisions, CASE WHEN NOT own.sees_truncate THEN file END);
+        files := concat_ws(' ', files, file);
+    END LOOP;
+
+    RETURN concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0),
+        (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
 END $$;
+
+-- Compares two results of `layout_of`. `ALTER COLUMN … TYPE … USING` changes the values, and both the files and the columns. `VACUUM FULL`
+-- and `TRUNCATE` change only the files, and most other migrations only the columns.
+CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT split_part(known, ' ', 1) <> split_part(present, ' ', 1)
+        OR (split_part(known, ' ', 2) <> split_part(present, ' ', 2) AND split_part(known, ' ', 3) <> split_part(present, ' ', 3))
+$$;
 
 -- Advances all versions of the tables whose layout has changed.
 CREATE FUNCTION ringfence.notice_layouts() RETURNS void LANGUAGE plpgsql AS $$
@@ -151,7 +180,7 @@ BEGIN
         UPDATE ringfence.protected_tables SET layout = ringfence.layout_of(to_regclass(table_name))
         -- Another service may have protected tables in a schema that this role cannot use.
         WHERE number > 0 AND CASE WHEN has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE')
-            THEN layout <> ringfence.layout_of(to_regclass(table_name)) END
+            THEN ringfence.is_new_layout(layout, ringfence.layout_of(to_regclass(table_name))) END
         RETURNING family)
     INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
 END $$;

@@ -54,7 +54,7 @@ class Resources:
 
         self._require_parents()
         self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
-        self._warn_of_secret_keys()
+        self._reject_secret_keys()
 
     def owner(self, table: Table) -> Table:
         """Return the table after whose rows those of `table` are named."""
@@ -79,19 +79,18 @@ class Resources:
         stamps -= {*self.namings[table].key, *self.independent_columns(table)}
         return stamps | {column.name for column in self._ignored if column.table is table}
 
-    def _warn_of_secret_keys(self) -> None:
+    def _reject_secret_keys(self) -> None:
         for table, naming in self.namings.items():
             if (
                 not naming.is_part
                 and table not in self._templates
                 and any(map(_is_secret, table.primary_key))
             ):
-                log.warning(
-                    "the primary key of %s looks like a secret, which the names of its resources (%s) would "
-                    "reveal in rejections and summaries; list the table in `exclude`, "
-                    "or if its key is public, give it that template in `resources`",
+                raise cannot_protect(
                     table.fullname,
-                    naming.template,
+                    "its primary key looks like a secret, which the names of its resources "
+                    f"({naming.template}) would reveal in rejections and summaries; "
+                    "choose a template with a public key in `resources`",
                 )
 
     def _table(self, option: str, label: str) -> Table:
@@ -157,7 +156,7 @@ class Resources:
         return Naming(f"{self.prefix}/{label}", tuple(column.name for column in key))
 
     def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming | None:
-        """Name a row after the one to which its foreign key points, unless it lacks that resource's key.
+        """Name a row after the one to which its foreign key points. A grandchild may lack that key.
 
         While that key is null, the triggers make the row its own resource.
         """
@@ -175,6 +174,12 @@ class Resources:
         parent = self._naming(links[0].referred_table, (*children, table))
         own = {each.column.name: each.parent.name for link in links for each in link.elements}
         if not own.keys() >= {*parent.key}:
+            if not any(each.table is links[0].referred_table for each in self._parts):
+                problem = (
+                    f"`{column.name}` lacks the key of {parent.template}; refer to that key, "
+                    "choose the parent's template in `resources`, or remove the column from `parts`"
+                )
+                raise cannot_protect(table.fullname, problem)
             log.info("%s has its own resources, because it lacks the key of %s", table, parent.template)
             return None
         return replace(parent, key=tuple(own[name] for name in parent.key), is_part=True)
