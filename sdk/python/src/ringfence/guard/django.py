@@ -29,7 +29,7 @@ from ._django.gaps import warn_of_other_deletions, warn_of_websockets
 from ._django.messages import from_native, hide_version, read_request, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
 from ._django.positions import accept_arrival, add_position, databases_with_positions, environment_of
-from ._django.router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
+from ._django.router import PrimaryRouter, has_routers, route_reads
 from ._django.screening import refuser_of, screen, screeners_of, screening_of
 from ._django.tests import support_tests
 from ._django.view_sets import Selector, ViewSets
@@ -218,7 +218,7 @@ def etag(
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str]:
         if request.method not in ("GET", "HEAD"):
             return {}
-        if has_primary_router():
+        if has_routers():
             route_reads(is_agents=wants_position(request.headers) or not _is_person(guard, request))
         # This middleware would send a browser 304 for a page on which only other rows have changed.
         if _CONDITIONAL_GET in settings.MIDDLEWARE and _is_person(guard, request):
@@ -343,7 +343,6 @@ def _start() -> None:
             if connection.settings_dict["OPTIONS"].get("pool"):
                 getattr(connection, "close_pool", bool)()
 
-    warn_of_other_routers()
     warn_of_unreadable(get_resolver())
     warn_of_closed_parts(get_resolver(), [guard for guard, _ in by_database])
     warn_of_other_deletions(get_resolver())

@@ -27,7 +27,7 @@ _request = _CurrentRequest()
 
 
 class PrimaryRouter:
-    """Sends an agent's reads to the database for writes. Put this first in `DATABASE_ROUTERS`."""
+    """Sends an agent's reads to the database for writes. The guard puts it before the project's routers."""
 
     def db_for_read(self, model: type[Model], **hints: object) -> str | None:
         """Return the model's database for writes to an agent, and leave people to the other routers."""
@@ -38,28 +38,24 @@ class PrimaryRouter:
         return alias
 
 
-def has_primary_router() -> bool:
-    return any(isinstance(each, PrimaryRouter) for each in router.routers)
+def has_routers() -> bool:
+    """Without a router, every read uses the database for writes."""
+    return bool(router.routers)
 
 
 def route_reads(is_agents: bool) -> None:
     """Route the rest of the request, because a template can still read after the view has returned."""
     _request.is_agents = is_agents
-
-
-def warn_of_other_routers() -> None:
-    if router.routers and not isinstance(router.routers[0], PrimaryRouter):
-        log.warning(
-            "the router %s can send an agent's reads to a standby, whose old rows would overwrite newer "
-            'edits; put "ringfence.guard.django.PrimaryRouter" first in DATABASE_ROUTERS',
-            type(router.routers[0]).__name__,
-        )
+    # This is checked for each request, because Django rebuilds the list when a test overrides the setting.
+    routers = router.routers
+    if routers and not isinstance(routers[0], PrimaryRouter):
+        router.routers = [PrimaryRouter(), *routers]
 
 
 @receiver(request_started)
 def _note_headers(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
     """Middleware and permission classes can load the row before `agent` is called."""
-    _request.is_agents = wants_position(header_names(environ, scope))
+    route_reads(is_agents=wants_position(header_names(environ, scope)))
 
 
 @receiver(request_finished)

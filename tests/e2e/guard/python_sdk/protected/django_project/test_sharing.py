@@ -22,7 +22,7 @@ from ringfence.guard.django import connect, discovery, etag, guarded, start
 from ringfence.testing import local_grants
 
 BOT, ANN = {"Authorization": "bot"}, {"Authorization": "ann"}
-PRIMARY, STANDBY = "ringfence.guard.django.PrimaryRouter", "test_sharing.Standby"
+STANDBY = "test_sharing.Standby"
 MIDDLEWARE = "ringfence.guard.django.LookupMiddleware"
 events = []
 
@@ -161,12 +161,8 @@ class Sharing(TransactionTestCase):
         assert self.client.post(f"{self.url}/login", headers=BOT).status_code == 200
 
     def test_startup_reports_what_is_missing(self):
-        for routers in ([], [PRIMARY, STANDBY]):
-            with self.settings(DATABASE_ROUTERS=routers):
-                assert not self.warnings_at_startup()
-        for routers in ([STANDBY], [STANDBY, PRIMARY]):
-            with self.settings(DATABASE_ROUTERS=routers):
-                assert PRIMARY in self.warnings_at_startup()
+        with self.settings(DATABASE_ROUTERS=[STANDBY]):
+            assert not self.warnings_at_startup()
         with self.settings(ROOT_URLCONF="test_views"), local_grants(test_views.guard):
             assert "no `unguarded` list" in self.warnings_at_startup()
 
@@ -176,7 +172,7 @@ class Sharing(TransactionTestCase):
             del transaction.mark_for_rollback_on_error
             start()
 
-    @override_settings(DATABASE_ROUTERS=[PRIMARY, STANDBY])
+    @override_settings(DATABASE_ROUTERS=[STANDBY])
     def test_only_people_read_from_a_lagging_standby(self):
         async def patch_async(url, headers):
             return await self.async_client.patch(url, headers=headers)

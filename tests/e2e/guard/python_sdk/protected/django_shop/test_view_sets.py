@@ -101,9 +101,14 @@ class ViewSets(SimpleTestCase):
         assert self.client.put(url, {"price": 30}, "application/json").status_code == 200
 
     def test_a_router_to_another_database_closes_the_view_set(self):
-        for router in (Elsewhere([Product], [Product]), Elsewhere(reads=[Product])):
-            with override_settings(DATABASE_ROUTERS=[router]):
-                self.assert_closed(f"/products/{self.id}/")
+        with override_settings(DATABASE_ROUTERS=[Elsewhere([Product], [Product])]):
+            self.assert_closed(f"/products/{self.id}/")
+
+    @override_settings(DATABASE_ROUTERS=[Elsewhere(reads=[Product])])
+    def test_a_router_of_only_reads_leaves_the_view_set_open(self):
+        url = f"/products/{self.id}/"
+        assert self.put(url, self.read(url)).status_code == 200
+        assert Product.objects.using("default").get(id=self.id).price == 1
 
     def test_a_part_or_a_child_in_another_database_closes_the_view_set(self):
         for model in (Stock, Book, Product.tags.through):
