@@ -21,7 +21,10 @@ use crate::{
 };
 use ringfence_protocol::{ErrorCode, Problem, api::FenceEvent, jws::Signer25519};
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 /// Guards a service's resources for one cluster and tenant.
 ///
@@ -33,6 +36,8 @@ pub struct Guard {
     clock: Arc<dyn Clock>,
     pub(crate) expiry: Expiry,
     keeping: RetentionConfig,
+    /// Shared by all clones, so that the background task evicts no response that one of them would replay.
+    longest_retention_ms: Arc<AtomicU64>,
     receipts: Option<Arc<Signer25519>>,
     /// The tasks of [`Guard::connect`], which stop when the last clone is dropped.
     #[cfg(feature = "cluster-no-provider")]
@@ -84,6 +89,7 @@ impl Guard {
             clock: Arc::new(SystemClock::default()),
             expiry: Expiry::default(),
             keeping: RetentionConfig::default(),
+            longest_retention_ms: Arc::new(RetentionConfig::default().retention_ms.into()),
             receipts: None,
             #[cfg(feature = "cluster-no-provider")]
             _tasks: None,
@@ -101,7 +107,8 @@ impl Guard {
 
     /// Sets the retention limits for stored responses.
     #[must_use]
-    pub const fn with_retention(mut self, retention: RetentionConfig) -> Self {
+    pub fn with_retention(mut self, retention: RetentionConfig) -> Self {
+        self.longest_retention_ms.fetch_max(retention.retention_ms, Ordering::Relaxed);
         self.keeping = retention;
         self
     }
@@ -311,8 +318,9 @@ impl Guard {
 
     /// Evicts this cluster's and tenant's responses that are past retention, and returns their number.
     ///
-    /// Call this periodically to reclaim space; retention is enforced regardless. Operation records are never
-    /// deleted, so late retries are still recognized. Unresolved operations are left intact.
+    /// A guard from `Guard::connect` does this in the background, for responses that are at least a day old. Retention
+    /// is enforced regardless. Operation records are never deleted, so late retries are still recognized. Unresolved
+    /// operations are left intact.
     ///
     /// # Errors
     /// Returns [`GuardError`] if the store fails.
@@ -321,6 +329,13 @@ impl Guard {
         let retired = transaction.retire_before(self.realm(), ended_before).await?;
         transaction.commit().await?;
         Ok(retired)
+    }
+
+    /// Returns a clone with the longest retention that any clone has had.
+    #[cfg(feature = "cluster-no-provider")]
+    pub(crate) fn with_longest_retention(&self) -> Self {
+        let retention_ms = self.longest_retention_ms.load(Ordering::Relaxed);
+        self.clone().with_retention(RetentionConfig { retention_ms, ..self.keeping })
     }
 
     pub(crate) fn realm(&self) -> &Realm {

@@ -72,9 +72,9 @@ pub enum Reason {
         "the operation has been claimed by another attempt or has already ended; check its current state"
     )]
     Superseded,
-    /// The operation completed, but its response was too large to store.
+    /// The operation completed, but its response was too large or secret.
     #[error(
-        "the operation ended as `{state}`, but its response was too large to store; read the resource \
+        "the operation ended as `{state}`, but its response was too large or secret; read the resource \
          instead"
     )]
     AnswerTooLarge {

@@ -216,7 +216,7 @@ codes! {
         "Use `optimistic` mode and write with `If-Match`.";
     ScopeUnknown = "scope_unknown", 422, Invalid, Caller, false, "The scope is not registered",
         "Use a registered scope, or ask an admin to add it to `registered` in the policies.";
-    AnswerTooLarge = "answer_too_large", 422, Gone, Owner, false, "The operation completed, but its response was too large to store",
+    AnswerTooLarge = "answer_too_large", 422, Gone, Owner, false, "The operation completed, but its response was too large or secret",
         "Read the resource; the operation will not run again.";
     KeyRetired = "key_retired", 422, Gone, Caller, false, "The idempotency key was used and its result is no longer retained",
         "Check the outcome at the target. The operation will not run again with this key.";

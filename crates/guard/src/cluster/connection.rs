@@ -1,4 +1,4 @@
-//! The background tasks that use the store: recording the fences stream, and delivering receipts.
+//! The background tasks that use the store: recording the fences stream, delivering receipts and evicting responses.
 use super::{BoxError, Client, ConnectError, SharedStore, StoreTask, TaskResult, store::Work};
 use crate::{Guard, receipt_for_cluster};
 use ringfence_client::EventBatch;
@@ -18,6 +18,9 @@ const RECEIPT_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A connection to a database that has failed over can stay open without ever responding.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(600);
+/// One statement evicts a whole backlog.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The number of messages by which the stream can be ahead of the store.
 const MAX_BACKLOG: usize = 1024;
 
@@ -121,6 +124,17 @@ impl<S: SharedStore> Connection<S> {
             if ends_snapshot {
                 is_snapshot = false;
                 ready.take().map(|ready| ready.send(Ok(())));
+            }
+        }
+    }
+
+    pub(super) async fn evict_responses(self: Arc<Self>) {
+        loop {
+            sleep(EVICTION_INTERVAL).await;
+            let task = StoreTask { guard: self.guard.clone(), work: Work::Retire };
+            let result = timeout(EVICTION_TIMEOUT, self.store.run(task)).await;
+            if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                tracing::warn!(%error, "failed to evict stored responses; retrying");
             }
         }
     }

@@ -73,8 +73,8 @@ impl Guard {
     /// Creates a guard that is connected to its cluster. `client` needs a `target` token **of `tenant`**.
     ///
     /// Until the last clone of the guard is dropped, background tasks refresh the keys, apply revocations and withdrawn
-    /// approvals to `store`, and deliver the receipts that [`Guard::with_receipts`] enables. They log failures and retry.
-    /// The guard also answers [lookups](Guard::with_lookups) from `store`.
+    /// approvals to `store`, evict old responses, and deliver the receipts that [`Guard::with_receipts`] enables. They log
+    /// failures and retry. The guard also answers [lookups](Guard::with_lookups) from `store`.
     ///
     /// Returns once the cluster's current leases are in the store, or after 10 s if the cluster has no quorum.
     ///
@@ -107,6 +107,7 @@ impl Guard {
         let (ready, snapshot) = oneshot::channel();
         tasks.spawn(Arc::clone(&connection).follow(build, ready));
         tasks.spawn(Arc::clone(&connection).report_other_clusters());
+        tasks.spawn(Arc::clone(&connection).evict_responses());
         tasks.spawn(connection.deliver_receipts());
         tasks.spawn(refresh(keys));
         match timeout(SNAPSHOT_TIMEOUT, snapshot).await {

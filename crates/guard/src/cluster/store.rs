@@ -35,6 +35,7 @@ pub(super) enum Work {
     /// Also reads [`Transaction::instance`].
     ReadReceipts(Arc<OnceLock<String>>),
     Acknowledge(u64),
+    Retire,
     LookUp(Arc<PendingLookup>),
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
     Observe(crate::VerifiedGrant),
@@ -86,6 +87,10 @@ impl StoreTask {
                 return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?);
             }
             Work::Acknowledge(number) => self.guard.sent(transaction, &[*number]).await?,
+            Work::Retire => {
+                let evicted = self.guard.with_longest_retention().retire(transaction).await?;
+                tracing::debug!(evicted, "evicted the responses that are past retention");
+            }
         }
         Ok(Vec::new())
     }

@@ -4,6 +4,7 @@
 //! keys neither leak nor collide between principals.
 pub(crate) mod attempt;
 pub(crate) mod command;
+mod credentials;
 pub(crate) mod extent;
 pub mod key;
 pub(crate) mod preview;
@@ -52,7 +53,7 @@ pub enum StoredResponse {
     Nothing,
     /// The response is available for replay.
     Answer(WriteResponse),
-    /// The response exceeded the size limit and was not stored.
+    /// The response was not stored, because it exceeded the size limit or was confidential.
     TooLarge,
     /// The response was evicted after the retention period.
     Retired,
@@ -167,7 +168,7 @@ impl Record {
         self.outcome == Outcome::Created && self.state != OperationState::Failed
     }
 
-    /// Completes the record, storing the response if its body is at most `limit` bytes.
+    /// Completes the record, storing the response unless it is confidential or its body exceeds `limit` bytes.
     pub(crate) fn ended(
         &mut self,
         state: OperationState,
@@ -180,8 +181,11 @@ impl Record {
         self.made =
             response.header("etag").filter(|_| state == OperationState::Succeeded).and_then(newest_of);
         self.ended_unix_ms = Some(now_unix_ms);
-        self.answer =
-            if kept.body.len() > limit { StoredResponse::TooLarge } else { StoredResponse::Answer(kept) };
+        self.answer = if kept.body.len() > limit || kept.is_confidential() {
+            StoredResponse::TooLarge
+        } else {
+            StoredResponse::Answer(kept)
+        };
     }
 
     /// Returns whether this claim still owns the stored record `kept`.

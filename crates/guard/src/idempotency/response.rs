@@ -1,4 +1,5 @@
 //! Responses that are stored with an operation and replayed to retries.
+use super::credentials::has_credential;
 use crate::precondition::etag::Version;
 use ringfence_protocol::{OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,16 @@ impl WriteResponse {
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns whether the body must not be stored. An error issues no credential, but may name the field.
+    pub(crate) fn is_confidential(&self) -> bool {
+        if self.status >= 400 || self.body.is_empty() {
+            return false;
+        }
+        let headers = self.headers.iter().filter(|(name, _)| name == "cache-control");
+        let mut directives = headers.flat_map(|(_, value)| value.split(','));
+        directives.any(|each| each.trim().eq_ignore_ascii_case("no-store")) || has_credential(&self.body)
     }
 
     /// Returns a copy with only the headers stored for replay.

@@ -14,6 +14,7 @@ on_every_store!(
     guard_rejection_never_consumes_the_key,
     service_decides_whether_its_rejection_is_final,
     oversized_response_is_neither_replayed_nor_executed_again,
+    response_with_a_credential_is_neither_replayed_nor_executed_again,
     key_is_retained_long_after_its_response_is_evicted,
     business_key_deduplicates_differently_worded_commands,
     a_business_key_is_free_again_when_its_operation_failed,
@@ -171,6 +172,15 @@ fn oversized_response_is_neither_replayed_nor_executed_again<S: Bench>() {
         assert!(second.is_err() || second.unwrap().answer == response);
         assert_eq!(stage.store.value(), 1);
     }
+}
+
+fn response_with_a_credential_is_neither_replayed_nor_executed_again<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let attempt = write_attempt(&stage.holder(), "one", 1);
+    let response = WriteResponse::new(201).with_body("application/json", r#"{"api_key": "k"}"#);
+    assert_eq!(stage.ending(&attempt, 1, Ok(response.clone())).unwrap().answer.body, response.body);
+    assert_eq!(stage.ending(&attempt, 7, Ok(response)).err(), Some(ErrorCode::AnswerTooLarge));
+    assert_eq!(stage.store.value(), 1);
 }
 
 fn key_is_retained_long_after_its_response_is_evicted<S: Bench>() {

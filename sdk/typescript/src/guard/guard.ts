@@ -1,4 +1,5 @@
 /** The guard of one tenant in one PostgreSQL database. */
+import { setTimeout as sleep } from "node:timers/promises";
 import type { ClientBase, Pool } from "pg";
 import { logError } from "../common/log.js";
 import type { Realm } from "./cluster/fences.js";
@@ -17,6 +18,9 @@ import { Engine } from "./write/engine.js";
 import type { Settings } from "./write/execution.js";
 import { observe } from "./write/records.js";
 import { type UnknownOperation, listUnknown, resolveUnknown } from "./write/unknown.js";
+
+const MIN_EVICTION_INTERVAL_MS = 1000;
+const MAX_EVICTION_INTERVAL_MS = 600_000;
 
 /** Rejects stale, out-of-scope and unapproved writes, and replays retries. */
 export class Guard {
@@ -41,6 +45,8 @@ export class Guard {
   readonly undeclared: UndeclaredRoutes;
   readonly #pool: Pool;
   readonly #settings: Settings;
+  readonly #stop = new AbortController();
+  #evicting: Promise<void> | undefined;
 
   private constructor(
     options: GuardOptions,
@@ -73,6 +79,7 @@ export class Guard {
     const guard = new Guard(options, defaultIsolation);
     await guard.lookups.readId(options.pool);
     await (options.agent ? guard.link.connectInBackground() : guard.link.connect());
+    guard.#evicting = guard.#evictPeriodically();
     return guard;
   }
 
@@ -144,7 +151,21 @@ export class Guard {
     return decideCluster(this.engine, this.#realm, cluster, "discard");
   }
 
-  /** Evicts the responses that are past their retention, and returns their number. The keys stay used. */
+  async #evictPeriodically(): Promise<void> {
+    const { signal } = this.#stop;
+    const intervalMs = Math.min(
+      Math.max(this.retentionMs, MIN_EVICTION_INTERVAL_MS),
+      MAX_EVICTION_INTERVAL_MS,
+    );
+    while (await sleep(intervalMs, true, { signal, ref: false }).catch(() => false)) {
+      if (!this.link.cluster) continue;
+      await this.retire().catch((error) =>
+        this.engine.report("failed to evict stored responses; retrying", error),
+      );
+    }
+  }
+
+  /** Evicts the responses that are past their retention, as the guard does periodically. Returns their number. */
   async retire(): Promise<number> {
     const values = [
       this.#realm.cluster,
@@ -181,6 +202,8 @@ export class Guard {
 
   /** Stops the background tasks. Unsent receipts stay in the outbox. Close the pool afterwards. */
   async close(): Promise<void> {
+    this.#stop.abort();
     await this.link.close();
+    await this.#evicting;
   }
 }

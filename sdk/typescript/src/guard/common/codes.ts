@@ -33,7 +33,7 @@ export const CODES = {
     422,
     "gone",
     "owner",
-    "The operation completed, but its response was too large to store",
+    "The operation completed, but its response was too large or secret",
   ],
   key_retired: [422, "gone", "caller", "The idempotency key was used and its result is no longer retained"],
   invariant_violated: [422, "conflict", "caller", "The command violates an invariant of the target"],

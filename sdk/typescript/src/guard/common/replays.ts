@@ -1,7 +1,8 @@
-/** The headers of a stored response, and the route that it belongs to. All guards share these rules. */
+/** The stored form of a response, and the route that it belongs to. All guards share these rules. */
 import { createHash } from "node:crypto";
 import { unescape } from "node:querystring";
 import type { Verdict } from "../database/verdict.js";
+import { hasCredential } from "./credentials.js";
 import { POSITION_HEADER } from "./headers.js";
 import type { GuardResponse } from "./response.js";
 
@@ -46,6 +47,13 @@ export function routeId(method: string, path: string, params: string[]): string 
 
 function segmentsOf(text: string): string[] {
   return text.replace(/[A-Z]/g, (letter) => letter.toLowerCase()).split("/");
+}
+
+/** Returns whether a body must not be stored. An error issues no credential, but may name the field. */
+export function isConfidential({ status, headers, body }: GuardResponse): boolean {
+  if (status >= 400 || body.length === 0) return false;
+  const directives = headers.flatMap(([name, value]) => (name === "cache-control" ? value.split(",") : []));
+  return directives.some((each) => each.trim().toLowerCase() === "no-store") || hasCredential(body);
 }
 
 export function storedHeaders(

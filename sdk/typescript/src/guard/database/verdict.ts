@@ -74,7 +74,7 @@ const DETAILS: Partial<Record<RejectionCode, string>> = {
     "the idempotency key was used for a different command or route; resend the original request, or use a new key",
   operation_in_progress: "an operation on this resource is in progress; retry with the same idempotency key",
   outcome_unknown: "an operation on this resource has an unknown outcome; resolve that operation first",
-  answer_too_large: "the operation has ended, but its response was too large to store; read the resource",
+  answer_too_large: "the operation has ended, but its response was too large or secret; read the resource",
   key_retired: "the operation has ended, and its response is no longer retained; read the resource",
   approval_required: "this action requires an approval; send its statement in `Ringfence-Approval`",
   approval_expired: "the approval has expired; request a new approval",

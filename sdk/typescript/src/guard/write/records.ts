@@ -2,7 +2,7 @@
 import type { ClientBase } from "pg";
 import type { Subject } from "../cluster/receipts.js";
 import type { GrantClaims } from "../cluster/verifier.js";
-import { RESOURCE_HEADER, checkRoute, storedHeaders } from "../common/replays.js";
+import { RESOURCE_HEADER, checkRoute, isConfidential, storedHeaders } from "../common/replays.js";
 import { type GuardResponse, withVersion } from "../common/response.js";
 import { Batch, type Step } from "../database/batch.js";
 import { evaluate } from "../database/database.js";
@@ -171,7 +171,8 @@ export class OperationRecord {
     { state, response, changed = [] }: Ending,
     added: GuardResponse["headers"] = [],
   ): NonNullable<Step[1]> {
-    const stored = response && response.body.length <= this.settings.maxResponseBytes ? response : undefined;
+    const fits = response && response.body.length <= this.settings.maxResponseBytes;
+    const stored = fits && !isConfidential(response) ? response : undefined;
     // A request that reuses a business key gets a copy of the record, and may belong to another route.
     const route = this.attempt.businessKey === undefined ? this.attempt.routeId : undefined;
     return [

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FinalRejection, Rejection } from "ringfence/guard";
 import { inTransaction } from "../../../dist/guard/database/database.js";
+import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, PREVIEW, READ, idOf, newKey, save, saveThen, serve } from "../support/service.js";
 
@@ -246,5 +247,14 @@ export default function transactions() {
     now += 2 * guard.retentionMs;
     assert.equal(await guard.retire(), 1);
     assert.equal(await result(small), "422 key_retired");
+  });
+
+  test("old responses are evicted in the background", async (t) => {
+    const { result } = await serve(t, { retentionMs: 1 });
+    const key = newKey();
+    assert.equal(await result({ ...CREATE, ...key }), "200 created");
+    const stored = "SELECT FROM ringfence.operations WHERE key = $1 AND body IS NOT NULL";
+    const isEvicted = async () => (await postgres.pool.query(stored, Object.values(key))).rowCount === 0;
+    await until("the response is evicted", isEvicted, 15_000);
   });
 }

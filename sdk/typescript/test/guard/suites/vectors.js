@@ -4,6 +4,7 @@ import { test } from "node:test";
 import { canonicalJson, fingerprint } from "../../../dist/common/fingerprint.js";
 import { stableKey } from "../../../dist/guard/write/claim.js";
 import { CODES } from "../../../dist/guard/common/codes.js";
+import { ENDINGS, NAMES } from "../../../dist/guard/common/credentials.js";
 import { parseJson } from "../../../dist/guard/route/json.js";
 import { STORED_HEADERS, routeId } from "../../../dist/guard/common/replays.js";
 import { resourceId, scopeFromName } from "../../../dist/common/names.js";
@@ -87,6 +88,23 @@ export default function vectors() {
           replayed,
         );
         assert.ok(!("ringfence-route" in { ...first.headers, ...replay.headers }));
+      }
+    });
+
+    test(`${framework.name}: a response with a credential is sent once and not stored`, async (t) => {
+      const { names, endings, cases } = load("credentials");
+      assert.deepEqual([NAMES, ENDINGS], [names, endings]);
+      const handler = (_, { status, body, cache_control = "private" }) => ({
+        status,
+        body: Buffer.from(body),
+        headers: { "cache-control": cache_control },
+      });
+      const { put } = await serve(t, { framework, route: { versioned: false }, handler });
+      for (const vector of cases) {
+        const request = [newKey(), JSON.stringify(vector)];
+        assert.equal((await put(...request)).text, vector.body);
+        const expected = vector.stored ? `${vector.status} replayed` : "422 answer_too_large";
+        assert.equal((await put(...request)).result, expected, vector.body);
       }
     });
   }

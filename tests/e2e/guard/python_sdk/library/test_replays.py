@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from ringfence.guard import ExternalEffect, Response, Route, version_headers
+from ringfence.guard._common.credentials import ENDINGS, NAMES
 
 from .support import outcome, request_for, vectors
 
@@ -26,6 +27,20 @@ def test_replayed_headers_match_the_vectors(guard, db, name):
         for added in ("ringfence-outcome", "ringfence-resource", "ringfence-retry", "idempotency-replayed"):
             del headers[added]
         assert headers == dict(case["replayed"])
+
+
+def test_a_response_with_a_credential_is_sent_once_and_not_stored(guard, db, name):
+    file = vectors("credentials")
+    assert (file["names"], file["endings"]) == (list(NAMES), list(ENDINGS))
+    for case in file["cases"]:
+        request, body = request_for(name, {}), case["body"].encode()
+        response = Response(case["status"], {"cache-control": case.get("cache_control", "private")}, body)
+        assert guard.execute(db, ROUTE, request, lambda _, response=response: response).body == body
+
+        retry = outcome(guard.execute(db, ROUTE, request, pytest.fail))
+        key = request.headers["idempotency-key"]
+        [(stored,)] = db.execute("SELECT body FROM ringfence.operations WHERE key = %s", [key])
+        assert (retry, stored) == (("replayed", body) if case["stored"] else ("answer_too_large", None)), case
 
 
 @pytest.mark.parametrize("own", [None, "item/created"])

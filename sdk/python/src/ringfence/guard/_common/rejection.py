@@ -48,7 +48,7 @@ CODES = {
 _VERDICT_MEMBERS = ("fence", "lease", "state", "resources", "scopes", "covers", "further_actions", "summary")
 _VERDICT_DETAILS = {
     "action_not_permitted": "the grant does not allow this action; check its mode, actions and authority",
-    "answer_too_large": "the write was processed, but its response was too large to store; read the resource",
+    "answer_too_large": "the write has ended, but its response was too large or secret; read the resource",
     "approval_consumed": "another operation has used this approval; request a new approval",
     "approval_expired": "the approval has expired or was withdrawn; request a new approval",
     "approval_mismatch": "{what} is not the approved one; `Ringfence-Preview: true` shows what to approve",

@@ -35,7 +35,7 @@ from . import protected_tables as protection
 from .attempt import Attempt
 from .inner_routes import OpenWrite, accepting_inner_routes
 from .recent import RecentWrites, record_deletion
-from .replays import stored_headers, stored_response
+from .replays import is_confidential, stored_headers, stored_response
 from .rollback_hook import RollbackHook
 from .warnings import RouteWarnings
 from .write import Write
@@ -116,7 +116,7 @@ async def finish(
 
 
 def _stored(document: Json, response: Response | None) -> tuple[object, ...]:
-    if not response or len(response.body) > _MAX_STORED_BODY_BYTES:
+    if not response or len(response.body) > _MAX_STORED_BODY_BYTES or is_confidential(response):
         return None, None, None
     headers = stored_headers(response, document.get("route"), document.get("is_paired", False))
     return response.status, headers, response.body

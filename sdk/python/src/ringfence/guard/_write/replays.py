@@ -1,10 +1,11 @@
-"""The headers of a stored response, which include its route. See docs/reference/fingerprint.md."""
+"""The stored form of a response, which includes its route. See docs/reference/fingerprint.md."""
 
 import base64
 import hashlib
 import re
 from urllib.parse import unquote_to_bytes
 
+from .._common.credentials import has_credential
 from .._common.messages import Request, Response
 from .._common.rejection import Json, Rejection
 from .._common.spellings import fold
@@ -50,6 +51,14 @@ def route_digest(request: Request) -> str | None:
 def _segments(path: str) -> list[str]:
     decoded = unquote_to_bytes(path.encode(errors="replace")).lower().decode(errors="replace")
     return [each for each in decoded.split("/") if not _PREFIX.fullmatch(each)]
+
+
+def is_confidential(response: Response) -> bool:
+    """Return whether a body must not be stored. An error issues no credential, but may name the field."""
+    if response.status >= 400 or not response.body:
+        return False
+    directives = response.headers.get("cache-control", "").lower().split(",")
+    return "no-store" in map(str.strip, directives) or has_credential(response.body)
 
 
 def stored_headers(response: Response, route: str | None, is_paired: bool = False) -> list[tuple[str, str]]:
