@@ -66,6 +66,7 @@ class ClientLoad(ExitStack):
             "DATABASE_URL": database_url(dsn),
             "DATABASE_DSN": dsn,
             "RINGFENCE_URL": ",".join(cluster.urls),
+            "JWKS": HTTP.get(f"{cluster.urls[0]}/.well-known/jwks.json").text,
         }
         process = Process(command, cluster.directory / f"{self._language}-guard", env)
         self.callback(process.kill)

@@ -71,7 +71,7 @@ export class Guard {
   }
 
   /**
-   * Fetches the cluster's keys and, given a token, starts to follow revocations and to send receipts. With the
+   * Fetches the cluster's keys, and starts to follow revocations and to send receipts, which needs a token. With the
    * option `agent`, it waits at most one second for the cluster, and agents get `503 busy` until that is reached.
    */
   static async connect(options: GuardOptions): Promise<Guard> {

@@ -18,13 +18,13 @@ export const EDIT = { resource: "note/{id}", action: "edit", commandHeaders: ["X
 export const FORM = { ...EDIT, form: true };
 
 export async function connect({ Pool } = pg) {
-  const { DATABASE_URL, PROVIDER_URL = DATABASE_URL, RESEED_GRANT } = process.env;
+  const { DATABASE_URL, PROVIDER_URL = DATABASE_URL, RESEED_GRANT, JWKS } = process.env;
   const open = (connectionString) => new Pool({ connectionString }).on("error", console.error);
   const [pool, provider] = [open(DATABASE_URL), open(PROVIDER_URL)];
   await provider.query(CHARGES);
   await pool.query(TABLES);
   await migrate(pool);
-  const guard = await Guard.connect({ pool });
+  const guard = await Guard.connect({ pool, jwks: JWKS && JSON.parse(JWKS) });
   if (RESEED_GRANT) await guard.reseed(RESEED_GRANT);
   return { guard, notes: new Notes(pool, provider) };
 }

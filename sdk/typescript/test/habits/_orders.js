@@ -110,7 +110,7 @@ export async function serve({ redirect }) {
   const agent = (req) => (req.get("Authorization") === "bot" ? "bot" : undefined);
   const guard = process.env.UNGUARDED
     ? undefined
-    : await Guard.connect({ pool, agent, redirect, unguarded: [] });
+    : await Guard.connect({ pool, jwks: JSON.parse(process.env.JWKS), agent, redirect, unguarded: [] });
 
   const dbOf = (req) => (guard && !redirect ? guard.db(req, pool) : pool);
 

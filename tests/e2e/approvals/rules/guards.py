@@ -41,6 +41,7 @@ def sdk_guards(
         "DATABASE_URL": database_url(dsn),
         "PORT": service.url.rpartition(":")[2],
         "PYTHONPATH": str(REPOSITORY / "sdk/python/src"),
+        "RINGFENCE_TOKEN": tenant.target.token,
         "RINGFENCE_URL": ",".join(tenant.cluster.urls),
         "SOURCE": str(REPOSITORY),
         "TENANT": tenant.name,

@@ -43,7 +43,7 @@ class Service:
     def __init__(self, name: str, directory: Path, dsn: str, nodes: Sequence[str]) -> None:
         port = reserve_port()
         self.url = f"http://127.0.0.1:{port}"
-        self.dsn = dsn
+        self.dsn, self._node = dsn, nodes[0]
         self.name, self._output = name, directory / "service"
         self._env = {
             "PORT": str(port),
@@ -53,6 +53,8 @@ class Service:
         }
 
     def start(self, **env: str) -> None:
+        if "RINGFENCE_DIR" not in env:
+            env["JWKS"] = HTTP.get(f"{self._node}/.well-known/jwks.json").text
         process = self.process = Process(self._command(), self._output, self._env | env)
         try:
             wait_until(f"{self.name} responds", lambda: not process.running or HTTP.get(self.url), 120)

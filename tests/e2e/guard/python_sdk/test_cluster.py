@@ -87,12 +87,12 @@ def test_stream_survives_the_loss_of_each_node(kind, make_cluster, dsn, tmp_path
 
 
 @pytest.mark.parametrize("kind", ONE_PER_SDK)
-def test_without_a_token_across_a_key_rotation_and_an_outage(kind, make_cluster, dsn, tmp_path, name):
+def test_writes_continue_across_a_key_rotation_and_an_outage(kind, make_cluster, dsn, tmp_path, name):
     cluster = make_cluster(1)
     run, [node] = cluster.run(), cluster.nodes
     older = run.acquire(f"release/{name}")
     run.call("DELETE", f"/v1/leases/{older['id']}")
-    with Example(kind, tmp_path, dsn, cluster.urls) as example:
+    with Example(kind, tmp_path, dsn, cluster.urls, cluster.role("target").token) as example:
         releases = Releases(example.url)
         cluster.binaries.cli("cluster", "keygen", cluster.directory / "new.pem")
         node.config["signing.key_files"] = ["new.pem", "signing.pem"]
@@ -106,6 +106,5 @@ def test_without_a_token_across_a_key_rotation_and_an_outage(kind, make_cluster,
         grant = run.call("POST", renew, {})["grant"]
         assert error_of(releases.put(name, grant, CURRENT)) == (412, "stale_version")
         node.kill()
-        # There is no stream, so only the rejected write can have raised the high-water mark.
         assert error_of(releases.put(name, older["grant"], CREATE)) == (409, "stale_fence")
         assert error_of(releases.put(name, grant, CREATE)) == (200, None)

@@ -52,10 +52,10 @@ def language(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def start_releases(cluster: Cluster, tmp_path: Path, cleanup: ExitStack) -> Callable[..., Releases]:
-    """Start a `releases` example. With `follow`, a node URL, it follows the fences stream."""
+    """Start a `releases` example. In Rust, it follows the fences stream only with `follow`, a node URL."""
 
     def start(language: str, dsn: str, follow: str | None = None) -> Releases:
-        token = cluster.role("target").token if follow else None
+        token = cluster.role("target").token if follow or language != "rust" else None
         example = Example(language, tmp_path, dsn, [follow or cluster.urls[0]], token)
         return Releases(cleanup.enter_context(example).url)
 
@@ -71,7 +71,8 @@ def releases_in(
         @cache
         def start(language: str) -> Releases:
             dsn = stack.enter_context(temporary_database(postgres))
-            example = Example(language, tmp_path_factory.mktemp(language), dsn, cluster.urls)
+            token = None if language == "rust" else cluster.role("target").token
+            example = Example(language, tmp_path_factory.mktemp(language), dsn, cluster.urls, token)
             return Releases(stack.enter_context(example).url)
 
         yield start

@@ -16,7 +16,9 @@ def test_preview_changes_nothing(start_releases, language, postgres, dsn, run, n
     grant = run.acquire(f"release/{name}")["grant"]
     headers = CREATE | {"Idempotency-Key": name}
     preview = releases.put(name, grant, headers | PREVIEW)
-    assert postgres.sql(dsn, "TABLE releases; TABLE ringfence.operations; TABLE ringfence.marks") == ""
+    assert postgres.sql(dsn, "TABLE releases; TABLE ringfence.operations") == ""
+    if language == "rust":  # The other examples follow the fences stream, which raises the marks.
+        assert postgres.sql(dsn, "TABLE ringfence.marks") == ""
     assert (preview.json()["command"], preview.json()["refused"]) == (COMMAND, None)
     assert releases.put(name, grant, headers).headers["ringfence-outcome"] == "created"
     assert releases.put(name, grant, CURRENT | PREVIEW).json()["version"] == "1"

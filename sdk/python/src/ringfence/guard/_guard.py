@@ -60,11 +60,11 @@ class Guard:
     Args:
         database: A connection string, or a function that opens a psycopg connection, for background work.
             It must be the database that the handlers write to.
-        client: The cluster. Default: from the environment. With a `target` token, the guard follows
-            revocations and withdrawals, and delivers receipts.
+        client: The cluster. Default: from the environment. It needs a `target` token, with which the
+            guard follows revocations and withdrawals, and delivers receipts.
         tenant: The tenant whose grants are accepted. The token must belong to it.
         cluster_id: The cluster to trust. Default: the one that first supplies keys.
-        jwks: Fixed keys. Without `client`, the guard then never contacts the cluster.
+        jwks: Fixed keys. The guard then needs no token, but without one it sees no revocations.
         migrate: Whether `start` installs and upgrades the schema, or only checks it.
         receipts: Whether to record receipts if there is a token.
         receipt_key: The key that signs receipts. Default: a new one.
@@ -160,6 +160,11 @@ class Guard:
                 return
             if self._owns_client and not self._client:
                 self._client = Client(role="target", timeout=_CLUSTER_TIMEOUT_S)
+            if self._jwks is None and not (self._client and self._client.has_token):
+                raise ConfigurationError(
+                    "the guard has no `target` token, so a revoked lease could still write; "
+                    "set RINGFENCE_DIR or RINGFENCE_TOKEN, or pass fixed keys as `jwks`"
+                )
             self._prepare_schema()
             self._database_check.identify()
             self._read_id()
@@ -172,7 +177,6 @@ class Guard:
                 if self._services.receipts:
                     background.deliver_receipts(self._client)
             else:
-                log.warning("the guard has no `target` token: it sees no revocations and sends no receipts")
                 self._services.receipts = None
             background.maintain(self._key_refresh_s, self._retention_ms)
             self._background = background
@@ -203,7 +207,7 @@ class Guard:
         keys = Keys(lambda: jwks, self._keys.tenant, None)
         self.close()
         with (
-            overridden(self, _keys=keys, _client=None, _owns_client=False, _incarnations=set()),
+            overridden(self, _keys=keys, _jwks=jwks, _client=None, _owns_client=False, _incarnations=set()),
             overridden(self._services, receipts=None),
         ):
             try:

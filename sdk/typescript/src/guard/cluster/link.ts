@@ -93,6 +93,12 @@ export class Link {
   async #start(client: Client | undefined): Promise<void> {
     const { engine, options, tenant } = this;
     const { signal } = this.#stop;
+    if (!options.jwks && !client?.hasToken) {
+      throw new TypeError(
+        "the guard has no `target` token, so a revoked lease could still write; " +
+          "set RINGFENCE_DIR or RINGFENCE_TOKEN, or pass fixed keys as `jwks`",
+      );
+    }
     const { follow, receiptKey, keyRefreshMs } = resolveSettings(options, client?.hasToken ?? false);
     const keys = this.#keys(options.jwks ?? (await client!.jwks({ signal })), client);
     const realm = { cluster: keys.cluster, tenant };

@@ -34,7 +34,7 @@ export interface GuardOptions extends Partial<RecordSettings> {
    * such as a tenant. It also runs for rejections and replays, so it must not write.
    */
   prepare?(this: void, db: ClientBase, request: unknown): unknown;
-  /** Saved keys. They pin the cluster, and let the service start while it is unreachable. */
+  /** Saved keys. They pin the cluster, and let the service start while it is unreachable or without a token. */
   jwks?: KeySet;
   /** The tenant whose grants are accepted. Default: `default`. */
   tenant?: string;

@@ -14,12 +14,18 @@ async function serveWithNode(t, options) {
     res.json(node.jwks);
   });
   const client = new Client({ url: await listen(t, app) });
-  const service = await serve(t, { client, issuer, follow: false, receipts: false, ...options });
   t.after(() => client.close());
+  const service = await serve(t, { client, issuer, follow: false, receipts: false, ...options });
   return { ...service, node };
 }
 
 export default function keys() {
+  test("a guard needs a token or fixed keys", async (t) => {
+    await assert.rejects(serveWithNode(t, { jwks: undefined }), /no `target` token/);
+    const { result } = await serveWithNode(t);
+    assert.equal(await result({ "if-none-match": "*" }), "200 created");
+  });
+
   test("a new key is fetched on first use, and unknown keys are rate limited", async (t) => {
     const { guard, node, result } = await serveWithNode(t);
     const rotated = new Issuer(guard.cluster);

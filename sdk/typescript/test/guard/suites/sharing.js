@@ -61,8 +61,9 @@ export default function sharing() {
     const node = await serve((_, response) =>
       response.writeHead(isUp ? 200 : 404).end(JSON.stringify(issuer.jwks)),
     );
-    const client = new Client({ url: node.url });
-    const { agent, errors, etag, grants, id, person } = await serveNotes(t, { client, jwks: undefined });
+    const client = new Client({ url: node.url, token: "test" });
+    const options = { client, jwks: undefined, follow: false, receipts: false };
+    const { agent, errors, etag, grants, id, person } = await serveNotes(t, options);
     t.after(() => client.close().then(() => node.close()));
     grants.close();
 

@@ -30,7 +30,7 @@ settings.configure(
     SECRET_KEY="test",
 )
 django.setup()
-guard = Guard(connect)
+guard = Guard(connect, jwks=_notes.JWKS)
 
 
 class Note(models.Model):

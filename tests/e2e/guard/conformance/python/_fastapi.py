@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from ringfence.guard import Guard, Write
 from ringfence.guard.fastapi import install
 
-guard = Guard(_notes.DATABASE_URL)
+guard = Guard(_notes.DATABASE_URL, jwks=_notes.JWKS)
 if grant := os.environ.get("RESEED_GRANT"):
     guard.reseed(grant)
 app = FastAPI(lifespan=guard.lifespan)

@@ -1,6 +1,7 @@
 """The parts of the notes service that do not depend on a framework. See ../README.md."""
 
 import asyncio
+import json
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -13,6 +14,7 @@ from ringfence.guard import Claim, ExternalEffect, Rejection, Write, version_hea
 
 DATABASE_URL = os.environ["DATABASE_URL"]
 PROVIDER_URL = os.environ.get("PROVIDER_URL", DATABASE_URL)
+JWKS = json.loads(os.environ.get("JWKS", "null"))
 PORT = int(os.environ["PORT"])
 CHARGE = ExternalEffect(2, lookup=True)
 READ = "SELECT version FROM notes WHERE id = %s"

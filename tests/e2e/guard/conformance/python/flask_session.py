@@ -10,7 +10,7 @@ from ringfence.guard import Guard, Write
 from ringfence.guard.flask import guarded, install
 from sqlalchemy.exc import OperationalError
 
-guard = Guard(_notes.DATABASE_URL)
+guard = Guard(_notes.DATABASE_URL, jwks=_notes.JWKS)
 app = Flask(__name__)
 app.config["SQLALCHEMY_DATABASE_URI"] = _notes.url_for("psycopg")
 db = SQLAlchemy(app, model_class=Base, engine_options={"pool_size": 40})

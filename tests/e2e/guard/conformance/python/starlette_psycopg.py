@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-guard = Guard(_notes.DATABASE_URL)
+guard = Guard(_notes.DATABASE_URL, jwks=_notes.JWKS)
 pool = ConnectionPool(_notes.DATABASE_URL, max_size=40, open=True)
 
 

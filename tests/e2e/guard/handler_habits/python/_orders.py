@@ -1,5 +1,6 @@
 """The handlers, in terms that each Python stack implements. See ../README.md and ../table.py."""
 
+import json
 import os
 import threading
 from collections.abc import Callable
@@ -11,6 +12,7 @@ import psycopg
 import uvicorn
 
 DATABASE_URL = os.environ["DATABASE_URL"]
+JWKS = json.loads(os.environ["JWKS"])
 IS_GUARDED = "UNGUARDED" not in os.environ
 RESOURCE = "order/{id}"
 

@@ -16,7 +16,7 @@ def agent(request: Request) -> str | None:
     return _orders.agent(request)
 
 
-guard = Guard(_orders.DATABASE_URL, agent=agent, unguarded=[])
+guard = Guard(_orders.DATABASE_URL, jwks=_orders.JWKS, agent=agent, unguarded=[])
 shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, commits=True))
 checked = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=True, commits=True))
 app = FastAPI(lifespan=guard.lifespan if IS_GUARDED else None)

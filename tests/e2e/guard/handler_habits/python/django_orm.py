@@ -24,7 +24,7 @@ settings.configure(
     SECRET_KEY="test",
 )
 django.setup()
-guard = Guard(connect, agent=_orders.agent, unguarded=[])
+guard = Guard(connect, jwks=_orders.JWKS, agent=_orders.agent, unguarded=[])
 shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, commits=True))
 
 

@@ -28,6 +28,13 @@ def client(target):
     return target
 
 
+@pytest.fixture
+def no_stream(monkeypatch):
+    """Lets a mock with only `jwks` stand for the cluster."""
+    for task in ("follow", "deliver_receipts"):
+        monkeypatch.setattr(f"ringfence.guard._cluster.background.Background.{task}", Mock())
+
+
 def test_concurrent_migrations_give_the_schema_of_the_rust_guard(postgres, dsn, cluster, tmp_path):
     with Example("rust", tmp_path, dsn, cluster.urls):
         expected = postgres.sql(dsn, SCHEMA)
@@ -53,9 +60,10 @@ def test_schema_owner_can_migrate_a_published_database(postgres, dsn, name):
     ("fetched", "accepted"),
     [(ROTATED, "new"), (ROTATED | {"cluster": "other"}, "old"), (ringfence.Unavailable("down"), "old")],
 )
+@pytest.mark.usefixtures("no_stream")
 def test_unknown_keys_cause_one_fetch(shared_dsn, name, monkeypatch, fetched, accepted):
     monkeypatch.setattr("ringfence.guard._cluster.keys.REFETCH_INTERVAL_S", 600)
-    client = Mock(has_token=False, jwks=Mock(side_effect=[JWKS, fetched]))
+    client = Mock(jwks=Mock(side_effect=[JWKS, fetched]))
     grants = {"new": grant_for(name, key_id="new"), "old": grant_for(name), "invalid": "a.b.c"}
     with Guard(shared_dsn, client) as guard:
         for kind, grant in grants.items():
@@ -72,16 +80,18 @@ def test_verified_grant_does_not_vouch_for_a_modified_copy(guard, shared_dsn, na
         assert put(guard, shared_dsn, name, ".".join(parts)) == "unauthenticated"
 
 
+@pytest.mark.usefixtures("no_stream")
 def test_verified_grant_is_rejected_once_its_key_is_replaced(shared_dsn, name):
-    client, grant = Mock(has_token=False, jwks=Mock(return_value=JWKS)), grant_for(name)
+    client, grant = Mock(jwks=Mock(return_value=JWKS)), grant_for(name)
     with Guard(shared_dsn, client, key_refresh=0.05) as guard:
         assert put(guard, shared_dsn, name, grant) == "created"
         client.jwks.return_value = JWKS | {"keys": [JWKS["keys"][0] | {"x": "A" * 43}]}
         wait_until("the key is replaced", lambda: put(guard, shared_dsn, name, grant) == "unauthenticated")
 
 
+@pytest.mark.usefixtures("no_stream")
 def test_removed_keys_and_old_responses_are_dropped(postgres, dsn, name):
-    client = Mock(has_token=False, jwks=Mock(return_value=JWKS))
+    client = Mock(jwks=Mock(return_value=JWKS))
     with Guard(dsn, client, key_refresh=0.1, retention=0.2) as guard:
         assert put(guard, dsn, name, grant_for(name)) == "created"
         wait_until(
@@ -91,12 +101,19 @@ def test_removed_keys_and_old_responses_are_dropped(postgres, dsn, name):
         wait_until("the key is dropped", lambda: put(guard, dsn, name, grant_for(name)) == "unauthenticated")
 
 
+@pytest.mark.usefixtures("no_stream")
 def test_first_write_starts_the_guard_once_the_cluster_responds(shared_dsn, name, cleanup):
-    guard = Guard(
-        shared_dsn, Mock(has_token=False, jwks=Mock(side_effect=[ringfence.Unavailable("down"), JWKS]))
-    )
+    guard = Guard(shared_dsn, Mock(jwks=Mock(side_effect=[ringfence.Unavailable("down"), JWKS])))
     cleanup.callback(guard.close)
     assert [put(guard, shared_dsn, name, grant_for(name)) for _ in range(2)] == ["busy", "created"]
+
+
+def test_guard_needs_a_token_or_fixed_keys(cluster, shared_dsn, name):
+    with ringfence.Client(cluster.urls) as client:
+        with pytest.raises(ringfence.ConfigurationError, match="no `target` token"):
+            Guard(shared_dsn, client).start()
+        with Guard(shared_dsn, client, jwks=JWKS) as guard:
+            assert put(guard, shared_dsn, name, grant_for(name)) == "created"
 
 
 def test_token_with_the_wrong_role_fails_at_startup(cluster, shared_dsn):

@@ -15,7 +15,7 @@ from .support import agent_of
 
 
 class SlowCluster:
-    has_token = False
+    has_token = True
 
     def __init__(self):
         self.contacted, self.responds = threading.Event(), threading.Event()
@@ -27,7 +27,9 @@ class SlowCluster:
 
 
 @pytest.fixture
-def service(shared_dsn, engine):
+def service(shared_dsn, engine, monkeypatch):
+    for task in ("follow", "deliver_receipts"):
+        monkeypatch.setattr(f"ringfence.guard._cluster.background.Background.{task}", lambda *_: None)
     app, cluster, session = Flask(__name__), SlowCluster(), scoped_session(sessionmaker(engine))
     with closing(Guard(shared_dsn, cluster, agent=agent_of)) as guard, closing(session):
         app.put("/<id>")(guarded(guard, "note/{id}", "edit", database=session, protected=True)(lambda id: {}))
