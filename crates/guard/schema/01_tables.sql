@@ -127,7 +127,10 @@ CREATE TABLE ringfence.outbox (
     body text NOT NULL,
     -- The principal and idempotency key of the write that inserted the message.
     principal text COLLATE "C",
-    operation text COLLATE "C"
+    operation text COLLATE "C",
+    -- The Rust guard that is delivering the message, and the time at which another may take over.
+    claimant text COLLATE "C",
+    claimed_until_unix_ms bigint
 );
 CREATE INDEX outbox_topic ON ringfence.outbox (cluster, tenant, topic, number);
 

@@ -1,5 +1,8 @@
--- Rejects the compensations of sagas instead of checking them. It changes no table.
+-- Rejects the compensations of sagas instead of checking them.
 -- `../schema/` explains the tables and functions.
+
+-- Claims of outbox messages. This rewrites no table.
+ALTER TABLE ringfence.outbox ADD claimant text COLLATE "C", ADD claimed_until_unix_ms bigint;
 
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 

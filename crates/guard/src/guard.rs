@@ -21,6 +21,7 @@ use crate::{
 };
 use ringfence_protocol::{ErrorCode, Problem, api::FenceEvent, jws::Signer25519};
 use sha2::{Digest, Sha256};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -39,6 +40,8 @@ pub struct Guard {
     /// Shared by all clones, so that the background task evicts no response that one of them would replay.
     longest_retention_ms: Arc<AtomicU64>,
     receipts: Option<Arc<Signer25519>>,
+    /// A random ID, under which this guard claims outbox messages.
+    pub(crate) claimant: u64,
     /// The tasks of [`Guard::connect`], which stop when the last clone is dropped.
     #[cfg(feature = "cluster-no-provider")]
     _tasks: Option<Arc<tokio::task::JoinSet<()>>>,
@@ -91,6 +94,7 @@ impl Guard {
             keeping: RetentionConfig::default(),
             longest_retention_ms: Arc::new(RetentionConfig::default().retention_ms.into()),
             receipts: None,
+            claimant: RandomState::new().hash_one(std::process::id()),
             #[cfg(feature = "cluster-no-provider")]
             _tasks: None,
             #[cfg(feature = "cluster-no-provider")]

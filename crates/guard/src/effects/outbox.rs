@@ -41,12 +41,30 @@ pub struct PendingMessage {
     pub letter: OutboxMessage,
 }
 
+/// The reservation of an outbox message for one guard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MessageClaim {
+    /// The random ID of the guard and its clones.
+    pub claimant: String,
+    /// The current time, with which the expiry of an earlier claim is compared.
+    pub now_unix_ms: u64,
+    /// The time at which another guard may take over.
+    pub until_unix_ms: u64,
+}
+
+const MESSAGE_CLAIM_MS: u64 = 60_000;
+/// As in the Python and TypeScript guards.
+const RECEIPT_CLAIM_MS: u64 = 20_000;
+
 impl Guard {
-    /// Returns a topic's pending messages for this cluster and tenant, oldest first. Acknowledge delivery
+    /// Claims and returns a topic's pending messages for this cluster and tenant, oldest first. Acknowledge delivery
     /// with [`Guard::sent`].
     ///
-    /// Use one process, because two would each send every message. A crash between delivery and removal delivers a
-    /// message twice, so each has a stable key by which the receiver can recognize it.
+    /// For the next minute, other processes get neither these messages nor later ones, so choose a `limit` that you can
+    /// deliver in that time. This guard and its clones get them again at once, so deliver a topic from one task in each
+    /// process. A crash between delivery and removal delivers a message twice, so each has a stable key by which the
+    /// receiver can recognize it.
     ///
     /// # Errors
     /// Returns [`GuardError`] if the store fails.
@@ -56,9 +74,24 @@ impl Guard {
         topic: &str,
         limit: u32,
     ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
-        let waiting = transaction.waiting(self.realm(), topic, limit).await?;
+        let now_unix_ms = self.now_unix_ms();
+        let claim_ms = if topic == RECEIPTS { RECEIPT_CLAIM_MS } else { MESSAGE_CLAIM_MS };
+        let claim = MessageClaim {
+            claimant: format!("{:016x}", self.claimant),
+            now_unix_ms,
+            until_unix_ms: now_unix_ms.saturating_add(claim_ms),
+        };
+
+        let mut claimed = Vec::new();
+        for message in transaction.waiting(self.realm(), topic, limit).await? {
+            // A later message must not overtake one that another process is delivering.
+            if !transaction.claim_message(message.number, &claim).await? {
+                break;
+            }
+            claimed.push(message);
+        }
         transaction.commit().await?;
-        Ok(waiting)
+        Ok(claimed)
     }
 
     /// Removes delivered messages from the outbox. Unacknowledged messages are delivered again.

@@ -2,7 +2,7 @@
 use super::{InProcess, Transaction};
 use crate::{
     admission::{Admission, Verdict, check_admission},
-    effects::outbox::{OutboxMessage, PendingMessage},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
     fence::{
         bindings,
@@ -209,6 +209,11 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         let waiting =
             waiting.map(|(number, (_, message))| PendingMessage { number: *number, letter: message.clone() });
         Ok(waiting.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect())
+    }
+
+    /// Only one process can open this store.
+    async fn claim_message(&mut self, _: u64, _: &MessageClaim) -> Result<bool, GuardError<Infallible>> {
+        Ok(true)
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<Infallible>> {

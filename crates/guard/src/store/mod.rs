@@ -12,7 +12,7 @@ pub use memory::{MemoryStore, MemoryTransaction};
 
 use crate::{
     admission::{Admission, Verdict},
-    effects::outbox::{OutboxMessage, PendingMessage},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
     fence::high_water_marks::{ModeMarks, Realm},
     history::{ClusterDecision, Reseeded, UndecidedCluster},
@@ -282,6 +282,13 @@ pub trait Transaction: Sized + Send {
         topic: &str,
         limit: u32,
     ) -> impl Future<Output = Result<Vec<PendingMessage>, GuardError<Self::Error>>> + Send;
+
+    /// Claims an outbox message. Returns false if it is gone, or if another claimant's claim has not expired.
+    fn claim_message(
+        &mut self,
+        number: u64,
+        claim: &MessageClaim,
+    ) -> impl Future<Output = Result<bool, GuardError<Self::Error>>> + Send;
 
     /// Deletes a delivered outbox message.
     fn forget_letter(

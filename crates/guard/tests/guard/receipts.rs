@@ -185,6 +185,26 @@ fn receiver_id_of_an_outbox_message_is_linked_to_its_operation<S: Bench>() {
     assert_eq!(error.unwrap_err().code(), ErrorCode::NotFound);
 }
 
+#[test]
+fn outbox_message_is_claimed_by_one_guard_until_its_claim_expires() {
+    fn check<S: Bench>() {
+        let mut stage = Stage::<S>::new();
+        stage.write_with_a_message();
+        let (other, clock) = stage.cluster.guard();
+        let claimed = stage.waiting("mail");
+        assert_eq!(claimed.len(), 1);
+
+        let mut poll = || wait(async { other.outbox(stage.store.begin().await, "mail", 10).await }).unwrap();
+        assert!(poll().is_empty());
+        clock.advance_ms(60_000);
+        assert_eq!(poll(), claimed);
+        assert!(stage.waiting("mail").is_empty());
+    }
+    check::<rusqlite::Connection>();
+    check::<crate::conformance::Postgres>();
+    check::<crate::with_sqlx::Sqlx>();
+}
+
 fn tenants_sharing_a_database_have_separate_outboxes_and_retention<S: Bench>() {
     let mut stage = Stage::<S>::new();
     stage.write_with_a_message();

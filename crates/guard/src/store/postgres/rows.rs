@@ -1,7 +1,7 @@
 //! Queries and row decoding for everything other than admission.
 use super::statement::{Statement, Value};
 use crate::{
-    effects::outbox::{OutboxMessage, PendingMessage, Sender},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
     fence::high_water_marks::{ModeMarks, Realm},
     idempotency::{
         Holder, Record, RecordId, StoredResponse,
@@ -39,6 +39,8 @@ const POST: &str = "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, b
 const WAITING: &str =
     "SELECT jsonb_agg(jsonb_build_array(number, topic, key, body, principal, operation) ORDER BY number)
     FROM (SELECT * FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3 ORDER BY number LIMIT $4) AS letters";
+const CLAIM_MESSAGE: &str = "UPDATE ringfence.outbox SET claimant = $2, claimed_until_unix_ms = $4
+    WHERE number = $1 AND (claimant IS NULL OR claimant = $2 OR claimed_until_unix_ms <= $3) RETURNING to_jsonb(true)";
 pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence.outbox WHERE number = $1";
 const RETIRE: &str = "SELECT to_jsonb(ringfence.retire_before($1, $2, $3))";
 
@@ -97,6 +99,11 @@ pub(super) fn post(realm: &Realm, messages: &[OutboxMessage]) -> Statement {
 pub(super) fn waiting(realm: &Realm, topic: &str, limit: u32) -> Statement {
     let [cluster, tenant] = realm_parameters(realm);
     Statement::new(WAITING, [cluster, tenant, Value::text(topic), Value::number(limit.into())])
+}
+
+pub(super) fn claim_message(number: u64, claim: &MessageClaim) -> Statement {
+    let [number, now, until] = [number, claim.now_unix_ms, claim.until_unix_ms].map(Value::number);
+    Statement::new(CLAIM_MESSAGE, [number, Value::text(&claim.claimant), now, until])
 }
 
 pub(super) fn retire_before(realm: &Realm, ended_unix_ms: u64) -> Statement {

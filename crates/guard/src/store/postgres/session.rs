@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     admission::{Admission, Verdict},
-    effects::outbox::{OutboxMessage, PendingMessage},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
     fence::high_water_marks::{ModeMarks, Realm},
     history::{ClusterDecision, Reseeded, UndecidedCluster},
@@ -332,6 +332,14 @@ impl<S: Session> Transaction for S {
     ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
         let found = send_one(self, rows::waiting(realm, topic, limit)).await?.unwrap_or_default();
         rows::decode_messages(found).map_err(|error| unreadable(&error))
+    }
+
+    async fn claim_message(
+        &mut self,
+        number: u64,
+        claim: &MessageClaim,
+    ) -> Result<bool, GuardError<S::Error>> {
+        Ok(send_one(self, rows::claim_message(number, claim)).await?.is_some())
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<S::Error>> {

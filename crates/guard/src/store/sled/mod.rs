@@ -17,7 +17,7 @@ pub use trees::Trees;
 use super::InProcess;
 use crate::{
     admission::{Admission, Effect, Verdict, check_admission},
-    effects::outbox::{OutboxMessage, PendingMessage, Sender},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
     error::GuardError,
     fence::{
         events::learn,
@@ -272,6 +272,11 @@ impl super::Transaction for Transaction<'_> {
             })
         };
         self.rows.scan(&realm_key("outbox", realm, &[&topic])).take(limit as usize).map(pending).collect()
+    }
+
+    /// Only one process can open this store.
+    async fn claim_message(&mut self, _: u64, _: &MessageClaim) -> Result<bool> {
+        Ok(true)
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<()> {

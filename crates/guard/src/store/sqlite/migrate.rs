@@ -4,7 +4,7 @@ use rusqlite::Connection;
 use std::{path::Path, time::Duration};
 
 /// The migrations, which can also be applied manually, in order. A released migration is never modified.
-pub const STEPS: [&str; 7] = [
+pub const STEPS: [&str; 8] = [
     include_str!("0001_marks.sql"),
     include_str!("0002_ends.sql"),
     include_str!("0003_operations.sql"),
@@ -12,6 +12,7 @@ pub const STEPS: [&str; 7] = [
     include_str!("0005_fence_holders.sql"),
     include_str!("0006_withdrawals.sql"),
     include_str!("0007_history.sql"),
+    include_str!("0008_outbox_claims.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.

@@ -42,7 +42,7 @@ pub use migrate::{MigrateError, STEPS, migrate, open};
 use super::InProcess;
 use crate::{
     admission::{Admission, Verdict, check_admission},
-    effects::outbox::{OutboxMessage, PendingMessage},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
     fence::{
         events::learn,
@@ -337,6 +337,14 @@ impl super::Transaction for Transaction<'_> {
         let asked = (realm.cluster.to_string(), realm.tenant.as_str(), topic, limit);
         let messages = waiting.query_map(asked, outbox::read)?;
         Ok(messages.collect::<rusqlite::Result<_>>()?)
+    }
+
+    async fn claim_message(
+        &mut self,
+        number: u64,
+        claim: &MessageClaim,
+    ) -> Result<bool, GuardError<rusqlite::Error>> {
+        Ok(outbox::claim(self.connection, number, claim)?)
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<rusqlite::Error>> {

@@ -1,7 +1,7 @@
 //! SQLite queries for the outbox.
 use super::rows::corrupt_column;
 use crate::{
-    effects::outbox::{OutboxMessage, PendingMessage, Sender},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
     fence::high_water_marks::Realm,
 };
 use ringfence_protocol::Principal;
@@ -11,6 +11,8 @@ const POST: &str = "INSERT INTO ringfence_outbox (cluster, tenant, topic, key, b
     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
 pub(super) const WAITING: &str = "SELECT number, topic, key, body, principal, operation FROM ringfence_outbox
     WHERE cluster = ?1 AND tenant = ?2 AND topic = ?3 ORDER BY number LIMIT ?4";
+const CLAIM: &str = "UPDATE ringfence_outbox SET claimant = ?2, claimed_until_unix_ms = ?4
+    WHERE number = ?1 AND (claimant IS NULL OR claimant = ?2 OR claimed_until_unix_ms <= ?3)";
 pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence_outbox WHERE number = ?1";
 
 pub(super) fn post(connection: &Connection, realm: &Realm, message: &OutboxMessage) -> rusqlite::Result<()> {
@@ -18,6 +20,11 @@ pub(super) fn post(connection: &Connection, realm: &Realm, message: &OutboxMessa
     let (principal, operation) = sender.as_ref().map(|of| (of.principal.as_str(), &*of.key)).unzip();
     let row = (realm.cluster.to_string(), realm.tenant.as_str(), topic, key, body, principal, operation);
     connection.prepare_cached(POST)?.execute(row).map(drop)
+}
+
+pub(super) fn claim(connection: &Connection, number: u64, claim: &MessageClaim) -> rusqlite::Result<bool> {
+    let [number, now, until] = [number, claim.now_unix_ms, claim.until_unix_ms].map(u64::cast_signed);
+    Ok(connection.prepare_cached(CLAIM)?.execute((number, &claim.claimant, now, until))? == 1)
 }
 
 pub(super) fn read(row: &Row<'_>) -> rusqlite::Result<PendingMessage> {
