@@ -27,6 +27,9 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Claims of outbox messages. This rewrites no table.
+ALTER TABLE ringfence.outbox ADD claimant text COLLATE "C", ADD claimed_until_unix_ms bigint;
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.lack_of_step;
