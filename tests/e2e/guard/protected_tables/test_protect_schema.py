@@ -1,5 +1,6 @@
 """`protect_schema` derives every table's protection from the catalog."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -7,6 +8,7 @@ import pytest
 
 from guard.sql.grants import await_block
 from guard.sql.support import value
+from harness import REPOSITORY
 
 from .support import OK, request, version, warnings_of, write
 
@@ -228,6 +230,13 @@ def test_a_key_that_may_be_a_credential_is_rejected(shop, table, key, is_named_s
             shop.execute(protect, [table, column])
         column = "number"
     shop.execute(protect, [table, column])
+
+
+def test_the_names_of_credentials_are_those_of_every_guard(shop):
+    listed = json.loads((REPOSITORY / "sdk/vectors/credentials.json").read_text())
+    names = [*listed["names"], *(f"user_{ending}" for ending in listed["endings"])]
+    query = "SELECT array_agg(name) FROM unnest(%s::text[]) AS name WHERE ringfence.is_credential_name(name)"
+    assert shop.execute(query, [[*names, "next_page_token", "api_key_id"]]).fetchone() == (names,)
 
 
 def test_other_keys_are_no_credentials(shop):

@@ -35,7 +35,7 @@ pub const STEPS: [&str; 25] = [
     include_str!("../../../sql/0022_read_versions.sql"),
     include_str!("../../../sql/0023_summaries.sql"),
     include_str!("../../../sql/0024_approved_values.sql"),
-    include_str!("../../../sql/0025_no_compensations.sql"),
+    include_str!("../../../sql/0025_safe_defaults.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
