@@ -5,10 +5,11 @@
 
 -- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
 -- columns in `ignore` does not count. One of only the columns in `independent` does, but a write that checks read positions can disregard it.
--- A summary has the values of only the columns in `show`, and names a row by the first.
+-- A summary has the values of only the columns in `show`, and names a row by the first. An approval does not bind those in `generated`.
 -- A second call replaces the first, and advances all versions of the family.
 CREATE FUNCTION ringfence.protect(
-    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
+    generated text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
@@ -17,7 +18,8 @@ DECLARE
     earlier ringfence.protected_tables;
     table_number integer;
 BEGIN
-    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show);
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show, generated);
+    PERFORM ringfence.reject_secret_key(relation, columns);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     -- The writes in progress already track a known family. They may be waiting for a table that this transaction has altered.
@@ -49,6 +51,14 @@ BEGIN
         END IF;
     END LOOP;
 
+    -- A table that has become a partition now has the resources of this one.
+    FOR earlier IN SELECT * FROM ringfence.protected_tables WHERE to_regproc('ringfence.record_' || number) IN (
+        SELECT tgfoid FROM pg_partition_tree(relation) JOIN pg_trigger ON tgrelid = relid WHERE level > 0 AND tgname = 'ringfence_record')
+    LOOP
+        PERFORM ringfence.pause_guarded_writes();
+        PERFORM ringfence.remove_protection(earlier);
+    END LOOP;
+
     IF table_number IS NULL THEN
         SELECT coalesce(max(number), 0) + 1 INTO table_number FROM ringfence.protected_tables;
         -- A dump without data can contain the functions of a dropped table.
@@ -56,7 +66,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
@@ -164,12 +174,12 @@ $$;
 
 -- Fails unless the arguments of `protect` are valid.
 CREATE FUNCTION ringfence.check_protectable(
-    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
     columns text[] := ringfence.template_columns(template);
-    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show || generated) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
     class pg_class;
     problem text;
 BEGIN
@@ -268,20 +278,20 @@ BEGIN
     END IF;
 END $$;
 
--- Creates the trigger function `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
+-- Returns the source of `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
-CREATE FUNCTION ringfence.create_recorder(
-    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}'
-) RETURNS void LANGUAGE plpgsql AS $$
+-- `generated_columns` is there only for that function.
+CREATE FUNCTION ringfence.recorder_source(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
-    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
-        FROM unnest(ignore) AS name);
-    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
-        FROM unnest(independent) AS name);
+    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(ignore) COLLATE "C") AS listed (name));
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(independent) COLLATE "C") AS listed (name));
     -- A person's update needs only the first comparison, and so skips this copy of the row.
     classify text := $classify$
                 IF operation = 'UPDATE' THEN
@@ -333,6 +343,7 @@ DECLARE
                 DECLARE
                     new_place tid := NEW.ctid;
                     row_key bytea;
+                    generated_columns text[] := %12$L;
                 BEGIN
                     %8$s
                     %10$s
@@ -348,7 +359,18 @@ DECLARE
         END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
-        ringfence.recording_source(relation, table_number, family, columns));
+        ringfence.recording_source(relation, table_number, family, columns), generated);
+BEGIN
+    RETURN body;
+END $$;
+
+-- Creates the trigger function `record_N`.
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show, generated);
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
@@ -357,19 +379,20 @@ BEGIN
         table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
 END $$;
 
--- Creates `find_N(resource, parts)` for `find_rows`. A long segment ends in a hash, so only a scan can find its row. A part that is not
+-- Returns the source of `find_N`. A long segment ends in a hash, so only a scan can find its row. A part that is not
 -- a value of its column's type names no row.
 --
 -- A null `resource` asks for any row instead of all, so partial indexes are tried first. Their columns may have been dropped since.
 -- Under FORCE ROW LEVEL SECURITY, a policy can hide the row or fail for lack of a tenant. The name then comes from the parts.
-CREATE FUNCTION ringfence.create_finder(relation regclass, table_number integer, family text, columns text[]) RETURNS void
+CREATE FUNCTION ringfence.finder_source(relation regclass, family text, columns text[]) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
     query text := format('SELECT count(*), min(%s) INTO row_count, stored_name FROM %s AS NEW WHERE %s', key.new_name, relation, key.condition);
     try_partial_indexes text := (
         SELECT string_agg(format('BEGIN %s AND (%s); IF row_count > 0 THEN RETURN; END IF; '
-            'EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN NULL; END;', query, pg_get_expr(indpred, indrelid)), ' ')
+            'EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN NULL; END;', query, pg_get_expr(indpred, indrelid)), ' '
+            ORDER BY pg_get_expr(indpred, indrelid) COLLATE "C")
         FROM ringfence.key_indexes(relation, columns) HAVING bool_and(indpred IS NOT NULL));
     body text := format($body$
         BEGIN
@@ -398,6 +421,15 @@ DECLARE
                 PERFORM ringfence.reject_altered(%1$L);
         END $body$, relation, key.new_name, query, try_partial_indexes, key.parts_name);
 BEGIN
+    RETURN body;
+END $$;
+
+-- Creates `find_N(resource, parts)` for `find_rows`.
+CREATE FUNCTION ringfence.create_finder(relation regclass, table_number integer, family text, columns text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.finder_source(relation, family, columns);
+BEGIN
     -- If the key has no index, the callers' `enable_seqscan` makes the plan look expensive enough to compile.
     EXECUTE format('CREATE FUNCTION ringfence.find_%s(text, text[], OUT row_count bigint, OUT stored_name text) '
         'LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, body);
@@ -411,23 +443,47 @@ $$;
 
 -- Creates a table's triggers. PostgreSQL copies a row trigger to all present and future partitions, but not a statement trigger.
 -- ALWAYS makes them fire under `session_replication_role = replica` too, which bulk loaders set.
+--
+-- A protected table is recognized by a trigger named `ringfence_record`, which is normally its row trigger. But a table cannot become a
+-- partition if it already has a trigger with the name of such a copy. So the row trigger of a partitioned table has the table's number in
+-- its name, and its TRUNCATE trigger takes the plain name.
 CREATE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+    is_partitioned boolean := (SELECT relkind = 'p' FROM pg_class WHERE oid = relation);
+    row_trigger text := 'ringfence_record' || CASE WHEN is_partitioned THEN '_' || table_number ELSE '' END;
     member regclass;
 BEGIN
-    -- This also locks the partitions, so the other statements do not wait.
-    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY[format('CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %s '
-        'FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()', relation, table_number)]);
+    -- This also locks the partitions, so the other statements do not wait. A table that has been a partition of another one still has
+    -- its statement triggers.
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY(
+            SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+            WHERE tgrelid IN (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AND tgname IN ('ringfence_truncate', 'ringfence_yield'))
+        || format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
+            row_trigger, relation, table_number));
     FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
         EXECUTE format($commands$
-            CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER %4$I AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
             CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
-            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate
-            $commands$, member, table_number);
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER %3$I, ENABLE ALWAYS TRIGGER %4$I
+            $commands$, member, table_number, row_trigger,
+            CASE WHEN is_partitioned AND member = relation THEN 'ringfence_record' ELSE 'ringfence_truncate' END);
     END LOOP;
 EXCEPTION WHEN object_in_use THEN
     RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
 END $$;
+
+-- Returns whether a trigger records the changes of rows, given its name and type in `pg_trigger`.
+CREATE FUNCTION ringfence.is_row_trigger(of_name name, of_type smallint) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT starts_with(of_name, 'ringfence_record') AND of_type & 1 = 1
+$$;
+
+-- Returns whether a table and its partitions have the triggers as `create_triggers` leaves them.
+CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT bool_and(3 = (SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
+        WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
+        ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
+    FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
+$$;
 
 -- Gives a table's functions to its owner, because the role that called `protect` may lose its privileges, and every write would then fail.
 CREATE FUNCTION ringfence.transfer_functions(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
@@ -476,7 +532,7 @@ BEGIN
         SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
         WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
     SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
-    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'ringfence_record');
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype));
     IF names IS NOT NULL THEN
         RAISE WARNING 'changes to % cascade to %, where an agent can remove rows that it has not seen; protect those tables too', relation, names;
     END IF;

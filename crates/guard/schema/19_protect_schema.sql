@@ -7,7 +7,7 @@
 -- the resource that they refer to. `protect` locks a table and outdates every read of it, so this calls it only for those that have changed.
 CREATE FUNCTION ringfence.protect_schema(
     prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}', schema text DEFAULT current_schema()
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
 ) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     tables oid[];
@@ -15,27 +15,38 @@ DECLARE
     scripts text[];
     wanted record;
 BEGIN
-    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema) > 0 OR prefix !~ '^[^{}]+$' THEN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated) > 0 OR prefix !~ '^[^{}]+$' THEN
         RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
     END IF;
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     tables := ringfence.tables_in(schema, exclude);
-    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show), ringfence.check_own_keys(tables, parts);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
 
-    -- The entry of a dropped table would fail every write to the resources of which it was a part.
-    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name) FROM ringfence.protected_tables AS known
-        WHERE (parse_ident(known.table_name))[1] = schema AND to_regclass(known.table_name) IS NULL
-            AND number NOT IN (SELECT number FROM ringfence.installed_recorders()));
+    -- The entry of a dropped table would fail every write to the resources of which it was a part. A table that has left its name to
+    -- another one leaves its resources too.
+    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name)
+        FROM ringfence.protected_tables AS known LEFT JOIN ringfence.installed_recorders() AS recorder USING (number)
+        WHERE CASE WHEN (parse_ident(known.table_name))[1] <> schema THEN false
+            WHEN relation IS NULL THEN to_regclass(known.table_name) IS NULL
+            ELSE relation <> to_regclass(known.table_name) AND to_regclass(known.table_name) = ANY (tables) END);
 
     FOR wanted IN
         SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
-            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show
+            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show,
+            ringfence.listed_columns(relation, generated) AS generated
         FROM unnest(tables) AS relation
     LOOP
-        CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+        PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
+        BEGIN
+            CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+            PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
+            PERFORM ringfence.key_of(wanted.relation, '{}', ARRAY[name]) FROM unnest(ringfence.template_columns(wanted.template)) AS name;
+        EXCEPTION WHEN SQLSTATE 'RF400' THEN
+            RAISE '%, or list the table in exclude', SQLERRM USING ERRCODE = 'RF400';
+        END;
         changed := changed || wanted.relation::text;
-        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L)',
-            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show);
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
     END LOOP;
 
     -- All calls are one try, so the tables that are already locked are released while a busy one is awaited. A cascade is a gap only
@@ -130,7 +141,7 @@ BEGIN
     RETURN link;
 END $$;
 
--- Returns the template of a table. A part has that of its parent, unless its foreign key lacks a column of that template.
+-- Returns the template of a table. A part has that of its parent, unless it is a grandchild whose foreign key lacks a column of that template.
 CREATE FUNCTION ringfence.template_of(relation oid, prefix text, parts text[], tables oid[], children oid[] DEFAULT '{}') RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -146,6 +157,9 @@ BEGIN
             ORDER BY place);
         IF cardinality(key) = cardinality(ringfence.template_columns(parent)) THEN
             RETURN format('%s/{%s}', split_part(parent, '/{', 1), array_to_string(key, '}/{'));
+        ELSIF ringfence.listed_columns(link.confrelid, parts) = '{}' THEN
+            RAISE 'cannot protect %: its foreign key lacks the key of %; refer to the primary key of %, or remove the column from parts',
+                relation::regclass, parent, link.confrelid::regclass USING ERRCODE = 'RF400';
         ELSIF children = '{}' THEN
             RAISE NOTICE '% has its own resources, because its foreign key lacks the key of %', relation::regclass, parent;
         END IF;
@@ -158,24 +172,41 @@ BEGIN
         key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation
             AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND attnum = ANY (conkey)) ORDER BY attnum);
     END IF;
-    RETURN format('%s/%s/{%s}', prefix, (SELECT relname FROM pg_class WHERE oid = relation), array_to_string(key, '}/{'));
+    RETURN format('%s/{%s}', ringfence.template_start(relation, prefix, key, tables), array_to_string(key, '}/{'));
 END $$;
 
--- Returns whether a call of `protect` with these arguments would change nothing.
-CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[])
-RETURNS boolean LANGUAGE plpgsql AS $$
+-- Returns the start of a table's own template. A renamed table keeps the one that it has, because rules and leases name its resources,
+-- unless another table has taken its name.
+CREATE FUNCTION ringfence.template_start(of_relation oid, prefix text, key text[], tables oid[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT prefix || '/' || coalesce((
+        SELECT earlier FROM ringfence.protected_tables AS known
+            JOIN pg_trigger ON tgrelid = of_relation AND tgname = 'ringfence_record' AND tgfoid = to_regproc('ringfence.record_' || number),
+            split_part(substr(family, length(prefix) + 2), '/', 1) AS earlier
+        WHERE is_parent AND family = prefix || '/' || earlier || repeat('/{}', cardinality(key))
+            AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tables) AND relname = earlier)
+            AND NOT EXISTS (SELECT FROM unnest(tables) AS other WHERE other <> of_relation AND other::regclass::text = known.table_name)),
+        (SELECT relname::text FROM pg_class WHERE oid = of_relation))
+$$;
+
+-- Returns whether a call of `protect` with these arguments would change nothing. Fails if `protect` would reject the key.
+CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[])
+RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    installed record;
+    columns text[] := ringfence.template_columns(of_template);
+    known ringfence.protected_tables;
 BEGIN
-    SELECT recorder.*, prosrc INTO installed
-    FROM ringfence.protected_tables AS known JOIN ringfence.installed_recorders() AS recorder USING (number)
-        JOIN pg_proc ON oid = to_regproc('ringfence.find_' || number)
-    WHERE relation = of_relation AND table_name = of_relation::text AND template = of_template AND show = of_show
-        AND ignore <@ of_ignore AND of_ignore <@ ignore AND independent <@ of_independent AND of_independent <@ independent;
-    IF NOT FOUND OR ringfence.layout_of(of_relation) IS NULL THEN
+    PERFORM ringfence.reject_secret_key(of_relation, columns);
+    SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
+    IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
+        OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE
+        OR known.is_parent <> ringfence.is_parent(of_relation, columns)
+    THEN
         RETURN false;
     END IF;
 
-    -- The type of a key column may have changed.
-    RETURN strpos(installed.prosrc, (ringfence.key_of(of_relation, installed.family, installed.columns)).condition) > 0;
+    -- The sources depend on the arguments, and on the table's keys, their types and their indexes.
+    RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
+            AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+        AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
+            AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;

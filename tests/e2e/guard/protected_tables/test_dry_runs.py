@@ -236,10 +236,11 @@ def test_a_statement_is_verified_and_used_even_if_only_a_changed_row_needs_it(in
         ("UPDATE ports SET name = '' WHERE id = 1", "has updated 1 row of public.ports"),
         ("INSERT INTO audit VALUES ('a')", "may change the unprotected table public.audit"),
         ("DELETE FROM ports WHERE id = 3", "changes port/3, which its approval does not cover"),
-        ("DELETE FROM ports WHERE id = 2", None),
+        ("DELETE FROM ports WHERE id = 2", "changes other rows of public.ports"),
+        ("DELETE FROM ports WHERE id IN (2, 1)", None),
     ],
 )
-def test_an_approved_write_may_do_less_but_not_more(inventory, handler, problem):
+def test_an_approved_write_does_neither_more_nor_less(inventory, handler, problem):
     attempt = inventory.approve(inventory.attempt("port/**"), "DELETE FROM ports WHERE id <= 2")
     result = inventory.run(attempt, handler)
     assert result["outcome"] == (STALE if problem else OK)
@@ -303,7 +304,9 @@ def test_a_restart_between_the_dry_run_and_the_write_needs_a_new_approval(invent
     attempt = inventory.approve(inventory.attempt("device/**"), PRICE)
     # PostgreSQL empties this table in a crash recovery.
     inventory.database.execute("DELETE FROM ringfence.last_recovery")
-    result = inventory.run(attempt, PRICE)
+    assert inventory.run(attempt, PRICE)["outcome"] == STALE
+    present = inventory.attempt()["expected_versions"]
+    result = inventory.run(attempt | {"expected_versions": present}, PRICE)
     assert result["outcome"] == STALE and "the database restarted" in result["detail"]
 
 

@@ -1,5 +1,6 @@
 """`protect_schema` derives every table's protection from the catalog."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -7,8 +8,9 @@ import pytest
 
 from guard.sql.grants import await_block
 from guard.sql.support import value
+from harness import REPOSITORY
 
-from .support import version, warnings_of
+from .support import OK, request, version, warnings_of, write
 
 SHOP = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables;
@@ -74,10 +76,13 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
         "ignore": ["orders.seen"],
         "independent": ["orders.sold"],
         "show": ["orders.state", "orders.id"],
+        "generated": ["orders.state"],
     }
     assert len(changed(shop)) == 6 and changed(shop, **options) == ["orders"]
     installed = "SELECT ignore, independent, show FROM ringfence.installed_recorders() WHERE show <> '{}'"
     assert shop.execute(installed).fetchall() == [(["seen"], ["sold"], ["state", "id"])]
+
+    assert changed(shop, **options | {"generated": []}) == changed(shop, **options) == ["orders"]
 
     seen = version(shop, ORDER)
     shop.execute("ALTER TABLE orders ADD note text")
@@ -87,6 +92,26 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
         ALTER TABLE lines DISABLE TRIGGER ringfence_record; DROP TABLE taxes""")
     assert changed(shop, parts=["lines.number", "related.tag"], **options) == ["lines", "new", "remarks"]
     assert version(shop, ORDER) > seen
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE lines ALTER id TYPE bigint USING id * 10",
+        "ALTER TABLE lines DISABLE TRIGGER USER; ALTER TABLE lines ENABLE TRIGGER USER",
+        "DROP TRIGGER ringfence_truncate ON lines",
+        "ALTER TABLE lines DISABLE TRIGGER ringfence_yield",
+        "ALTER TABLE lines RENAME id TO line_id",
+        "ALTER TABLE lines DROP CONSTRAINT lines_pkey CASCADE, ADD PRIMARY KEY (area, number)",
+    ],
+)
+def test_a_repeat_repairs_what_protect_would(shop, change):
+    parts = ["lines.number", "related.tag"]
+    changed(shop, parts=parts)
+    seen = version(shop, ORDER)
+    shop.execute(change)
+    assert changed(shop, parts=parts) == ["lines"] and version(shop, ORDER) > seen
+    assert changed(shop, parts=parts) == []
 
 
 def test_only_the_named_schema_is_protected(shop):
@@ -118,11 +143,107 @@ def test_an_invalid_call_gets_advice_and_changes_nothing(shop, arguments, messag
     assert value(shop, "SELECT count(*) FROM ringfence.protected_tables") == 0
 
 
+def test_a_foreign_key_to_a_unique_column_makes_no_part(shop):
+    shop.execute("""CREATE TABLE users (id integer PRIMARY KEY, email text UNIQUE);
+        CREATE TABLE phones (id integer PRIMARY KEY, email text REFERENCES users (email))""")
+    with pytest.raises(psycopg.DatabaseError, match=r"phones: .* lacks the key of shop/users/\{id\}"):
+        changed(shop, parts=[*PARTS, "phones.email"])
+    assert "phones" in changed(shop)
+
+
 def test_resources_are_never_renamed(shop):
     shop.execute("SELECT ringfence.protect('remarks', 'remark/{id}')")
     with pytest.raises(psycopg.DatabaseError, match=r"already protected as remark/\{id\}"):
         changed(shop)
     assert "remarks" not in changed(shop, parts=["related.tag"], exclude=["log", "remarks"])
+
+
+def test_a_partition_is_detached_and_attached_again(shop):
+    tag = "00000000-0000-0000-0000-000000000001"
+    changed(shop)
+    shop.execute('ALTER TABLE "Tag" DETACH PARTITION all_tags')
+    assert changed(shop) == ['"Tag"', "all_tags"]
+    shop.execute("INSERT INTO all_tags VALUES (%s)", [tag])
+    assert version(shop, f"shop/all_tags/{tag}")
+
+    shop.execute('ALTER TABLE "Tag" ATTACH PARTITION all_tags FOR VALUES WITH (MODULUS 1, REMAINDER 0)')
+    assert changed(shop) == ['"Tag"'] and changed(shop) == []
+    assert value(shop, "SELECT count(*) FROM ringfence.protected_tables") == 6
+    resource = f"shop/Tag/{tag}"
+    seen = version(shop, resource)
+    assert write(shop, request(seen, resource), "UPDATE all_tags SET parent = id")["version"] == seen + 1
+
+
+def test_a_detached_partition_is_protected_before_its_table(shop):
+    changed(shop)
+    shop.execute('ALTER TABLE "Tag" DETACH PARTITION all_tags')
+    shop.execute("SELECT ringfence.protect('all_tags', 'shop/all_tags/{id}')")
+    assert changed(shop) == ['"Tag"'] and changed(shop) == []
+
+
+def test_a_renamed_table_keeps_its_resources(shop):
+    changed(shop)
+    seen = version(shop, ORDER)
+    shop.execute("ALTER TABLE orders RENAME TO purchases")
+    assert changed(shop) == ["purchases"] and changed(shop) == []
+    assert write(shop, request(seen, ORDER), "DELETE FROM purchases")["outcome"] == "stale_version"
+    assert write(shop, request(version(shop, ORDER), ORDER), "DELETE FROM purchases")["outcome"] == OK
+
+
+@pytest.mark.parametrize("old", ["archive", "retired"])
+def test_a_table_that_takes_a_name_takes_its_resources(shop, old):
+    shop.execute("CREATE TABLE items AS SELECT 1 AS id; ALTER TABLE items ADD PRIMARY KEY (id)")
+    changed(shop)
+    seen = version(shop, "shop/items/1")
+    shop.execute(f"""ALTER TABLE items RENAME TO {old};
+        CREATE TABLE items (id integer PRIMARY KEY); INSERT INTO items VALUES (1)""")
+    assert set(changed(shop)) == {"items", old} and changed(shop) == []
+    assert version(shop, "shop/items/1") > seen and version(shop, f"shop/{old}/1")
+
+
+def test_a_table_that_cannot_be_protected_can_be_excluded(shop):
+    shop.execute("CREATE TABLE samples (taken timestamptz PRIMARY KEY)")
+    with pytest.raises(psycopg.DatabaseError, match=r"samples: .* or list the table in exclude"):
+        changed(shop)
+    assert len(changed(shop, exclude=["log", "samples"])) == 6
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "is_named_secret"),
+    [
+        ("logins", "token", True),
+        ("logins", '"sessionToken"', True),
+        ("api_keys", "key", True),
+        ("session", "sid", False),
+        ("tokens", "id", False),
+    ],
+)
+def test_a_key_that_may_be_a_credential_is_rejected(shop, table, key, is_named_secret):
+    shop.execute(f"CREATE TABLE {table} ({key} text PRIMARY KEY, number integer UNIQUE)")
+    with pytest.raises(psycopg.DatabaseError, match=r"credential.* list the table in exclude"):
+        changed(shop)
+    assert len(changed(shop, exclude=["log", table])) == 6
+
+    protect, column = "SELECT ringfence.protect(%s, 'login/{' || %s || '}')", key.strip('"')
+    if is_named_secret:
+        with pytest.raises(psycopg.DatabaseError, match=r"credential.* use another unique column"):
+            shop.execute(protect, [table, column])
+        column = "number"
+    shop.execute(protect, [table, column])
+
+
+def test_the_names_of_credentials_are_those_of_every_guard(shop):
+    listed = json.loads((REPOSITORY / "sdk/vectors/credentials.json").read_text())
+    names = [*listed["names"], *(f"user_{ending}" for ending in listed["endings"])]
+    query = "SELECT array_agg(name) FROM unnest(%s::text[]) AS name WHERE ringfence.is_credential_name(name)"
+    assert shop.execute(query, [[*names, "next_page_token", "api_key_id"]]).fetchone() == (names,)
+
+
+def test_other_keys_are_no_credentials(shop):
+    shop.execute("""CREATE TABLE settings (key text PRIMARY KEY);
+        CREATE TABLE tokens (token bigint PRIMARY KEY);
+        CREATE TABLE chat_sessions (id text PRIMARY KEY); CREATE TABLE api_keys (id uuid PRIMARY KEY)""")
+    assert len(changed(shop)) == 10
 
 
 def test_people_write_to_other_tables_while_one_is_busy(shop, connect):

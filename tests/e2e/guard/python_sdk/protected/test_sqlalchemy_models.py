@@ -109,12 +109,24 @@ def test_migrate_follows_the_schema_but_renames_no_resource(metadata, dsn, postg
     assert postgres.sql(dsn, PROTECTED) == "food/tags/{id}"
     assert postgres.sql(dsn, "SELECT ringfence.version('food/tags/1')") == version
 
+    postgres.sql(dsn, "ALTER TABLE tags DISABLE TRIGGER USER; ALTER TABLE tags ENABLE TRIGGER USER")
+    migrate()
+    assert int(postgres.sql(dsn, "SELECT ringfence.version('food/tags/1')")) > int(version)
+
     with pytest.raises(ConfigurationError, match=r"SELECT ringfence.unprotect\('public.tags'\)"):
         migrate(resources={"tags": "tag/{id}"})
 
     postgres.sql(dsn, "DROP TABLE tags; CREATE TABLE recipes (id int PRIMARY KEY)")
     migrate()
     assert postgres.sql(dsn, PROTECTED) == "food/recipes/{id}"
+
+
+def test_a_foreign_key_to_a_unique_column_makes_no_part(metadata):
+    Table("cooks", metadata, key(), Column("badge", Integer, unique=True))
+    Table("shifts", metadata, key(), Column("badge", ForeignKey("cooks.badge")))
+    with pytest.raises(ConfigurationError, match=r"shifts: .* lacks the key of food/cooks/\{id\}"):
+        protect_models(metadata, prefix="food", parts=[*PARTS, "shifts.badge"])
+    protect_models(metadata, prefix="food", parts=PARTS)
 
 
 def test_a_grandchild_with_the_resources_key_is_a_part(metadata, dsn, postgres):

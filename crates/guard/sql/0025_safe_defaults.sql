@@ -1,0 +1,1422 @@
+-- Binds every written value in a seal, notices restores and altered tables without being asked, claims outbox messages, and rejects
+-- the compensations of sagas. `../schema/` explains the tables and functions.
+
+-- `layout_of` gets another form, so the changes that its old form shows must be recorded first.
+DO $$ BEGIN PERFORM ringfence.notice_layouts(); END $$;
+-- Versions move with each later start of the server, and stay as they are now.
+ALTER TABLE ringfence.history
+    ADD first_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
+    ADD last_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
+    ALTER timeline SET DEFAULT ringfence.timeline();
+UPDATE ringfence.history SET first_start_unix_ms = noticed_unix_ms, last_start_unix_ms = noticed_unix_ms
+FROM ringfence.notice_recovery() AS noticed_unix_ms WHERE noticed_unix_ms > first_start_unix_ms;
+
+-- A seal binds every written value.
+ALTER TABLE ringfence.row_notes ADD COLUMN new_digests jsonb;
+ALTER TYPE ringfence.row_change RENAME ATTRIBUTE new_place TO new_digests;
+ALTER TYPE ringfence.row_change ALTER ATTRIBUTE new_digests TYPE jsonb;
+-- An open connection keeps its plans for the old type until their function is altered.
+DO $$
+DECLARE
+    routine regprocedure;
+BEGIN
+    FOR routine IN SELECT oid FROM pg_proc
+        WHERE pronamespace = 'ringfence'::regnamespace AND 'ringfence.row_change[]'::regtype::oid = ANY (proargtypes::oid[])
+    LOOP
+        EXECUTE format('ALTER FUNCTION %s COST 100', routine);
+    END LOOP;
+END $$;
+
+-- Claims of outbox messages. This rewrites no table.
+ALTER TABLE ringfence.outbox ADD claimant text COLLATE "C", ADD claimed_until_unix_ms bigint;
+
+-- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
+
+DROP FUNCTION ringfence.lack_of_step;
+DROP FUNCTION ringfence.watch_timeline;
+DROP FUNCTION ringfence.scopes_for;
+DROP FUNCTION ringfence.outdated_approval;
+DROP FUNCTION ringfence.protect;
+DROP FUNCTION ringfence.check_protectable;
+DROP FUNCTION ringfence.installed_recorders;
+DROP FUNCTION ringfence.create_recorder;
+DROP FUNCTION ringfence.sealed_summary;
+DROP FUNCTION ringfence.is_time;
+DROP FUNCTION ringfence.is_generated;
+DROP FUNCTION ringfence.refers_to_new_row;
+DROP FUNCTION ringfence.mark_unbound;
+DROP FUNCTION ringfence.difference_from;
+DROP FUNCTION ringfence.protect_schema;
+DROP FUNCTION ringfence.is_protected_as;
+DROP FUNCTION ringfence.table_digests;
+DROP FUNCTION ringfence.bound_rows;
+DROP FUNCTION ringfence.seal_rows;
+
+CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_principal text := claims->>'principal';
+    of_key text := attempt->>'key';
+    of_resource text := attempt->>'resource';
+    is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
+    has_summary boolean := attempt->'summary' = 'true';
+    retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
+    superseded_by jsonb;
+    now_unix_ms bigint;
+    verdict jsonb;
+    rejection jsonb;
+    protection jsonb;
+    same_key ringfence.operations;
+    other ringfence.operations;
+    past ringfence.history;
+    ignored boolean;
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
+    END IF;
+    superseded_by := ringfence.see(claims, is_external OR coalesce((attempt->>'alone')::boolean, false));
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
+    SELECT * INTO past FROM ringfence.history WHERE is_only_row;
+    IF past.timeline IS NOT NULL AND past.timeline <> ringfence.timeline() THEN
+        PERFORM ringfence.notice_failover();
+        SELECT * INTO past FROM ringfence.history WHERE is_only_row;
+    END IF;
+    now_unix_ms := ringfence.now_of(attempt);
+    LOOP
+        SELECT * INTO same_key FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key FOR UPDATE;
+        IF same_key.key IS NOT NULL THEN
+            verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
+            IF verdict IS NOT NULL THEN
+                RETURN verdict;
+            END IF;
+        ELSIF past.has_several_clusters THEN
+            verdict := ringfence.key_in_other_cluster(attempt, retention_ms, now_unix_ms);
+            IF verdict IS NOT NULL THEN
+                RETURN verdict;
+            END IF;
+        END IF;
+
+        verdict := ringfence.cover(attempt);
+        IF verdict->>'verdict' = 'refused' THEN
+            RETURN verdict;
+        END IF;
+        IF superseded_by IS NOT NULL THEN
+            RETURN ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by));
+        END IF;
+        IF coalesce(attempt->'leeway_ms', '5000') <> 'null'
+            AND now_unix_ms >= (claims->>'exp')::numeric * 1000 + coalesce((attempt->>'leeway_ms')::bigint, 5000)
+        THEN
+            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease'));
+        END IF;
+
+        IF past.failover_unix_ms IS NOT NULL THEN
+            IF NOT EXISTS (SELECT FROM ringfence.fence_holders
+                WHERE fence = (claims->>'fence')::bigint AND cluster = of_cluster AND tenant = of_tenant)
+            THEN
+                RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true));
+            END IF;
+        END IF;
+
+        IF past.has_several_clusters AND same_key.key IS NULL THEN
+            rejection := ringfence.resource_in_other_cluster(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+        END IF;
+
+        IF attempt->>'business_key' IS NOT NULL THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+                AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
+                AND state <> 'failed' AND (principal, key) <> (of_principal, of_key);
+            IF other.key IS NOT NULL THEN
+                IF other.state IN ('running', 'unknown') THEN
+                    RETURN ringfence.unresolved(other, now_unix_ms);
+                END IF;
+                IF other.account <> attempt->>'account' THEN
+                    RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
+                END IF;
+                verdict := ringfence.told(other, 'reused', 9000000000000000, now_unix_ms);
+                IF verdict->>'verdict' = 'done' THEN
+                    PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, other);
+                END IF;
+                RETURN verdict;
+            END IF;
+        END IF;
+
+        IF EXISTS (SELECT FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+        THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+                AND state IN ('running', 'unknown') AND without_answer IS NULL AND (principal, key) <> (of_principal, of_key)
+            LIMIT 1;
+            IF other.key IS NOT NULL THEN
+                RETURN ringfence.unresolved(other, now_unix_ms);
+            END IF;
+        END IF;
+
+        IF right(of_key, 5) = '.undo' AND of_key ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$' THEN
+            RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('compensation', true, 'detail',
+                'this key belongs to the compensation of a saga, which is no longer supported; check the resource, '
+                'undo the step with a write under a new key, and resolve the saga'));
+        END IF;
+
+        IF has_summary THEN
+            IF is_external OR attempt->'compare' IS DISTINCT FROM 'true' OR NOT past.has_protected_tables THEN
+                RAISE 'a summary needs compare and a protected table, and cannot undo an external effect; call ringfence.protect, or remove summary'
+                    USING ERRCODE = 'RF500';
+            END IF;
+            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', attempt #> '{approval,operation}'));
+        ELSIF (verdict->>'needs_approval')::boolean THEN
+            rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
+            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables AND attempt->'compare' = 'true' THEN
+                protection := ringfence.compare_reads(attempt);
+                IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
+                    RETURN protection;
+                END IF;
+            END IF;
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
+        END IF;
+
+        IF past.has_protected_tables THEN
+            protection := CASE WHEN has_summary AND attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)
+                THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
+            IF protection->>'verdict' = 'refused' THEN
+                RETURN protection;
+            END IF;
+            verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection
+                ELSE protection - '{protected, version, subject, families, sum}'::text[] END;
+        END IF;
+
+        verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,
+            'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
+        IF past.version_floor > 0 THEN
+            verdict := verdict || jsonb_build_object('version_floor', past.version_floor);
+        END IF;
+        IF (CASE WHEN attempt ? 'record_deferred' THEN true
+            ELSE ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) END)
+        THEN
+            ignored := set_config('ringfence.admitted',
+                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
+            IF past.has_protected_tables THEN
+                ignored := ringfence.resume(attempt, protection);
+            END IF;
+            IF has_summary THEN
+                PERFORM ringfence.begin_summary(verdict->'needs_approval' = 'true');
+            END IF;
+            RETURN verdict;
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.observe(claims jsonb) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.see(claims);
+    PERFORM ringfence.notice_failover();
+    PERFORM ringfence.notice_layouts(), ringfence.notice_start() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.learn(of_cluster text, of_tenant text, events jsonb, now_unix_ms bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('lock_timeout') = '0' THEN
+        PERFORM set_config('lock_timeout', '3s', true);
+    END IF;
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', '10s', true);
+    END IF;
+    PERFORM ringfence.notice_failover(), ringfence.notice_start();
+    INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive, shared, optimistic, is_announced)
+    SELECT of_cluster, of_tenant, s,
+        coalesce(max(greatest(fence, CASE WHEN ended <> 'released' THEN end_fence END)) FILTER (WHERE m = 'x'), 0),
+        coalesce(max(fence) FILTER (WHERE m = 's'), 0), coalesce(max(fence) FILTER (WHERE m = 'o'), 0), true
+    FROM jsonb_to_recordset(events) AS event (fence bigint, scopes jsonb, ended text, end_fence bigint),
+        jsonb_to_recordset(scopes) AS entry (s text, m text)
+    GROUP BY s ORDER BY s
+    ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive),
+        shared = greatest(mark.shared, excluded.shared), optimistic = greatest(mark.optimistic, excluded.optimistic)
+    WHERE excluded.exclusive > mark.exclusive OR excluded.shared > mark.shared OR excluded.optimistic > mark.optimistic;
+    DELETE FROM ringfence.ends WHERE until_unix_ms <= now_unix_ms;
+    INSERT INTO ringfence.ends AS known (cluster, lease, fence, until_unix_ms)
+    SELECT of_cluster, event->>'lease', max((event->>'end_fence')::bigint), now_unix_ms + 2 * 3600000
+    FROM jsonb_array_elements(events) AS event
+    WHERE event->>'ended' <> 'released' AND event->>'end_fence' IS NOT NULL
+        AND NOT EXISTS (SELECT FROM jsonb_array_elements(event->'scopes') AS scope WHERE scope->>'m' = 'x')
+    GROUP BY event->>'lease' ORDER BY event->>'lease'
+    ON CONFLICT (cluster, lease) DO UPDATE SET
+        fence = excluded.fence, until_unix_ms = greatest(known.until_unix_ms, excluded.until_unix_ms);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE WHEN NOT pg_is_in_recovery()
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid) END;
+END $$;
+
+CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN stored_unix_ms;
+    END IF;
+    RETURN greatest(stored_unix_ms, (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint,
+        coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery(), ringfence.now_of('{}')));
+END $$;
+
+CREATE FUNCTION ringfence.notice_start() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    started_unix_ms bigint := (SELECT ringfence.last_start(last_start_unix_ms) FROM ringfence.history WHERE is_only_row AND has_protected_tables);
+BEGIN
+    UPDATE ringfence.history SET last_start_unix_ms = started_unix_ms WHERE is_only_row AND last_start_unix_ms < started_unix_ms;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
+LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
+BEGIN
+    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + (version_floor + ringfence.last_start(last_start_unix_ms) - first_start_unix_ms) * 1024
+            FROM ringfence.history WHERE is_only_row),
+        count(*) FILTER (WHERE resource = of_resource)
+    INTO version, records FROM ringfence.changes WHERE resource = ANY (families || of_resource);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.tables_of(resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    layout text;
+    inexact_families text[];
+BEGIN
+    has_new_layout := false;
+    FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
+        CONTINUE WHEN resource !~ protected.pattern;
+        layout := ringfence.layout_of(to_regclass(protected.table_name));
+        IF layout IS NULL THEN
+            PERFORM ringfence.reject_altered(protected.table_name);
+        END IF;
+        IF current_setting('server_version_num')::integer >= 180000 THEN
+            PERFORM ringfence.reject_virtual_key(protected);
+        END IF;
+        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/')) THEN
+            families := families || protected.family;
+        ELSE
+            inexact_families := inexact_families || protected.family;
+        END IF;
+        has_new_layout := has_new_layout OR ringfence.is_new_layout(protected.layout, layout);
+    END LOOP;
+    is_exact := families IS NOT NULL;
+    families := coalesce(families, inexact_families);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.layout_of(relation regclass) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    members oid[] := ARRAY[relation];
+    member oid;
+    own record;
+    file oid;
+    triggers text := '';
+    files text := '';
+BEGIN
+    IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
+        members := ARRAY(
+            WITH RECURSIVE tree (id) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id)
+            SELECT id FROM tree ORDER BY id);
+    END IF;
+
+    FOREACH member IN ARRAY members LOOP
+        SELECT bool_or(ringfence.is_row_trigger(tgname, tgtype)) AS sees_rows, bool_or(tgname = 'ringfence_truncate') AS sees_truncate,
+            sum(hashtext(xmin::text || tgname)) AS revisions
+        INTO own FROM pg_trigger
+        WHERE tgrelid = member AND tgname >= 'ringfence_record' AND tgname <= 'ringfence_truncate' AND tgenabled IN ('A', 'O');
+        IF own.sees_rows IS NOT TRUE THEN
+            RETURN NULL;
+        END IF;
+        file := pg_relation_filenode(member);
+        triggers := concat_ws(' ', triggers, member, own.revisions, CASE WHEN NOT own.sees_truncate THEN file END);
+        files := concat_ws(' ', files, file);
+    END LOOP;
+
+    RETURN concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0),
+        (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
+END $$;
+
+CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT split_part(known, ' ', 1) <> split_part(present, ' ', 1)
+        OR (split_part(known, ' ', 2) <> split_part(present, ' ', 2) AND split_part(known, ' ', 3) <> split_part(present, ' ', 3))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.notice_layouts() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    WITH changed AS (
+        UPDATE ringfence.protected_tables SET layout = ringfence.layout_of(to_regclass(table_name))
+        WHERE number > 0 AND CASE WHEN has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE')
+            THEN ringfence.is_new_layout(layout, ringfence.layout_of(to_regclass(table_name))) END
+        RETURNING family)
+    INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.conclude(
+    attempt jsonb, status integer, headers jsonb, body bytea, made bigint, fields jsonb, is_deferred boolean,
+    reference text DEFAULT NULL, times integer DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    result jsonb := ringfence.settle(attempt);
+    is_finished boolean;
+BEGIN
+    IF result ? 'created' AND made IS NOT NULL THEN
+        result := '{"protected": false, "version": null}';
+    END IF;
+    IF result ? 'created' AND headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))')
+            || jsonb_build_array(ARRAY['ringfence-resource', result->>'created']);
+    END IF;
+    IF result->'protected' = 'true' THEN
+        made := CASE WHEN NOT result ? 'created' THEN (result->>'version')::bigint END;
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
+        IF result->>'version' IS NOT NULL THEN
+            headers := headers || jsonb_build_array(
+                ARRAY['etag', '"' || (result->>'version') || '"'], ARRAY['ringfence-version', result->>'version']);
+        END IF;
+    END IF;
+
+    is_finished := CASE is_deferred
+        WHEN true THEN ringfence.complete(attempt, status, headers, body, 'succeeded', made, fields)
+        WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
+        ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
+    RETURN result || jsonb_build_object('finished', is_finished);
+END $$;
+
+CREATE FUNCTION ringfence.protect(
+    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
+    generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
+    columns text[] := ringfence.template_columns(template);
+    key record;
+    earlier ringfence.protected_tables;
+    table_number integer;
+BEGIN
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show, generated);
+    PERFORM ringfence.reject_secret_key(relation, columns);
+    key := ringfence.key_of(relation, of_family, columns);
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    IF NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = of_family) THEN
+        PERFORM ringfence.pause_guarded_writes();
+    END IF;
+
+    SELECT * INTO earlier FROM ringfence.protected_tables
+    WHERE table_name <> relation::text AND family <> of_family AND (family ~ key.pattern OR of_family ~ pattern)
+        AND cardinality(string_to_array(family, '/')) = cardinality(string_to_array(of_family, '/'));
+    IF FOUND THEN
+        RAISE 'cannot protect %: the template % overlaps % of %; use the same form or another prefix',
+            relation, template, earlier.template, earlier.table_name USING ERRCODE = 'RF400';
+    END IF;
+
+    FOR earlier IN SELECT * FROM ringfence.protections_of(relation::text) LOOP
+        IF earlier.template <> template AND ringfence.template_columns(earlier.template) <@ ringfence.columns_of(relation) THEN
+            RAISE '% is already protected as %, and a table has one template; call ringfence.unprotect first', relation, earlier.template
+                USING ERRCODE = 'RF400';
+        END IF;
+        IF earlier.family = of_family THEN
+            table_number := earlier.number;
+            PERFORM ringfence.uninstall(table_number);
+        ELSE
+            PERFORM ringfence.pause_guarded_writes();
+            PERFORM ringfence.remove_protection(earlier);
+        END IF;
+    END LOOP;
+
+    FOR earlier IN SELECT * FROM ringfence.protected_tables WHERE to_regproc('ringfence.record_' || number) IN (
+        SELECT tgfoid FROM pg_partition_tree(relation) JOIN pg_trigger ON tgrelid = relid WHERE level > 0 AND tgname = 'ringfence_record')
+    LOOP
+        PERFORM ringfence.pause_guarded_writes();
+        PERFORM ringfence.remove_protection(earlier);
+    END LOOP;
+
+    IF table_number IS NULL THEN
+        SELECT coalesce(max(number), 0) + 1 INTO table_number FROM ringfence.protected_tables;
+        WHILE to_regproc('ringfence.record_' || table_number) IS NOT NULL LOOP
+            table_number := table_number + 1;
+        END LOOP;
+    END IF;
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
+    PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
+    PERFORM ringfence.create_triggers(relation, table_number);
+    PERFORM ringfence.transfer_functions(relation, table_number);
+    INSERT INTO ringfence.protected_tables
+    VALUES (table_number, relation::text, template, of_family, key.pattern, ringfence.is_parent(relation, columns), ringfence.layout_of(relation));
+
+    INSERT INTO ringfence.changes
+    SELECT of_family, 1 + CASE WHEN EXISTS (SELECT FROM ringfence.changes WHERE resource = of_family) THEN 0 ELSE unprotected_weight END,
+        txid_current()
+    FROM ringfence.history;
+    UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
+    PERFORM ringfence.ensure_seal_key();
+    PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
+    WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
+END $$;
+
+CREATE FUNCTION ringfence.check_protectable(
+    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
+    columns text[] := ringfence.template_columns(template);
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show || generated) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    class pg_class;
+    problem text;
+BEGIN
+    SELECT * INTO class FROM pg_class WHERE oid = relation;
+    problem := CASE
+        WHEN current_setting('server_version_num')::integer < 130000 THEN 'this needs PostgreSQL 13; upgrade the server'
+        WHEN class.oid IS NULL OR class.relkind NOT IN ('r', 'p') OR class.relpersistence = 't' OR class.relnamespace = 'ringfence'::regnamespace
+            THEN 'this is not a permanent table of your service; name the table that stores the rows'
+        WHEN class.relispartition THEN format('this is a partition; protect %s', pg_partition_root(relation))
+        WHEN class.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation)
+            THEN 'other tables inherit from it, but not its triggers; protect those tables, or use declarative partitioning'
+        WHEN columns = '{}' OR template COLLATE "C" !~ format('^%1$s(/%1$s)*$', segment)
+            THEN format('the template %L is invalid; use a resource ID with at most one column in each segment, such as note/{id}', template)
+        WHEN unknown <> '{}'
+            THEN format('there is no column %L; use one of %s', unknown[1], array_to_string(ringfence.columns_of(relation), ', '))
+        WHEN columns && ignore THEN 'a column of the template cannot be ignored; remove it from ignore'
+        WHEN (columns || ignore) && independent THEN 'an ignored column, or one of the template, cannot be independent; remove it from independent'
+        WHEN ignore && show THEN 'an ignored column cannot be shown, because its changes do not count; remove it from show or from ignore'
+        WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = relation AND attname = ANY (show) AND attgenerated = 'v')
+            THEN 'triggers cannot read a virtual column; remove it from show'
+        WHEN NOT (SELECT bool_and(has_table_privilege('ringfence.changes', needed)) FROM unnest('{SELECT, INSERT, UPDATE, DELETE}'::text[]) AS needed)
+            OR NOT has_schema_privilege('ringfence', 'CREATE') OR NOT pg_has_role(class.relowner, 'USAGE')
+            THEN format('the role %I lacks privileges; use the role that owns the table and the schema ringfence', current_user)
+    END;
+    IF problem IS NOT NULL THEN
+        RAISE 'cannot protect %: %', relation, problem USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.recorder_source(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(ignore) COLLATE "C") AS listed (name));
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
+        FROM (SELECT DISTINCT unnest(independent) COLLATE "C") AS listed (name));
+    classify text := $classify$
+                IF operation = 'UPDATE' THEN
+                    DECLARE
+                        written record := NEW;
+                    BEGIN
+                        $classify$ || hide_independent || $classify$
+                        independent := CASE WHEN NEW *= OLD THEN 'only' WHEN NEW *<> written THEN 'also' END;
+                        NEW := written;
+                    END;
+                ELSIF operation = 'DELETE' THEN
+                    independent := 'also';
+                END IF;$classify$;
+    read_row_key text := (
+        SELECT 'BEGIN row_key := sha256(record_send(ROW(' || string_agg(format('old.%I', attname), ', ' ORDER BY attnum)
+            || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
+        FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
+        WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+    body text := format($body$
+        DECLARE
+            operation text := TG_OP;
+            independent text;
+            old_resource text;
+            new_resource text;
+            ignored boolean;
+        BEGIN
+            IF operation = 'UPDATE' THEN
+                %5$s
+                IF NEW *= OLD THEN
+                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true)) = '' THEN
+                        RETURN NULL;
+                    END IF;
+                    operation := 'UNCHANGED';
+                END IF;
+            END IF;
+            BEGIN
+                old_resource := %3$s;
+                new_resource := %4$s;
+            EXCEPTION WHEN OTHERS THEN
+                operation := 'ALTERED';
+            END;
+            IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                %6$s
+                ignored := ringfence.append_change(new_resource%7$s) IS NULL;
+            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
+                PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
+            ELSIF current_setting('ringfence.summary', true) <> '' THEN
+                DECLARE
+                    new_place tid := NEW.ctid;
+                    row_key bytea;
+                    generated_columns text[] := %12$L;
+                BEGIN
+                    %8$s
+                    %10$s
+                    ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
+                    %11$s
+                END;
+            ELSE
+                %8$s
+                %11$s
+            END IF;
+            RETURN NULL;
+        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
+        ringfence.recording_source(relation, table_number, family, columns), generated);
+BEGIN
+    RETURN body;
+END $$;
+
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show, generated);
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
+    EXECUTE format('REVOKE EXECUTE ON FUNCTION ringfence.record_%1$s FROM PUBLIC; GRANT EXECUTE ON FUNCTION ringfence.record_%1$s TO %2$s',
+        table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
+END $$;
+
+CREATE FUNCTION ringfence.finder_source(relation regclass, family text, columns text[]) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+    query text := format('SELECT count(*), min(%s) INTO row_count, stored_name FROM %s AS NEW WHERE %s', key.new_name, relation, key.condition);
+    try_partial_indexes text := (
+        SELECT string_agg(format('BEGIN %s AND (%s); IF row_count > 0 THEN RETURN; END IF; '
+            'EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN NULL; END;', query, pg_get_expr(indpred, indrelid)), ' '
+            ORDER BY pg_get_expr(indpred, indrelid) COLLATE "C")
+        FROM ringfence.key_indexes(relation, columns) HAVING bool_and(indpred IS NOT NULL));
+    body text := format($body$
+        BEGIN
+            IF $1 IS NULL THEN
+                %4$s
+            END IF;
+            BEGIN
+                IF strpos($1, '~~') > 0 THEN
+                    SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE %2$s = $1;
+                ELSE
+                    %3$s;
+                END IF;
+            EXCEPTION WHEN data_exception OR undefined_object OR insufficient_privilege OR plpgsql_error THEN
+                IF NOT row_security_active(%1$L::text) THEN
+                    RAISE;
+                END IF;
+                row_count := 0;
+            END;
+            IF row_count = 0 AND row_security_active(%1$L::text) THEN
+                stored_name := CASE WHEN strpos($1, '~~') > 0 THEN $1 ELSE %5$s END;
+            END IF;
+        EXCEPTION
+            WHEN data_exception THEN
+                row_count := 0;
+            WHEN undefined_table OR undefined_column OR undefined_function OR undefined_object THEN
+                PERFORM ringfence.reject_altered(%1$L);
+        END $body$, relation, key.new_name, query, try_partial_indexes, key.parts_name);
+BEGIN
+    RETURN body;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.create_finder(relation regclass, table_number integer, family text, columns text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.finder_source(relation, family, columns);
+BEGIN
+    EXECUTE format('CREATE FUNCTION ringfence.find_%s(text, text[], OUT row_count bigint, OUT stored_name text) '
+        'LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, body);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_partitioned boolean := (SELECT relkind = 'p' FROM pg_class WHERE oid = relation);
+    row_trigger text := 'ringfence_record' || CASE WHEN is_partitioned THEN '_' || table_number ELSE '' END;
+    member regclass;
+BEGIN
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY(
+            SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+            WHERE tgrelid IN (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AND tgname IN ('ringfence_truncate', 'ringfence_yield'))
+        || format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
+            row_trigger, relation, table_number));
+    FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
+        EXECUTE format($commands$
+            CREATE TRIGGER %4$I AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER %3$I, ENABLE ALWAYS TRIGGER %4$I
+            $commands$, member, table_number, row_trigger,
+            CASE WHEN is_partitioned AND member = relation THEN 'ringfence_record' ELSE 'ringfence_truncate' END);
+    END LOOP;
+EXCEPTION WHEN object_in_use THEN
+    RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
+END $$;
+
+CREATE FUNCTION ringfence.is_row_trigger(of_name name, of_type smallint) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT starts_with(of_name, 'ringfence_record') AND of_type & 1 = 1
+$$;
+
+CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT bool_and(3 = (SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
+        WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
+        ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
+    FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.warn_of_gaps(protected ringfence.protected_tables) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    relation regclass := protected.table_name;
+    columns text[] := ringfence.template_columns(protected.template);
+    names text;
+BEGIN
+    SELECT min(table_name) INTO names FROM ringfence.protected_tables
+    WHERE family = protected.family AND number <> protected.number AND (parse_ident(table_name))[2] = (parse_ident(protected.table_name))[2];
+    IF names IS NOT NULL THEN
+        RAISE WARNING '% and % share the resources %; if each schema is a tenant, call ringfence.unprotect and name the tenant in the template, '
+            'as in %', relation, names, protected.template, (parse_ident(protected.table_name))[1] || '/' || protected.template;
+    END IF;
+
+    WITH RECURSIVE reached (member, is_deleted) AS (
+        SELECT relation::oid, true
+        UNION
+        SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
+        WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
+    SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype));
+    IF names IS NOT NULL THEN
+        RAISE WARNING 'changes to % cascade to %, where an agent can remove rows that it has not seen; protect those tables too', relation, names;
+    END IF;
+
+    IF NOT EXISTS (SELECT FROM ringfence.key_indexes(relation, columns) WHERE indpred IS NULL)
+        AND NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = protected.family AND is_parent)
+        AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f'
+            AND conkey @> ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = relation AND attname = ANY (columns)))
+    THEN
+        RAISE WARNING 'no index has the keys of all rows of %, so looking up a resource can scan the table; run CREATE INDEX ON % (%)',
+            relation, relation, (SELECT string_agg(quote_ident(name), ', ') FROM unnest(columns) AS name);
+    END IF;
+
+    BEGIN
+        PERFORM ringfence.reject_virtual_key(protected);
+    EXCEPTION WHEN SQLSTATE 'RF500' THEN
+        RAISE WARNING '%', SQLERRM;
+    END;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 25 $$;
+
+CREATE FUNCTION ringfence.array_after(source text, pattern text) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT coalesce(regexp_replace(substring(source FROM pattern || 'E?''((?:[^'']|'''')*)'''), E'([''\\\\])\\1', E'\\1', 'g'), '{}')::text[]
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.refresh_protections() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+    key record;
+    protected ringfence.protected_tables;
+BEGIN
+    INSERT INTO ringfence.protected_tables
+    SELECT number, relation::text, format(replace(family, '{}', '{%s}'), VARIADIC columns), family,
+        '^' || replace(regexp_replace(family, '([.+])', E'[\\1]', 'g'), '{}', '(.+)') || '$', ringfence.is_parent(relation, columns),
+        coalesce(ringfence.layout_of(relation), '')
+    FROM ringfence.installed_recorders() ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        UPDATE ringfence.history SET has_protected_tables = true;
+    END IF;
+    IF EXISTS (SELECT FROM ringfence.protected_tables) THEN
+        PERFORM ringfence.ensure_seal_key();
+    END IF;
+
+    FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
+        SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;
+        BEGIN
+            IF protected.table_name <> recorder.relation::text OR ringfence.layout_of(recorder.relation) IS NULL THEN
+                PERFORM ringfence.reject_altered(protected.table_name);
+            END IF;
+            PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
+
+            IF pg_has_role(recorder.owner, 'USAGE') THEN
+                key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
+                UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
+                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
+                    recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+                EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
+                PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
+                PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
+                PERFORM ringfence.warn_of_gaps(protected);
+            ELSE
+                PERFORM ringfence.protect(recorder.relation, protected.template,
+                    ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.generated) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
+            END IF;
+        EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
+            RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;
+        END;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    earlier_rows bigint := CASE WHEN state #>> '{outer,summary}' = 'on' THEN current_setting('ringfence.changed_rows')::bigint ELSE 0 END;
+    writer text := (ringfence.parse_positions(state #>> '{attempt,positions}')).writer;
+BEGIN
+    state := state #- '{attempt,check_statements}' || jsonb_build_object('summary', jsonb_build_object('needs_approval', needs_approval,
+        'position', concat_ws(',', ringfence.read_position(), 'writer=' || writer), 'earlier_rows', earlier_rows));
+    IF needs_approval AND state #>> '{attempt,approval}' IS NULL THEN
+        state := jsonb_set(state, '{summary,earlier_tables}', to_jsonb(ARRAY(SELECT oid FROM ringfence.written_tables())));
+    END IF;
+    PERFORM set_config('ringfence.write', state::text, true), set_config('ringfence.summary', 'on', true),
+        set_config('ringfence.changed_rows', earlier_rows::text, true),
+        CASE WHEN earlier_rows = 0 THEN set_config('ringfence.lost_rows', '0', true) || set_config('ringfence.noted_kinds', '', true) END;
+    PERFORM ringfence.forbid_commit();
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.note_row(
+    table_number integer, operation text, relation oid, old_place tid, new_place tid, old_resource text, new_resource text,
+    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_changed boolean := operation <> 'UNCHANGED';
+    ordinal bigint;
+    lost_rows integer;
+    kind text := concat(' ', table_number, operation);
+    is_first boolean;
+    place_before text;
+    place_after text;
+    changed_columns text[];
+    old_values jsonb;
+    new_values jsonb;
+    new_digests jsonb := '{}';
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.summary') = 'closed' THEN
+        PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+            'the write changes %s after its handler has ended, which its summary could not show; ask the service''s owner to make that '
+            'change in the handler', relation::regclass))))
+        WHERE is_changed;
+        RETURN;
+    END IF;
+
+    ordinal := current_setting('ringfence.changed_rows')::bigint + 1;
+    IF NOT is_changed THEN
+        SELECT '{}', '{}', '{}' INTO changed_columns, old_values, new_values;
+    ELSE
+        ignored := set_config('ringfence.changed_rows', ordinal::text, true) IS NULL;
+        IF operation <> 'DELETE' THEN
+            new_digests := ringfence.written_values(operation, relation, old_row, new_row);
+        END IF;
+
+        is_first := strpos(concat(current_setting('ringfence.noted_kinds', true)), kind) = 0;
+        IF is_first THEN
+            ignored := set_config('ringfence.noted_kinds', concat(current_setting('ringfence.noted_kinds', true), kind), true) IS NULL;
+        END IF;
+        IF is_first OR (ordinal <= 500 AND (operation = 'UPDATE' OR current_setting('ringfence.lost_rows', true)::integer <= 50)) THEN
+            lost_rows := current_setting('ringfence.lost_rows', true)::integer + CASE operation WHEN 'DELETE' THEN 1 WHEN 'INSERT' THEN -1 ELSE 0 END;
+            ignored := set_config('ringfence.lost_rows', coalesce(lost_rows, 0)::text, true) IS NULL;
+            SELECT compared.* INTO changed_columns, old_values, new_values
+            FROM ringfence.compare_rows(operation, relation, old_row, new_row, shown) AS compared;
+        END IF;
+    END IF;
+
+    place_before := coalesce(relation::text || old_place::text, '+' || relation::text || new_place::text);
+    place_after := relation::text || new_place::text;
+    shown := CASE WHEN changed_columns IS NOT NULL THEN shown END;
+    row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
+    INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
+        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.row_changes(earlier_rows bigint) RETURNS ringfence.row_change[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+BEGIN
+    IF NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND new_place IS NOT NULL)
+        OR NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id
+            INTERSECT SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id)
+    THEN
+        RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place), old_resource, new_resource, sets_independent,
+                shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+            FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows AND is_changed);
+    END IF;
+
+    RETURN ARRAY(
+        WITH RECURSIVE first_places (place) AS (
+            SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows
+            EXCEPT SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows),
+        followed AS (
+            SELECT 1 AS step, note.* FROM first_places,
+                LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = place LIMIT 1) AS note
+            UNION ALL
+            SELECT step + 1, own_id, known.ordinal, known.table_number, known.old_place, note.new_place, known.old_resource,
+                CASE WHEN note.new_place IS NULL THEN known.new_resource ELSE note.new_resource END,
+                known.is_changed OR note.is_changed, known.sets_independent OR note.sets_independent, known.shown,
+                ARRAY(SELECT DISTINCT unnest(known.changed_columns || note.changed_columns)),
+                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key, known.new_digests || note.new_digests
+            FROM followed AS known,
+                LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = known.new_place LIMIT 1) AS note)
+        SELECT (ordinal, table_number, change, old_resource, CASE WHEN change IS DISTINCT FROM 'deleted' THEN new_resource END,
+            sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+        FROM (
+            SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place) AS change
+            FROM followed ORDER BY old_place, step DESC) AS net
+        WHERE is_changed);
+END $$;
+
+CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 2048) RETURNS text[]
+LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    collections jsonb := (SELECT jsonb_object_agg(resource || '/**', ringfence.collection_of(resource, family)) FROM unnest(written) WHERE is_new);
+    scopes text[] := resources;
+    subtrees jsonb;
+BEGIN
+    IF collections IS NOT NULL THEN
+        scopes := ARRAY(SELECT DISTINCT coalesce((SELECT collections->>above FROM unnest(ringfence.covering(resource)) AS above
+            WHERE collections->>above IS NOT NULL ORDER BY length(above) LIMIT 1), resource) FROM unnest(resources) AS resource);
+        subtrees := (SELECT coalesce(jsonb_object_agg(scope, true), '{}') FROM unnest(scopes) AS scope WHERE right(scope, 3) = '/**');
+        scopes := ARRAY(SELECT scope FROM unnest(scopes) AS scope
+            WHERE NOT subtrees ?| array_remove(ringfence.covering(ringfence.resource_of(scope)), scope));
+    END IF;
+
+    FOR segments IN REVERSE (SELECT coalesce(max(cardinality(string_to_array(scope, '/'))), 0) - 1 FROM unnest(scopes) AS scope)..1 LOOP
+        EXIT WHEN cardinality(scopes) <= room AND octet_length(to_json(scopes)::text) <= room_bytes;
+        scopes := ARRAY(SELECT CASE count(*) WHEN 1 THEN min(scope) ELSE prefix || '/**' END
+            FROM unnest(scopes) AS scope, array_to_string((string_to_array(ringfence.resource_of(scope), '/'))[:segments], '/') AS prefix
+            GROUP BY prefix);
+    END LOOP;
+    RETURN ARRAY(SELECT scope FROM unnest(scopes) AS scope ORDER BY scope COLLATE "C");
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_summary(state jsonb) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    attempt jsonb := state->'attempt';
+    needs_approval boolean := state #> '{summary,needs_approval}';
+    unleased text[] := ringfence.postponed('out_of_scope');
+    covered jsonb := coalesce(nullif(attempt->'covers', 'null'), '[]') || coalesce(nullif(attempt #> '{approval,covers}', 'null'), '[]')
+        || CASE WHEN needs_approval THEN jsonb_build_array((attempt->>'resource') || '/**') ELSE '[]' END;
+    uncovered text[] := ringfence.postponed('approval_required', covered);
+    is_clear boolean := unleased = '{}' AND uncovered = '{}'
+        AND CASE WHEN attempt->>'approval' IS NULL THEN NOT needs_approval ELSE attempt #>> '{approval,summary}' IS NULL END;
+    may_hide_deletion boolean := ringfence.may_hide_deletion(attempt);
+    deleted text[] := '{}';
+    changes ringfence.row_change[];
+    written ringfence.written_resource[];
+BEGIN
+    IF is_clear AND NOT may_hide_deletion THEN
+        RETURN NULL;
+    END IF;
+    changes := ringfence.row_changes((state #>> '{summary,earlier_rows}')::bigint);
+    IF may_hide_deletion THEN
+        deleted := ringfence.held_deletions(attempt, changes);
+    END IF;
+    IF is_clear AND deleted = '{}' THEN
+        RETURN NULL;
+    END IF;
+    written := ringfence.resources_of(state, changes);
+
+    IF unleased <> '{}' THEN
+        RETURN ringfence.lack_of_scopes(unleased, written);
+    ELSIF attempt->>'approval' IS NULL THEN
+        RETURN ringfence.request_approval(state, changes, written, uncovered, deleted);
+    END IF;
+    RETURN ringfence.exceeds_approval(state, changes, written, uncovered, deleted);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.request_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := state->'attempt';
+    overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
+    covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
+    actions text[] := (ringfence.actions_of(attempt))[2:];
+    summary jsonb;
+BEGIN
+    IF overtaken <> '{}' THEN
+        RETURN ringfence.refusal('busy', jsonb_build_object('resource', overtaken[1],
+            'detail', format('%s changed during the request; retry with the same key', overtaken[1])));
+    END IF;
+
+    IF deleted <> '{}' THEN
+        actions := actions || 'delete'::text;
+        uncovered := ARRAY(SELECT DISTINCT unnest(uncovered || deleted) COLLATE "C");
+    END IF;
+    covers := ARRAY(SELECT DISTINCT scope COLLATE "C"
+        FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+            AS scope ORDER BY 1);
+    summary := ringfence.sealed_summary(state, changes, deletes => deleted <> '{}');
+
+    IF cardinality(covers) > 64 OR summary IS NULL THEN
+        RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
+            'the write changes too many tables or collections for one approval; split it into smaller writes'));
+    END IF;
+    RETURN ringfence.refusal('approval_required', jsonb_build_object('summary', summary,
+        'detail', 'this write requires an approval; request one with the `summary` and any `covers` and `further_actions` of this response, '
+            'and send the statement in `Ringfence-Approval`'))
+        || jsonb_strip_nulls(jsonb_build_object('covers', nullif(covers, '{}'), 'further_actions', nullif(actions, '{}')));
+END $$;
+
+CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], deletes boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    unprotected oid[] := ringfence.unprotected_tables();
+    free text[] := ringfence.free_columns(changes);
+    salt text := left(ringfence.digest_of(gen_random_uuid()::text), 16);
+    limits text := format('%s;%s;%s%s;salt=%s;free=%s;values=%s', state #>> '{summary,position}',
+        (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ','),
+        CASE WHEN deletes THEN ';deletes=1' END, salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
+    hints text := (SELECT 'hints=' || string_agg(hint, ',' ORDER BY hint) FROM ringfence.value_hints(changes, free, salt));
+    lists_rows boolean;
+    summary jsonb;
+    canonical text;
+    explanation text;
+    seal text;
+BEGIN
+    changes := ringfence.mark_unbound(changes, free);
+    FOREACH lists_rows IN ARRAY CASE WHEN ringfence.can_list(changes) THEN ARRAY[true, false] ELSE ARRAY[false] END LOOP
+        summary := ringfence.summarize(state, changes, unprotected, lists_rows);
+        canonical := ringfence.canonical_json(summary);
+        CONTINUE WHEN length(convert_to(canonical, 'UTF8')) > 16384;
+
+        FOREACH explanation IN ARRAY ARRAY[CASE WHEN lists_rows THEN hints ELSE concat_ws(';', hints, ringfence.seal_tables(changes)) END, NULL] LOOP
+            seal := ringfence.seal(state->'attempt', ringfence.digest_of(canonical),
+                concat_ws(';', limits, CASE WHEN lists_rows THEN ringfence.seal_marks(changes) END, explanation));
+            IF length(seal) <= 2048 THEN
+                RETURN summary || jsonb_build_object('seal', seal);
+            END IF;
+        END LOOP;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.exceeds_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    limits text[] := string_to_array(state #>> '{attempt,approval,summary,seal}', ';');
+    resources text[];
+    problem text;
+    advice text;
+BEGIN
+    IF limits IS NOT NULL THEN
+        PERFORM ringfence.lock_resources(written);
+        resources := ringfence.changed_after(state->'attempt', limits[1], written);
+        IF resources <> '{}' THEN
+            RETURN ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
+                CASE WHEN cardinality(resources) > 64 THEN 'more than 64 resources' ELSE array_to_string(resources, ', ') END)
+                || ' after the summary was made');
+        END IF;
+        problem := ringfence.excess_over(limits, changes);
+    END IF;
+
+    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover',
+        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover');
+    IF problem IS NULL AND limits IS NOT NULL THEN
+        SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
+    END IF;
+    IF problem IS NULL THEN
+        RETURN NULL;
+    END IF;
+    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice);
+END $$;
+
+CREATE FUNCTION ringfence.written_values(operation text, relation oid, old_row anyelement, new_row anyelement) RETURNS jsonb LANGUAGE plpgsql
+SET plan_cache_mode = 'force_generic_plan' SET extra_float_digits = 3 SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET TimeZone = 'UTC'
+SET bytea_output = 'hex' AS $$
+DECLARE
+    field constant text := '[(,](?:"(?:[^"]|"")*"|[^,)"]*)';
+    old_text text COLLATE "C" := CASE WHEN operation = 'UPDATE' THEN old_row::text END;
+    new_text text COLLATE "C" := new_row::text;
+BEGIN
+    RETURN (SELECT coalesce(jsonb_object_agg(name, left(ringfence.digest_of(nullif(substr(new_field[1], 2), '')), 32)), '{}')
+        FROM ROWS FROM (
+            unnest(ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped ORDER BY attnum)),
+            regexp_matches(old_text, field, 'g'), regexp_matches(new_text, field, 'g')) AS compared (name, old_field, new_field)
+        WHERE old_field IS DISTINCT FROM new_field);
+END $$;
+
+CREATE FUNCTION ringfence.is_timestamp(type_id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    type pg_type;
+BEGIN
+    SELECT * INTO type FROM pg_type WHERE oid = type_id;
+    RETURN CASE
+        WHEN type.typtype = 'd' THEN ringfence.is_timestamp(type.typbasetype)
+        WHEN type.typcategory = 'A' THEN ringfence.is_timestamp(type.typelem)
+        WHEN type.typtype = 'r' THEN ringfence.is_timestamp((SELECT rngsubtype FROM pg_range WHERE rngtypid = type_id))
+        ELSE type_id IN ('timestamp'::regtype, 'timestamptz'::regtype) END;
+END $$;
+
+CREATE FUNCTION ringfence.is_identity(relation oid, number smallint) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND number = ANY (conkey))
+        AND (attidentity <> ''
+            OR coalesce((SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = relation AND adnum = number), typdefault, '')
+                ~ '(^|[ (.])(nextval|gen_random_uuid|uuidv[47]|uuid_generate_v(1|1mc|4))[(]'
+            OR ('uuid'::regtype IN (atttypid, typbasetype) AND EXISTS (SELECT FROM pg_index
+                WHERE indrelid = relation AND indisunique AND indkey[indnkeyatts - 1] = number AND (indnkeyatts = 1 OR indisprimary))))
+    FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid WHERE attrelid = relation AND attnum = number
+$$;
+
+CREATE FUNCTION ringfence.row_identities(changes ringfence.row_change[]) RETURNS TABLE (row_index bigint, table_number integer, identity text)
+LANGUAGE sql STABLE AS $$
+    SELECT ordinality, table_number, concat_ws(' ', table_number, change, old_resource, encode(row_key, 'hex'))
+    FROM unnest(changes) WITH ORDINALITY WHERE change IS NOT NULL
+$$;
+
+CREATE FUNCTION ringfence.mark_unbound(changes ringfence.row_change[], free text[]) RETURNS ringfence.row_change[] LANGUAGE plpgsql AS $$
+DECLARE
+    marks record;
+    item ringfence.row_change;
+BEGIN
+    IF NOT ringfence.can_list(changes) THEN
+        RETURN changes;
+    END IF;
+    FOR marks IN
+        SELECT row_index, coalesce(array_agg(name) FILTER (WHERE can_differ), '{}') AS names FROM ringfence.bound_values(changes, free) GROUP BY 1
+    LOOP
+        item := changes[marks.row_index];
+        item.unbound := marks.names;
+        changes[marks.row_index] := item;
+    END LOOP;
+    RETURN changes;
+END $$;
+
+CREATE FUNCTION ringfence.difference_from(limits text[], changes ringfence.row_change[], OUT problem text, OUT advice text) LANGUAGE plpgsql AS $$
+DECLARE
+    salt text := ringfence.seal_field(limits, 'salt');
+    free text[] := string_to_array(ringfence.seal_field(limits, 'free'), ',');
+    hints text[] := string_to_array(ringfence.seal_field(limits, 'hints'), ',');
+    other record;
+BEGIN
+    IF salt IS NULL THEN
+        problem := 'the summary was made before the service''s upgrade, and does not bind every value';
+        RETURN;
+    ELSIF ringfence.values_digest(changes, free, salt) = ringfence.seal_field(limits, 'values') THEN
+        RETURN;
+    END IF;
+
+    SELECT table_name, bool_or(name IS NULL) AS has_other_rows, array_agg(name ORDER BY name COLLATE "C") AS names INTO other
+    FROM ringfence.value_hints(changes, free, salt) WHERE hint <> ALL (hints) GROUP BY table_name ORDER BY 2 DESC, 1 LIMIT 1;
+    IF other.has_other_rows THEN
+        problem := format('the write changes other rows of %s than its summary', other.table_name);
+        RETURN;
+    END IF;
+
+    problem := CASE
+        WHEN other.names IS NULL THEN 'the rows of the write differ from the summary'
+        WHEN cardinality(other.names) = 1 THEN format('the column %s of %s differs from the summary', other.names[1], other.table_name)
+        ELSE format('the columns %s of %s differ from the summary', ringfence.list_of(other.names, ' and '), other.table_name) END;
+    advice := 'if the next approval fails in the same way, stop asking: the service''s owner must list each column that gets a new value '
+        'in each run as `generated`';
+END $$;
+
+CREATE FUNCTION ringfence.protect_schema(
+    prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
+) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    tables oid[];
+    changed text[] := '{}';
+    scripts text[];
+    wanted record;
+BEGIN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated) > 0 OR prefix !~ '^[^{}]+$' THEN
+        RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
+    END IF;
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    tables := ringfence.tables_in(schema, exclude);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
+
+    scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name)
+        FROM ringfence.protected_tables AS known LEFT JOIN ringfence.installed_recorders() AS recorder USING (number)
+        WHERE CASE WHEN (parse_ident(known.table_name))[1] <> schema THEN false
+            WHEN relation IS NULL THEN to_regclass(known.table_name) IS NULL
+            ELSE relation <> to_regclass(known.table_name) AND to_regclass(known.table_name) = ANY (tables) END);
+
+    FOR wanted IN
+        SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
+            ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show,
+            ringfence.listed_columns(relation, generated) AS generated
+        FROM unnest(tables) AS relation
+    LOOP
+        PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
+        BEGIN
+            CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+            PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
+            PERFORM ringfence.key_of(wanted.relation, '{}', ARRAY[name]) FROM unnest(ringfence.template_columns(wanted.template)) AS name;
+        EXCEPTION WHEN SQLSTATE 'RF400' THEN
+            RAISE '%, or list the table in exclude', SQLERRM USING ERRCODE = 'RF400';
+        END;
+        changed := changed || wanted.relation::text;
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+    END LOOP;
+
+    PERFORM set_config('ringfence.defers_warnings', 'on', true);
+    PERFORM ringfence.run_yielding('protect the schema ' || schema, scripts);
+    PERFORM set_config('ringfence.defers_warnings', '', true);
+    PERFORM ringfence.warn_of_gaps(known) FROM ringfence.protected_tables AS known WHERE known.table_name = ANY (changed);
+
+    RETURN QUERY SELECT known.table_name, known.template, known.table_name = ANY (changed) FROM ringfence.protected_tables AS known
+    WHERE known.table_name IN (SELECT unnest(tables)::regclass::text) ORDER BY known.table_name COLLATE "C";
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.template_of(relation oid, prefix text, parts text[], tables oid[], children oid[] DEFAULT '{}') RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    link pg_constraint := ringfence.link_of_part(relation, parts, tables, children);
+    parent text;
+    key text[];
+BEGIN
+    IF link.oid IS NOT NULL THEN
+        parent := ringfence.template_of(link.confrelid, prefix, parts, tables, children || relation);
+        key := ARRAY(SELECT own.attname FROM unnest(ringfence.template_columns(parent)) WITH ORDINALITY AS wanted (name, place)
+            JOIN pg_attribute AS theirs ON theirs.attrelid = link.confrelid AND theirs.attname = wanted.name
+            JOIN pg_attribute AS own ON own.attrelid = relation AND own.attnum = link.conkey[array_position(link.confkey, theirs.attnum)]
+            ORDER BY place);
+        IF cardinality(key) = cardinality(ringfence.template_columns(parent)) THEN
+            RETURN format('%s/{%s}', split_part(parent, '/{', 1), array_to_string(key, '}/{'));
+        ELSIF ringfence.listed_columns(link.confrelid, parts) = '{}' THEN
+            RAISE 'cannot protect %: its foreign key lacks the key of %; refer to the primary key of %, or remove the column from parts',
+                relation::regclass, parent, link.confrelid::regclass USING ERRCODE = 'RF400';
+        ELSIF children = '{}' THEN
+            RAISE NOTICE '% has its own resources, because its foreign key lacks the key of %', relation::regclass, parent;
+        END IF;
+    END IF;
+
+    key := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+        WHERE conrelid = relation AND contype = 'p' ORDER BY array_position(conkey, attnum));
+    IF key = '{}' THEN
+        key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation
+            AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND attnum = ANY (conkey)) ORDER BY attnum);
+    END IF;
+    RETURN format('%s/{%s}', ringfence.template_start(relation, prefix, key, tables), array_to_string(key, '}/{'));
+END $$;
+
+CREATE FUNCTION ringfence.template_start(of_relation oid, prefix text, key text[], tables oid[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT prefix || '/' || coalesce((
+        SELECT earlier FROM ringfence.protected_tables AS known
+            JOIN pg_trigger ON tgrelid = of_relation AND tgname = 'ringfence_record' AND tgfoid = to_regproc('ringfence.record_' || number),
+            split_part(substr(family, length(prefix) + 2), '/', 1) AS earlier
+        WHERE is_parent AND family = prefix || '/' || earlier || repeat('/{}', cardinality(key))
+            AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tables) AND relname = earlier)
+            AND NOT EXISTS (SELECT FROM unnest(tables) AS other WHERE other <> of_relation AND other::regclass::text = known.table_name)),
+        (SELECT relname::text FROM pg_class WHERE oid = of_relation))
+$$;
+
+CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[])
+RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    columns text[] := ringfence.template_columns(of_template);
+    known ringfence.protected_tables;
+BEGIN
+    PERFORM ringfence.reject_secret_key(of_relation, columns);
+    SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
+    IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
+        OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE
+        OR known.is_parent <> ringfence.is_parent(of_relation, columns)
+    THEN
+        RETURN false;
+    END IF;
+
+    RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
+            AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+        AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
+            AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
+END $$;
+
+CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
+        ~ '^token$|(password|passwd|passphrase|secret|(api|private|secret|secretaccess|session)key|(access|api|auth|bearer|refresh|session)token)$'
+$$;
+
+CREATE FUNCTION ringfence.reject_secret_key(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+    secret text := (
+        SELECT min(attname::text) FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+        WHERE attrelid = relation AND attname = ANY (columns) AND typcategory IN ('S', 'U')
+            AND (ringfence.is_credential_name(attname) OR ringfence.is_credential_name(singular || attname)
+                OR (attname = 'key' AND ringfence.is_credential_name(singular))));
+BEGIN
+    IF secret IS NOT NULL THEN
+        RAISE 'cannot protect %: the column % has the name of a credential, which rejections would reveal to agents; '
+            'use another unique column in the template', relation, secret USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.reject_table_of_secrets(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+BEGIN
+    IF (singular ~ '^((auth|login|user|web)_?)?session$' OR ringfence.is_credential_name(singular)) AND ringfence.is_parent(relation, columns)
+        AND EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+            WHERE attrelid = relation AND attname = ANY (columns) AND typcategory = 'S')
+    THEN
+        RAISE 'cannot protect %: its key may be a credential, which rejections would reveal to agents; list the table in exclude, '
+            'and if the key is public, call ringfence.protect for it', relation USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.installed_recorders()
+RETURNS TABLE (
+    number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+) LANGUAGE sql STABLE AS $$
+    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ringfence.array_after(prosrc, 'shown => '), ringfence.array_after(prosrc, 'generated_columns text[[][]] := ')
+    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
+    WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$
+    SELECT ARRAY(SELECT DISTINCT coalesce(pg_partition_root(written.oid)::oid, written.oid) FROM ringfence.written_tables() AS written
+        WHERE relpersistence <> 't' AND NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+            WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype) AND strpos(prosrc, 'ringfence.note_row') > 0
+                AND (tgenabled = 'A' OR (tgenabled = 'O' AND current_setting('session_replication_role') <> 'replica')))
+        ORDER BY 1)
+$$;
+
+CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advice text DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
+        'detail', concat_ws('; ', problem || ', so the write needs a new approval',
+            'read its resources again, and check whether your change is still needed', advice))))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.seal_tables(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT concat('tables=', string_agg(table_number || ':' || ringfence.short_digest(identities, 16), ',' ORDER BY table_name COLLATE "C"))
+    FROM (
+        SELECT table_number, string_agg(identity, ',' ORDER BY identity) AS identities
+        FROM (SELECT table_number, concat(change, ' ', old_resource, ' ', row_key) COLLATE "C" AS identity FROM unnest(changes)
+            WHERE change <> 'inserted') AS existing
+        GROUP BY table_number) AS joined
+    JOIN ringfence.protected_tables ON number = table_number
+$$;
+
+CREATE FUNCTION ringfence.seal_marks(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'unbound=' || string_agg(place || ':' || marks, ',' ORDER BY place)
+    FROM ringfence.listed_rows(changes) JOIN ringfence.protected_tables ON number = (item).table_number,
+        LATERAL (SELECT concat_ws('.', CASE WHEN (item).change = 'inserted' AND (item).unbound && ringfence.template_columns(template) THEN 'r' END,
+                string_agg((ordinality - 1)::text, '.' ORDER BY ordinality))
+            FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY WHERE value->>'name' = ANY ((item).unbound)) AS marked (marks)
+    WHERE marks <> ''
+$$;
+
+CREATE FUNCTION ringfence.written_columns(changes ringfence.row_change[])
+RETURNS TABLE (table_number integer, change text, name text, relation oid, column_number smallint, code text) LANGUAGE sql STABLE AS $$
+    SELECT table_number, change, name, attrelid, attnum, concat(table_number, left(change, 1), attnum)
+    FROM (SELECT DISTINCT table_number, change, jsonb_object_keys(new_digests) AS name FROM unnest(changes) WHERE change <> 'deleted') AS written
+    JOIN ringfence.installed_recorders() ON number = table_number JOIN pg_attribute ON attrelid = relation AND attname = name
+$$;
+
+CREATE FUNCTION ringfence.free_columns(changes ringfence.row_change[]) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(SELECT code FROM ringfence.written_columns(changes) AS written
+        JOIN pg_attribute ON attrelid = relation AND attnum = column_number
+        WHERE ringfence.is_timestamp(atttypid) OR attgenerated <> '' OR (change = 'inserted' AND ringfence.is_identity(attrelid, attnum))
+            OR name IN (SELECT unnest(generated) FROM ringfence.installed_recorders() WHERE number = table_number)
+        ORDER BY table_number, change, column_number)
+$$;
+
+CREATE FUNCTION ringfence.bound_values(changes ringfence.row_change[], free text[])
+RETURNS TABLE (row_index bigint, name text, value text, can_differ boolean, target bigint)
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH RECURSIVE columns AS MATERIALIZED (SELECT *, code = ANY (free) AS is_free FROM ringfence.written_columns(changes)),
+    written AS MATERIALIZED (
+        SELECT row_index, change, name, digest, relation, column_number, coalesce(is_free AND digest IS NOT NULL, false) AS is_free
+        FROM (SELECT ordinality AS row_index, table_number, change, key AS name, value AS digest
+            FROM unnest(changes) WITH ORDINALITY, jsonb_each_text(new_digests) WHERE change <> 'deleted') AS noted
+        LEFT JOIN columns USING (table_number, change, name)),
+    links AS MATERIALIZED (
+        SELECT conrelid, own_number, confrelid, other_number FROM pg_constraint, unnest(conkey, confkey) AS pair (own_number, other_number)
+        WHERE contype = 'f' AND conrelid IN (SELECT relation FROM columns)),
+    copies (row_index, change, relation, column_number, digest, target) AS (
+        SELECT NULL::bigint, change, relation, column_number, digest, min(row_index) FROM written
+        WHERE is_free AND (relation, column_number) IN (SELECT confrelid, other_number FROM links)
+        GROUP BY change, relation, column_number, digest HAVING count(*) = 1
+        UNION
+        SELECT own.row_index, own.change, own.relation, own.column_number, own.digest, other.target
+        FROM copies AS other JOIN links ON (confrelid, other_number) = (other.relation, other.column_number)
+        JOIN written AS own ON (own.relation, own.column_number, own.digest) = (conrelid, own_number, other.digest)
+        WHERE other.change = 'inserted')
+    SELECT row_index, name, CASE WHEN target IS NOT NULL THEN 'new row' WHEN is_free THEN 'free' ELSE digest END, is_free OR target IS NOT NULL, target
+    FROM written LEFT JOIN (SELECT row_index, column_number, min(target) AS target FROM copies GROUP BY 1, 2) AS linked USING (row_index, column_number)
+$$;
+
+CREATE FUNCTION ringfence.values_digest(changes ringfence.row_change[], free text[], salt text) RETURNS text
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH bound AS MATERIALIZED (SELECT * FROM ringfence.bound_values(changes, free)),
+    replaced AS (
+        SELECT ordinality AS row_index, jsonb_object_agg(key, value) AS shown_values FROM unnest(changes) WITH ORDINALITY, jsonb_each(old_values)
+        WHERE (SELECT ringfence.can_list(changes)) AND (change = 'deleted' OR (change = 'updated' AND new_digests ? key)) GROUP BY 1),
+    contents AS MATERIALIZED (
+        SELECT row_index, ringfence.digest_of(jsonb_build_array(identity, shown_values, new_values)::text) AS content
+        FROM ringfence.row_identities(changes) LEFT JOIN replaced USING (row_index)
+        LEFT JOIN (SELECT row_index, jsonb_object_agg(name, value) AS new_values FROM bound GROUP BY 1) AS written USING (row_index)),
+    parents AS (
+        SELECT bound.row_index, string_agg(content, ',' ORDER BY name) AS parent_contents
+        FROM bound JOIN contents ON contents.row_index = target GROUP BY 1),
+    labels AS MATERIALIZED (
+        SELECT row_index, content || row_number() OVER (PARTITION BY content ORDER BY parent_contents, ordinal, row_index) AS label
+        FROM contents LEFT JOIN parents USING (row_index)
+        JOIN (SELECT ordinality AS row_index, ordinal FROM unnest(changes) WITH ORDINALITY) AS noted USING (row_index)),
+    parts (part) AS (
+        SELECT label FROM labels
+        UNION ALL
+        SELECT jsonb_build_array(own.label, name, other.label)::text
+        FROM bound JOIN labels AS own USING (row_index) JOIN labels AS other ON other.row_index = target)
+    SELECT ringfence.short_digest(concat(salt, ' ', string_agg(part, ',' ORDER BY part COLLATE "C")), 22) FROM parts
+$$;
+
+CREATE FUNCTION ringfence.value_hints(changes ringfence.row_change[], free text[], salt text) RETURNS TABLE (table_name text, name text, hint text)
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH identities AS MATERIALIZED (SELECT * FROM ringfence.row_identities(changes)),
+    sums (table_number, name, total) AS (
+        SELECT table_number, NULL, sum(hashtextextended(identity, 0)) FROM identities GROUP BY 1
+        UNION ALL
+        SELECT table_number, name, sum(hashtextextended(concat_ws(' ', identity, value), 0))
+        FROM identities JOIN ringfence.bound_values(changes, free) USING (row_index) GROUP BY 1, 2)
+    SELECT table_name, name, ringfence.short_digest(concat_ws(' ', salt, table_number, total, name), 4)
+    FROM sums JOIN ringfence.protected_tables ON number = table_number
+$$;
+
+-- END GENERATED
+
+UPDATE ringfence.history SET timeline = DEFAULT WHERE timeline IS NULL;
+
+-- Stores the layouts in their new form, and regenerates the functions of each table, so that neither looks like a change to it.
+DO $$
+DECLARE
+    own_level text := current_setting('client_min_messages');
+BEGIN
+    UPDATE ringfence.protected_tables AS known SET layout = coalesce(ringfence.layout_of(relation), layout)
+    FROM ringfence.installed_recorders() AS recorder WHERE recorder.number = known.number
+        AND has_schema_privilege((SELECT relnamespace FROM pg_class WHERE oid = relation), 'USAGE');
+
+    -- `protect` has already warned of each table's gaps.
+    SET LOCAL client_min_messages = error;
+    PERFORM ringfence.refresh_protections();
+    PERFORM set_config('client_min_messages', own_level, true);
+END $$;
+
+INSERT INTO ringfence.migrations VALUES (25);
