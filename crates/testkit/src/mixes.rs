@@ -124,8 +124,9 @@ impl<'a> Cluster<'a> {
             if self.world.state.next_deadline_ms().is_some_and(|at| at <= self.world.log_ms) {
                 self.apply("tick", Request::Tick);
             } else if self.world.state.needs_deadlock_search() {
-                let report = self.world.state.search_for_deadlocks();
-                self.apply("report of deadlocks", Request::Deadlocks(report));
+                for report in self.world.state.search_for_deadlocks() {
+                    self.apply("report of deadlocks", Request::Deadlocks(report));
+                }
             } else {
                 return;
             }

@@ -11,30 +11,30 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(shared: Arc<Shared>, proposals: Proposals) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        while shared.ready_term().is_some() && break_one_deadlock(&shared, &proposals).await {}
+        while shared.ready_term().is_some() && break_deadlocks(&shared, &proposals).await {}
     }
 }
 
 /// Searches a copy of the state if that is needed, and returns whether waiters were rejected.
-async fn break_one_deadlock(shared: &Shared, proposals: &Proposals) -> bool {
+async fn break_deadlocks(shared: &Shared, proposals: &Proposals) -> bool {
     let Some(state) = shared.replica.read(|state, _| state.needs_deadlock_search().then(|| state.clone()))
     else {
         return false;
     };
-    let report = match background::in_background("deadlocks", move || state.search_for_deadlocks()).await {
-        Ok(report) => report,
+    let reports = match background::in_background("deadlocks", move || state.search_for_deadlocks()).await {
+        Ok(reports) => reports,
         Err(error) => {
             tracing::warn!(%error, "failed to search for deadlocks; retrying later");
             return false;
         }
     };
 
-    let has_victims = !report.victims.is_empty();
-    match proposals.propose(Request::Deadlocks(report)).await {
-        Ok(_) => has_victims,
-        Err(error) => {
+    let has_victims = reports.iter().any(|report| !report.victims.is_empty());
+    for report in reports {
+        if let Err(error) = proposals.propose(Request::Deadlocks(report)).await {
             tracing::debug!(%error, "the proposal of a search for deadlocks failed; retrying later");
-            false
+            return false;
         }
     }
+    has_victims
 }

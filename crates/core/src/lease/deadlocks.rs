@@ -1,10 +1,15 @@
 //! Rejecting the waiters of deadlocks that no new request has closed, or that were too large to find at once.
 use crate::{
     command::DeadlockReport,
-    lessor::backlog::Suspects,
+    lessor::{backlog::Suspects, records::WaiterRecord},
     outcome::{Success, WaitEnd},
     state::{ApplyContext, State, empty_reply},
 };
+use alloc::vec::Vec;
+use core::mem::take;
+
+/// Number of scopes and members of the waiters that one log entry rejects.
+const MAX_ENTRIES_PER_REPORT: usize = 2000;
 
 impl State {
     /// Searches once for each suspected run, and rejects the waiters that close a cycle through it.
@@ -38,11 +43,22 @@ impl State {
         self.lessor.incomplete_searches().is_some()
     }
 
-    /// Searches all waiters. That takes long, so call it on a clone of the state, and propose its report.
+    /// Searches all waiters. That takes long, so call it on a clone of the state, and propose each report in an entry of
+    /// its own. There is always one.
     #[must_use]
-    pub fn search_for_deadlocks(&self) -> DeadlockReport {
+    pub fn search_for_deadlocks(&self) -> Vec<DeadlockReport> {
         let searches = self.lessor.incomplete_searches().unwrap_or(0);
-        DeadlockReport { searches, victims: self.lessor.find_any_deadlock() }
+        let (mut reports, mut victims, mut entries) = (Vec::new(), Vec::new(), 0);
+        for victim in self.lessor.find_all_deadlocks() {
+            if entries >= MAX_ENTRIES_PER_REPORT {
+                reports.push(DeadlockReport { searches, victims: take(&mut victims) });
+                entries = 0;
+            }
+            entries += self.lessor.waiter(victim).map_or(0, WaiterRecord::entry_count);
+            victims.push(victim);
+        }
+        reports.push(DeadlockReport { searches, victims });
+        reports
     }
 
     /// Rejects the reported waiters. Other deadlocks can remain, so only a report without any ends the searches.

@@ -75,14 +75,13 @@ impl Lessor {
         victims
     }
 
-    /// Searches the whole graph, and returns waiters to reject in order to break one of its deadlocks.
-    pub(crate) fn find_any_deadlock(&self) -> Vec<LeaseId> {
+    /// Searches the whole graph, and returns the latest waiter of each cycle. Their removal can uncover further cycles.
+    pub(crate) fn find_all_deadlocks(&self) -> Vec<LeaseId> {
         let mut waiting: BTreeMap<&Tenant, BTreeSet<RunId>> = BTreeMap::new();
         for waiter in self.waiters.values() {
             waiting.entry(&waiter.tenant).or_default().insert(waiter.run);
         }
-        let deadlocked = waiting.into_values().find_map(|runs| Search::from_all(self, runs).run_on_cycle());
-        deadlocked.map(|run| self.deadlocked_waiters(run, Budget::UNLIMITED)).unwrap_or_default()
+        waiting.into_values().flat_map(|runs| Search::from_all(self, runs).reject_all_cycles()).collect()
     }
 
     /// Schedules a search if a waiting run now blocks members of pools, or can no longer use some of its own.

@@ -310,23 +310,46 @@ impl Search<'_> {
         None
     }
 
-    /// Returns a run that waits for itself. Each blocked node needs another, so a walk through them must repeat one.
-    pub(super) fn run_on_cycle(&self) -> Option<RunId> {
-        let (mut node, mut runs, mut latest) = (START, BTreeSet::new(), None);
-        while !self.nodes[node].can_finish {
-            if let Subject::Run(run) = self.nodes[node].subject {
-                latest = Some(run);
-                if !runs.insert(run) {
-                    break;
+    /// Takes the latest waiter of each cycle out of the graph, until everything can finish, and returns those waiters.
+    pub(super) fn reject_all_cycles(&mut self) -> Vec<LeaseId> {
+        let (mut victims, mut path) = (Vec::new(), vec![START]);
+        let mut depths = vec![None; self.nodes.len()];
+
+        // Each blocked node needs another, so a walk through them must return to its own path.
+        while let Some(&node) = path.last().filter(|_| !self.nodes[START].can_finish) {
+            let depth_of = |node: NodeId| depths[node].filter(|depth| path.get(*depth) == Some(&node));
+            let cycle = match self.last_blocked_need(node) {
+                Some(next) if depth_of(next).is_none() => {
+                    depths[next] = Some(path.len());
+                    path.push(next);
+                    continue;
                 }
-            }
-            // Only a pool whose members all belong to its own run is blocked without an edge.
-            let Some(edge) = self.nodes[node].needs.iter().find(|it| !self.nodes[it.to].can_finish) else {
-                break;
+                Some(next) => &path[depth_of(next).unwrap_or(0)..],
+                // Only a pool whose members all belong to its own run needs nothing. It follows its request.
+                None => &path[path.len().saturating_sub(2)..],
             };
-            node = edge.to;
+
+            let waiters = cycle.iter().filter_map(|node| {
+                let Subject::Request(request, lease) = self.nodes[*node].subject else { return None };
+                Some((request.seq, lease?, *node))
+            });
+            let Some((_, victim, node)) = waiters.max() else { break };
+            victims.push(victim);
+            self.mark_able_to_finish(node);
+            path.truncate(path.iter().take_while(|node| !self.nodes[**node].can_finish).count());
         }
-        latest
+        victims
+    }
+
+    /// Returns a node that blocks this one, and drops the edges after it, so that no walk examines them again.
+    fn last_blocked_need(&mut self, node: NodeId) -> Option<NodeId> {
+        loop {
+            let to = self.nodes[node].needs.last()?.to;
+            if !self.nodes[to].can_finish {
+                return Some(to);
+            }
+            self.nodes[node].needs.pop();
+        }
     }
 
     /// Returns the nodes and edges from `last` back to the start.

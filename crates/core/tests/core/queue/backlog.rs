@@ -106,16 +106,16 @@ fn short_cycle_is_found_at_once_and_a_long_one_by_the_leader() {
     assert!(matches!(stage.refused(first, &[&chain, &cycle], terms(HOUR, HOUR)), Refusal::Deadlock(_)));
     stage.waits(first, &[&chain], HOUR);
     assert!(stage.world.state.needs_deadlock_search());
-    let without_cycle = stage.world.state.search_for_deadlocks();
+    let without_cycle = stage.world.state.search_for_deadlocks().remove(0);
     assert_eq!(without_cycle.victims, []);
 
     // A report of an earlier state does not cover the request that closes the chain.
-    stage.waits(0, &[&cycle], HOUR);
+    let closing = stage.waits(0, &[&cycle], HOUR);
     stage.world.apply(Request::Deadlocks(without_cycle));
     let mut victims = Vec::new();
     while stage.world.state.needs_deadlock_search() {
-        let report = stage.world.state.search_for_deadlocks();
+        let report = stage.world.state.search_for_deadlocks().remove(0);
         victims.extend(left(&stage.world.apply(Request::Deadlocks(report)).events));
     }
-    assert!(matches!(victims[..], [(_, WaitEnd::Deadlock)]), "{victims:?}");
+    assert_eq!(victims, [(closing, WaitEnd::Deadlock)]);
 }

@@ -116,7 +116,7 @@ proptest! {
             };
             check_handoffs(&mut queue, &events, is_deadlocked);
             stage.world.state.check_invariants().unwrap();
-            prop_assert_eq!(stage.world.state.search_for_deadlocks().victims, []);
+            prop_assert_eq!(stage.world.state.search_for_deadlocks().remove(0).victims, []);
 
             for request in &queue.0 {
                 let lease = stage.read(LeaseId::from_bits(request.id));
