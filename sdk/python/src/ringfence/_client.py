@@ -349,7 +349,7 @@ class AsyncClient(BaseClient[AsyncRun, AsyncTakenLease], AsyncApi):
 
     Several event loops can share it. Leases are renewed and waited for in threads, so a blocked loop loses
     no lease and no position in the queue. Only the loop collects a grant from the queue, though. If it is
-    blocked for 10 s at that moment, the request queues again.
+    blocked for 10 s at that moment, the request warns and queues again.
     """
 
     _run_class = AsyncRun

@@ -82,6 +82,7 @@ export class Holder {
           const mayWait = hasCode(error, "write_set_conflict") && wait.leftMs > 0;
           if (!mayWait && !(leftMs > 0 && hasExpired(error))) throw error;
           if (isAbandoned(error)) wait.noteAbandoned();
+          else if (hasExpired(error)) wait.noteMissedTurn();
         }
         await sleep(Math.min(RETRY_MS, wait.leftMs), signal);
       }

@@ -22,3 +22,10 @@ export function warnAbandoned(subject: string): void {
     "no poll reached the cluster for about 6 s, as when the process is suspended, its event loop is blocked or the network is down",
   );
 }
+
+export function warnMissedTurn(subject: string): void {
+  warn(
+    `the wait for ${subject} lost its turn, and has queued again at the back`,
+    "its lease expired before the first renewal, as when the process is suspended or its event loop is blocked",
+  );
+}

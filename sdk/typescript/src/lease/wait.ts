@@ -5,7 +5,7 @@ import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 import type { Lifetime } from "./lifetime.js";
 import { isOutage, PATIENCE_MS, Poller } from "./polls.js";
-import { LATE_MS, RETRY_MS, warnAbandoned } from "./queueing.js";
+import { LATE_MS, RETRY_MS, warnAbandoned, warnMissedTurn } from "./queueing.js";
 
 /** With `PATIENCE_MS`, this replaces a poll without a response before the waiter loses its position. */
 const POLL_MS = 2000;
@@ -39,13 +39,27 @@ export class Wait {
     if (this.leftMs > 0) warnAbandoned(this.scope);
   }
 
+  /** Warns that a lease has expired before its first renewal, unless the request has no time to queue again. */
+  noteMissedTurn(): void {
+    if (this.leftMs > 0) warnMissedTurn(this.scope);
+  }
+
   /** Returns a queued lease once it is held. Only its first renewal gives it the whole TTL. */
   async forGrant(queued: LeaseInfo, grant?: boolean): Promise<Reply<LeaseInfo>> {
     this.run.lifetime?.beginWait(this);
     let lease = queued;
     while (lease.state === "waiting")
       lease = (await this.#pollTogether(lease)) ?? (await this.#pollAlone(lease));
-    if (lease.abandoned) this.noteAbandoned();
+    if (lease.abandoned) {
+      const detail = `the request for ${lease.id} has lost its place in the queue`;
+      throw fromProblem({
+        status: 409,
+        error: "write_set_conflict",
+        category: "conflict",
+        detail,
+        abandoned: true,
+      });
+    }
     if (lease.reason === "released")
       throw new Conflict("canceled", `the request for ${lease.id} was canceled`);
     if (lease.reason === "run_ended") throw new Conflict("run_ended", "the run has ended; create a new one");

@@ -194,6 +194,22 @@ describe("a place in the queue", { concurrency: 8, timeout: 120_000 }, () => {
     });
   }
 
+  it("is lost with a lease that expires before its first renewal, which warns once", async (t) => {
+    const scope = newScope();
+    const warnings = warningsAbout(t, scope);
+    const first = await (await newRun(t)).lease(scope);
+    const problem = { status: 409, error: "lease_ended", category: "conflict", reason: "expired" };
+    const { own } = await intercepting(
+      (path) => path.endsWith("/renew"),
+      (_, response) => response.writeHead(409).end(JSON.stringify(problem)),
+    );
+    const held = holdLease(own, scope);
+    await queued(scope, 1);
+    await first.release();
+    assert.ok((await held) > first.fence);
+    assert.equal(warnings.length, 1);
+  });
+
   for (const [hold, route] of [
     [holdLease, "/v1/leases"],
     [holdJob, "/v1/assignments"],

@@ -153,6 +153,21 @@ def test_suspended_waiter_is_told_that_it_has_lost_its_place(client, run, script
     assert process.wait() == 0 and process.stderr.count("lost its place") == 1, process.stderr
 
 
+def test_waiter_that_is_suspended_at_its_turn_is_told(client, run, script):
+    with run.lease(SCOPE):
+        wait = "client.run().start().lease('group/on-call', ttl=1, wait=600).acquire()"
+        process = script(f"import logging; logging.basicConfig(); {wait}")
+        queued = waiter(client)
+        os.kill(process.pid, signal.SIGSTOP)
+    try:
+        wait_until("its lease has ended", lambda: client.get_lease(queued)["state"] == "ended")
+    finally:
+        os.kill(process.pid, signal.SIGCONT)
+    # It has lost only its place if the node has noticed its absence before the release.
+    lost = "lost its turn" if client.get_lease(queued)["fence"] else "lost its place"
+    assert process.wait() == 0 and process.stderr.count(lost) == 1, process.stderr
+
+
 def test_lease_from_the_queue_has_its_whole_ttl(client, connect, run, pool):
     with connect().run() as other:
         with run.lease(SCOPE):

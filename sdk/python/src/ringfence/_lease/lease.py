@@ -12,7 +12,7 @@ from .evidence import count_write
 from .hold import Hold
 from .keeper import loss_reason
 from .limits import Limits
-from .polls import warn_if_abandoned
+from .polls import warn_if_abandoned, warn_of_missed_turn
 from .run import RunState
 from .step_context import current_step, refuse_unnamed, unnamed
 from .wait import Wait
@@ -116,7 +116,9 @@ class LeaseState:
                     left_s and (expired or own or error.code in ("write_set_conflict", "approval_pending"))
                 ):
                     raise
-                if wait.left_s:
+                if wait.left_s and expired:
+                    warn_of_missed_turn(f"a lease request of {self.run.id}")
+                elif wait.left_s:
                     warn_if_abandoned(error, f"a lease request of {self.run.id}")
             await wait.pause(RETRY_S)
 
