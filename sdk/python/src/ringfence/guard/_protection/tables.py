@@ -22,7 +22,8 @@ _INSTALLED = """
     WHERE to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL"""
 _IS_PROTECTED = """
     SELECT ringfence.is_protected_as(
-        CAST(%s AS text)::regclass, %s, CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
+        CAST(%s AS text)::regclass, %s,
+        CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
 _UNPROTECT_DROPPED = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables
     WHERE to_regclass(table_name) IS NULL AND split_part(template, '/', 1) = ANY (CAST(%s AS text[]))
