@@ -11,9 +11,10 @@ from typing import Any
 import httpx
 import pytest
 import ringfence
+from ringfence.guard import migrate
 
 from guard.sql.examples import database_url
-from harness import Cluster, Postgres, Process, reserve_port, wait_until
+from harness import REPOSITORY, Cluster, Postgres, Process, reserve_port, wait_until
 from harness.api import HTTP
 from harness.gateway import Gateway
 from jobs.workers.driver import Driver, Lease
@@ -44,7 +45,8 @@ class ClientLoad(ExitStack):
         self._driver = self.enter_context(
             closing(Driver(driver, cluster.directory / f"{language}-client.log"))
         )
-        self._service = self._start_service(service, cluster, postgres.create_database())
+        self._postgres, self._dsn = postgres, postgres.create_database()
+        self._service = self._start_service(service, cluster, self._dsn)
 
         self._stopping = threading.Event()
         self._task = self.enter_context(ThreadPoolExecutor(1)).submit(self._run_rounds)
@@ -57,6 +59,12 @@ class ClientLoad(ExitStack):
         wait_until(f"{self._language} advances", lambda: self._rounds >= goal or self._task.done(), 120)
         if self._task.done():
             self._task.result()
+
+    def migrate_database(self) -> None:
+        """Apply the current migrations under the running guard, as the first upgraded replica does."""
+        migrate(self._dsn)
+        last_step = int(self._postgres.sql(self._dsn, "SELECT ringfence.last_step()"))
+        assert last_step == max(int(file.name[:4]) for file in REPOSITORY.glob("crates/guard/sql/*.sql"))
 
     def _start_service(self, command: list[str | Path], cluster: Cluster, dsn: str) -> str:
         port = reserve_port()

@@ -140,8 +140,10 @@ def test_no_check_is_lost_and_no_write_is_repeated(
     leave("raised", replicas[0])
     resume("raised", replicas[1])
 
-    # The old replica continues the work of the new one.
+    # The old guards serve on the new schema, and the old gateway continues the work of the new one.
     upgrade_replica(replicas[0], binaries)
+    for client in clients:
+        client.migrate_database()
     wait_progress()
     leave("mixed", replicas[0])
     resume("mixed", replicas[1])
