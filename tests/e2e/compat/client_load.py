@@ -25,6 +25,8 @@ from .workload import HOUR_MS, lease_request
 LANGUAGES = ("python", "typescript", "rust")
 RULE = {"scope": "note/held", "approval": "per_operation"}
 CREATE = {"If-None-Match": "*"}
+# A guard waits only briefly for the locks of a migration.
+BUSY = httpx.codes.SERVICE_UNAVAILABLE
 # Leaves CPU time for the steps of the test.
 ROUND_PAUSE_S = 1
 
@@ -105,10 +107,8 @@ class ClientLoad(ExitStack):
 
         def run_steps(lease: Lease) -> list[Any]:
             return [
-                lease.step(
-                    "note", lambda: lease.send("guard", "PUT", note, {"text": name}, CREATE).status_code
-                ),
-                lease.step("page", lambda: lease.send("gateway", "PUT", page, {}).status_code),
+                _step(lease, "note", "guard", "PUT", note, {"text": name}, CREATE),
+                _step(lease, "page", "gateway", "PUT", page, {}),
             ]
 
         former = take(1)
@@ -141,8 +141,33 @@ class ClientLoad(ExitStack):
 
     def _create(self, name: str, lease: Any) -> Any:
         headers = CREATE | {"Ringfence-Grant": lease["grant"], "Idempotency-Key": str(uuid.uuid4())}
-        response = HTTP.put(f"{self._service}/v1/notes/{name}", headers=headers, json={"text": name})
-        return "ok" if response.is_success else response.json()["error"]
+
+        def attempt() -> Any:
+            response = HTTP.put(f"{self._service}/v1/notes/{name}", headers=headers, json={"text": name})
+            if response.status_code == BUSY:
+                return None
+            return "ok" if response.is_success else response.json()["error"]
+
+        return wait_until("the guard decides", attempt)
+
+
+def _step(lease: Lease, name: str, *request: Any) -> Any:
+    """Make one write in a step, and return its status. Only a busy service gets it again."""
+    statuses = []
+
+    def write() -> Any:
+        statuses.append(lease.send(*request).status_code)
+        return statuses[-1]
+
+    def attempt() -> Any:
+        try:
+            return lease.step(name, write)
+        except ringfence.OutcomeUnknown:
+            if statuses[-1:] != [BUSY]:
+                raise
+            return None
+
+    return wait_until(f"the step {name} has ended", attempt)
 
 
 def _commands(language: str, source: Path, cluster: Cluster) -> tuple[list[str | Path], list[str | Path]]:
