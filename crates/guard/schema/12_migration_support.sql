@@ -135,3 +135,9 @@ BEGIN
             CASE item.grantee WHEN 0 THEN 'PUBLIC' ELSE item.grantee::regrole::text END);
     END LOOP;
 END $$;
+
+-- Rejects the compensation of a saga. Only a write that was in progress during migration 25 calls this, because it continues in the
+-- earlier body of its function. A later migration can drop it.
+CREATE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
+$$;

@@ -32,7 +32,6 @@ ALTER TABLE ringfence.outbox ADD claimant text COLLATE "C", ADD claimed_until_un
 
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
-DROP FUNCTION ringfence.lack_of_step;
 DROP FUNCTION ringfence.watch_timeline;
 DROP FUNCTION ringfence.scopes_for;
 DROP FUNCTION ringfence.outdated_approval;
@@ -1290,18 +1289,22 @@ RETURNS TABLE (
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
 
-CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$
-    SELECT ARRAY(SELECT DISTINCT coalesce(pg_partition_root(written.oid)::oid, written.oid) FROM ringfence.written_tables() AS written
-        WHERE relpersistence <> 't' AND NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
-            WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype) AND strpos(prosrc, 'ringfence.note_row') > 0
-                AND (tgenabled = 'A' OR (tgenabled = 'O' AND current_setting('session_replication_role') <> 'replica')))
-        ORDER BY 1)
+CREATE OR REPLACE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
 $$;
 
 CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advice text DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
         'detail', concat_ws('; ', problem || ', so the write needs a new approval',
             'read its resources again, and check whether your change is still needed', advice))))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$
+    SELECT ARRAY(SELECT DISTINCT coalesce(pg_partition_root(written.oid)::oid, written.oid) FROM ringfence.written_tables() AS written
+        WHERE relpersistence <> 't' AND NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+            WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype) AND strpos(prosrc, 'ringfence.note_row') > 0
+                AND (tgenabled = 'A' OR (tgenabled = 'O' AND current_setting('session_replication_role') <> 'replica')))
+        ORDER BY 1)
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.seal_tables(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$

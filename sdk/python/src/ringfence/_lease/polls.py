@@ -268,7 +268,7 @@ def warn_if_abandoned(error: Error, subject: str) -> None:
 
 
 def warn_of_missed_turn(subject: str) -> None:
-    """Report a lease that was granted and has expired unused, and that its caller is about to request again."""
+    """Report a lease that has expired unused, and that its caller is about to request again."""
     log.warning(
         "%s has lost its turn, because its lease expired before the first renewal, as when the process is "
         "suspended or its event loop is blocked; it queues again at the back",
