@@ -57,6 +57,8 @@ export class Wait {
         error: "write_set_conflict",
         category: "conflict",
         detail,
+        retryable: true,
+        resolver: "wait",
         abandoned: true,
       });
     }
