@@ -61,7 +61,9 @@ def assert_output(binaries, env, tmp_path, cleanup):
         cleanup.callback(shell.kill)
 
         assert shell.wait(120) == 0, shell.stderr
-        assert shows("".join(blocks(page, "text")) + more, shell.stdout), shell.stdout + shell.stderr
+        # On a busy machine, sqlx logs the migration as slow.
+        output = re.sub(r"(?m)^.* WARN sqlx::query: slow statement.*\n", "", shell.stdout)
+        assert shows("".join(blocks(page, "text")) + more, output), shell.stdout + shell.stderr
 
     return run
 
