@@ -2,7 +2,7 @@
 //!
 //! Fencing does not depend on clocks. The wall clock governs grant expiry (disabled by
 //! [`Expiry::OrderOnly`](crate::Expiry::OrderOnly)), approval expiry, response retention and the deadlines of
-//! external effects ([`Outside`](crate::Outside)).
+//! external effects ([`ExternalEffect`](crate::ExternalEffect)).
 use std::{
     fmt,
     sync::atomic::{AtomicU64, Ordering},

@@ -193,7 +193,7 @@
 //!   the lease. A stream outage delays this, but never causes a rejection.
 //! - Only writes made through [`Guard::write`] are guarded. Direct writes to the tables are not.
 //! - External effects, such as emails and API calls, are not rolled back with the transaction: see
-//!   [`outside`].
+//!   [`ExternalEffect`].
 //!
 //! # Features
 //!
