@@ -296,6 +296,11 @@ DECLARE
     ignored boolean;
 BEGIN
     -- Each transaction sets up every expression that it reaches, so the rare conditions have their own.
+    IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> ''
+        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+    THEN
+        ignored := ringfence.check_mark(of_resource) IS NULL;
+    END IF;
     IF hashint8(own_id) & 15 = 0 THEN
         -- Under SERIALIZABLE, reading the records could make this transaction or another one fail.
         IF of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN

@@ -180,6 +180,16 @@ BEGIN
     END IF;
 
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        -- An agent's statement on a second connection can wait for a row that its own request has locked, and never reach `check_mark`.
+        IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> '' OR starts_with(current_query(), '/*') THEN
+            IF (CASE WHEN current_setting('ringfence.agent', true) = 'on' THEN true
+                WHEN current_setting('ringfence.passed', true) = date_part('epoch', statement_timestamp())::text THEN false
+                ELSE left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/' END)
+            THEN
+                ignored := set_config('lock_timeout', ceil(1000 * date_part('epoch',
+                    least(current_setting('deadlock_timeout')::interval, nullif(current_setting('lock_timeout'), '0')::interval)))::text, true) IS NULL;
+            END IF;
+        END IF;
         RETURN NULL;
     END IF;
 

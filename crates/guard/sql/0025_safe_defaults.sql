@@ -366,6 +366,68 @@ BEGIN
     INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.append_change(of_resource text, independent boolean DEFAULT NULL, of_writer uuid DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    own_id bigint := txid_current();
+    ignored boolean;
+BEGIN
+    IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> ''
+        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+    THEN
+        ignored := ringfence.check_mark(of_resource) IS NULL;
+    END IF;
+    IF hashint8(own_id) & 15 = 0 THEN
+        IF of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
+            ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+        END IF;
+    END IF;
+    INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.statements', true) <> '' THEN
+        ignored := set_config('ringfence.statements', 'write', true) IS NULL;
+        PERFORM CASE
+            WHEN objsubid = 1 AND mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock((classid::bigint << 32) | objid::bigint)
+            WHEN objsubid = 1 THEN pg_try_advisory_xact_lock_shared((classid::bigint << 32) | objid::bigint)
+            WHEN mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock(classid::integer, objid::integer)
+            ELSE pg_try_advisory_xact_lock_shared(classid::integer, objid::integer) END
+        FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid();
+    END IF;
+
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> '' OR starts_with(current_query(), '/*') THEN
+            IF (CASE WHEN current_setting('ringfence.agent', true) = 'on' THEN true
+                WHEN current_setting('ringfence.passed', true) = date_part('epoch', statement_timestamp())::text THEN false
+                ELSE left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/' END)
+            THEN
+                ignored := set_config('lock_timeout', ceil(1000 * date_part('epoch',
+                    least(current_setting('deadlock_timeout')::interval, nullif(current_setting('lock_timeout'), '0')::interval)))::text, true) IS NULL;
+            END IF;
+        END IF;
+        RETURN NULL;
+    END IF;
+
+    IF TG_OP = 'INSERT' THEN
+        ignored := set_config('ringfence.last_insert', date_part('epoch', statement_timestamp())::text, true) IS NULL;
+    END IF;
+
+    ignored := set_config('lock_timeout', current_setting('ringfence.lock_timeout'), true) IS NULL;
+    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN
+        RETURN NULL;
+    END IF;
+    IF EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid'
+        GROUP BY transactionid::text HAVING bool_or(granted AND pid = pg_backend_pid()) AND bool_or(NOT granted))
+    THEN
+        RAISE 'another transaction is waiting for this slow guarded write; retry the write' USING ERRCODE = 'lock_not_available';
+    END IF;
+    RETURN NULL;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.conclude(
     attempt jsonb, status integer, headers jsonb, body bytea, made bigint, fields jsonb, is_deferred boolean,
     reference text DEFAULT NULL, times integer DEFAULT NULL
@@ -1274,6 +1336,26 @@ BEGIN
         RAISE 'cannot protect %: its key may be a credential, which rejections would reveal to agents; list the table in exclude, '
             'and if the key is public, call ringfence.protect for it', relation USING ERRCODE = 'RF400';
     END IF;
+END $$;
+
+CREATE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    started text := date_part('epoch', statement_timestamp());
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.passed', true) = started THEN
+        RETURN;
+    END IF;
+    IF current_setting('ringfence.depth', true) <> '' OR (current_setting('ringfence.agent', true) = 'on'
+        OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
+    THEN
+        ignored := set_config('ringfence.passed', started, true) IS NULL;
+        RETURN;
+    END IF;
+
+    RAISE 'an agent''s request tried to change % outside a guarded write; declare the route, and make the change in its handler, '
+        'with the guard''s transaction', resource USING ERRCODE = 'RF500', CONSTRAINT = 'ringfence_agent',
+        HINT = 'If agents may change a column unchecked, such as the time of the last login, list it in `ignore`.';
 END $$;
 
 CREATE FUNCTION ringfence.installed_recorders()

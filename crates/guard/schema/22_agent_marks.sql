@@ -1,0 +1,31 @@
+-- 22. An agent's statements outside a guarded write
+--
+-- The triggers take a transaction without an admitted write for a person's. An agent could then change a protected row unchecked, through
+-- an undeclared route or a helper with its own connection. So a guard marks each statement of an agent's request, in one of two ways:
+--   - The comment `/*ringfence:agent*/` is among those that begin the query. A tracing library may put its own first.
+--   - The setting `ringfence.agent` is `on`. This is for a driver that cannot add a comment.
+--
+-- `current_query` copies the whole text, which would make a long INSERT quadratic. So the local setting `ringfence.passed` holds the start
+-- time of the last statement that `check_mark` has passed.
+
+-- Fails the change of a resource if its statement is marked and its transaction has no admitted write. `append_change` skips this call for
+-- a person's ordinary statement, and `yield_to_people` repeats the conditions.
+CREATE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    started text := date_part('epoch', statement_timestamp());
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.passed', true) = started THEN
+        RETURN;
+    END IF;
+    IF current_setting('ringfence.depth', true) <> '' OR (current_setting('ringfence.agent', true) = 'on'
+        OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
+    THEN
+        ignored := set_config('ringfence.passed', started, true) IS NULL;
+        RETURN;
+    END IF;
+
+    RAISE 'an agent''s request tried to change % outside a guarded write; declare the route, and make the change in its handler, '
+        'with the guard''s transaction', resource USING ERRCODE = 'RF500', CONSTRAINT = 'ringfence_agent',
+        HINT = 'If agents may change a column unchecked, such as the time of the last login, list it in `ignore`.';
+END $$;
