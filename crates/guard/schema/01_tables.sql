@@ -151,7 +151,9 @@ CREATE TABLE ringfence.history (
     restored_unix_ms bigint,
     -- The result of `last_start` when this row was inserted, and its last known result.
     first_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
-    last_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time())
+    last_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
+    -- Names this database in read positions. Its restored copies and its replicas have the same ID.
+    database_id text COLLATE "C" NOT NULL DEFAULT left(gen_random_uuid()::text, 4)
 );
 INSERT INTO ringfence.history (has_several_clusters) SELECT count(*) > 1 FROM ringfence.lives;
 

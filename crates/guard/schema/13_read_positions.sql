@@ -7,6 +7,10 @@
 -- A position is `EPOCH.ENDED-AGE-AGE…` in hexadecimal. ENDED counts the transactions that it sees, which only rises within an epoch, so
 -- positions sort by age. Each AGE is the distance from the snapshot's `xmax` to a transaction that was in progress.
 --
+-- EPOCH has 11 digits of a time, 4 of the database's ID and 5 of a hash. One host can serve several databases, and a caller cannot tell to
+-- which of them a URL leads. So it sends the positions of all, and each database picks its own. Epochs from before migration 25 have no
+-- ID, start with a digit below 8, and count for every database.
+--
 -- The header `Ringfence-Read-Position` is a list of these items:
 --   POSITION                    Applies to every resource that has none of its own.
 --   RESOURCE=POSITION           From a direct read, which has shown all of the resource.
@@ -51,13 +55,14 @@ EXCEPTION WHEN lock_not_available OR deadlock_detected OR serialization_failure 
 END $$;
 
 -- Names the period in which the transaction IDs of this database can be compared. A restore or a crash can reuse IDs, so a reseed and
--- each start or recovery of the server begin a new epoch. Its first 44 bits are a time, so that epochs rise. The start time covers a
+-- each start or recovery of the server begin a new epoch. It starts with a time, so that epochs rise. The start time covers a
 -- restored copy of a stopped server, which needs no recovery. The result is null if the epoch is unknown.
 CREATE FUNCTION ringfence.epoch() RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     started_unix_ms bigint := 1000 * date_part('epoch', pg_postmaster_start_time());
-    restored_unix_ms bigint := (SELECT history.restored_unix_ms FROM ringfence.history WHERE is_only_row);
+    restored_unix_ms bigint;
     recovered_unix_ms bigint;
+    database_id text;
     database text;
     rest bigint;
 BEGIN
@@ -70,13 +75,19 @@ BEGIN
         RETURN NULL;
     END IF;
 
+    SELECT history.restored_unix_ms, history.database_id INTO restored_unix_ms, database_id FROM ringfence.history WHERE is_only_row;
     database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid,
         (SELECT oid FROM pg_database WHERE datname = current_database()));
     -- The time of a reseed is added and not hashed, so the epoch also rises if the reseed began before a refill and commits after it.
-    rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(36)::bigint + coalesce(restored_unix_ms, 0);
-    RETURN lpad(to_hex(greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 36)), 11, '0')
-        || lpad(to_hex(rest & x'fffffffff'::bigint), 9, '0');
+    rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(20)::bigint + coalesce(restored_unix_ms, 0);
+    RETURN to_hex((1::bigint << 43) + greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 20))
+        || database_id || lpad(to_hex(rest & x'fffff'::bigint), 5, '0');
 END $$;
+
+-- Returns whether a position can be from the database with this ID.
+CREATE FUNCTION ringfence.is_of_database(read_position text, database_id text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT read_position COLLATE "C" < '8' OR substr(read_position, 12, 4) = database_id
+$$;
 
 -- Returns the position for a read that starts now. It lists at most 8 transactions in progress, and sees nothing from the ninth on.
 -- It is STABLE so that it uses the snapshot of the caller's statement, which may also load the content.
@@ -151,22 +162,31 @@ $$;
 -- A direct read counts towards `general` too, because its caller can build any write on it. The exception is a header that starts with a
 -- plain position and ends with a writer, as those of a gateway, an SDK and a write's response do. Its sender has already chosen the
 -- oldest position, and can have kept older direct reads from an earlier attempt.
+--
+-- The positions of other databases are left out, unless `general` would then be empty. The caller may have read a database that this one
+-- has replaced, so its write must not pass for one that is based on no read.
 CREATE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
-LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    own_id text := (SELECT database_id FROM ringfence.history WHERE is_only_row);
 BEGIN
     IF octet_length(header) > 8192 THEN
         is_valid := false;
         RETURN;
     END IF;
 
-    WITH items AS (SELECT kind, resource, value COLLATE "C" AS value, ordinal FROM ringfence.position_items(header))
+    WITH items AS (
+        SELECT kind, resource, value COLLATE "C" AS value, ordinal, ringfence.is_of_database(value, own_id) AS is_own
+        FROM ringfence.position_items(header)
+    ), counted AS (
+        SELECT value, is_own, bool_or(is_own) OVER () AS has_own FROM items
+        WHERE kind = 'general' OR (kind = 'direct' AND (
+            SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
+                AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
+    )
     SELECT
-        ARRAY(SELECT min(value) FROM items
-            WHERE kind = 'general' OR (kind = 'direct' AND (
-                SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
-                    AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
-            GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
-        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct'),
+        ARRAY(SELECT min(value) FROM counted WHERE is_own OR NOT has_own GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
+        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct' AND is_own),
         (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
         (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
     INTO general, direct, writer, is_valid;
@@ -256,6 +276,10 @@ BEGIN
 
     -- The response must not advance the caller's position, because it shows nothing of the other resources that the caller has read.
     -- It has no version either, which would cover a change that this write has disregarded.
+    -- A caller that has read only other databases gets its first position of this one.
+    IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
+        sent.general := '{}';
+    END IF;
     sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
     RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
         'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
@@ -363,7 +387,9 @@ DECLARE
     sent record := ringfence.parse_positions(header);
     epoch text := ringfence.epoch();
 BEGIN
-    IF EXISTS (SELECT FROM unnest(resources) AS resource WHERE NOT starts_with(coalesce(sent.direct->>resource, sent.general[1]), epoch)) THEN
+    IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
+        RETURN '%s is in a database from which the caller has no position, so it may have changed';
+    ELSIF EXISTS (SELECT FROM unnest(resources) AS resource WHERE NOT starts_with(coalesce(sent.direct->>resource, sent.general[1]), epoch)) THEN
         RETURN '%s may have changed, because the database restarted or was replaced';
     END IF;
     RETURN '%s changed';

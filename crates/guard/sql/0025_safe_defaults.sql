@@ -30,6 +30,9 @@ END $$;
 -- Claims of outbox messages. This rewrites no table.
 ALTER TABLE ringfence.outbox ADD claimant text COLLATE "C", ADD claimed_until_unix_ms bigint;
 
+-- Read positions name their database.
+ALTER TABLE ringfence.history ADD database_id text COLLATE "C" NOT NULL DEFAULT left(gen_random_uuid()::text, 4);
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
@@ -833,6 +836,122 @@ BEGIN
             RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;
         END;
     END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.epoch() RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    started_unix_ms bigint := 1000 * date_part('epoch', pg_postmaster_start_time());
+    restored_unix_ms bigint;
+    recovered_unix_ms bigint;
+    database_id text;
+    database text;
+    rest bigint;
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN NULL;
+    END IF;
+    recovered_unix_ms := coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery());
+    IF recovered_unix_ms IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT history.restored_unix_ms, history.database_id INTO restored_unix_ms, database_id FROM ringfence.history WHERE is_only_row;
+    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid,
+        (SELECT oid FROM pg_database WHERE datname = current_database()));
+    rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(20)::bigint + coalesce(restored_unix_ms, 0);
+    RETURN to_hex((1::bigint << 43) + greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 20))
+        || database_id || lpad(to_hex(rest & x'fffff'::bigint), 5, '0');
+END $$;
+
+CREATE FUNCTION ringfence.is_of_database(read_position text, database_id text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT read_position COLLATE "C" < '8' OR substr(read_position, 12, 4) = database_id
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
+LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    own_id text := (SELECT database_id FROM ringfence.history WHERE is_only_row);
+BEGIN
+    IF octet_length(header) > 8192 THEN
+        is_valid := false;
+        RETURN;
+    END IF;
+
+    WITH items AS (
+        SELECT kind, resource, value COLLATE "C" AS value, ordinal, ringfence.is_of_database(value, own_id) AS is_own
+        FROM ringfence.position_items(header)
+    ), counted AS (
+        SELECT value, is_own, bool_or(is_own) OVER () AS has_own FROM items
+        WHERE kind = 'general' OR (kind = 'direct' AND (
+            SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
+                AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
+    )
+    SELECT
+        ARRAY(SELECT min(value) FROM counted WHERE is_own OR NOT has_own GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
+        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct' AND is_own),
+        (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
+        (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
+    INTO general, direct, writer, is_valid;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    verdict jsonb := ringfence.compare_version(attempt);
+    subject text := verdict->>'subject';
+    sent record;
+    rejection jsonb;
+BEGIN
+    IF verdict->>'verdict' = 'refused' OR (attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)) THEN
+        RETURN verdict;
+    END IF;
+    sent := ringfence.parse_positions(attempt->>'positions');
+
+    IF ringfence.checks_positions(attempt) THEN
+        IF attempt->>'deadline_ms' IS NOT NULL OR attempt->'compare' IS DISTINCT FROM 'true' THEN
+            RAISE 'check_positions needs compare, and cannot undo an external effect; use versions on such a route' USING ERRCODE = 'RF500';
+        END IF;
+        IF NOT sent.is_valid THEN
+            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+                '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
+        END IF;
+        IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
+            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+                format('%s has no version; remove `If-Match`, and send `Ringfence-Read-Position`', attempt->>'resource')));
+        END IF;
+
+        attempt := ringfence.with_match(attempt, verdict, is_admitted => false);
+        IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL
+            AND NOT (attempt ? 'matched' AND sent.general = '{}')
+        THEN
+            RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
+        END IF;
+        IF verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' THEN
+            rejection := ringfence.lack_of_read(attempt, (
+                SELECT array_agg((subject, family, false, false)::ringfence.written_resource)
+                FROM jsonb_array_elements_text(verdict->'families') AS family));
+        END IF;
+    END IF;
+
+    IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
+        sent.general := '{}';
+    END IF;
+    sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
+    RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
+        'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
+            subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.describe_change(header text, resources text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    sent record := ringfence.parse_positions(header);
+    epoch text := ringfence.epoch();
+BEGIN
+    IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
+        RETURN '%s is in a database from which the caller has no position, so it may have changed';
+    ELSIF EXISTS (SELECT FROM unnest(resources) AS resource WHERE NOT starts_with(coalesce(sent.direct->>resource, sent.general[1]), epoch)) THEN
+        RETURN '%s may have changed, because the database restarted or was replaced';
+    END IF;
+    RETURN '%s changed';
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$

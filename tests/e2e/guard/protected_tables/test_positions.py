@@ -184,6 +184,33 @@ def test_foreign_position_conflicts_with_every_row_and_record(agent, person, emp
     assert outcome(agent, EDIT + CREATE, restored, f"product/1={present}") == OK
 
 
+def elsewhere(own):
+    """Return an older position of another database."""
+    return f"80000000000{int(own[11:15], 16) ^ 1:04x}00000.{1:013}"
+
+
+def test_each_database_picks_its_own_positions(agent, person, seen):
+    other = elsewhere(seen)
+    assert outcome(agent, EDIT, other, seen, f"product/1={other}", WRITER) == OK
+    assert outcome(agent, EDIT, f"product/1={other}", f"product/2={position(agent)}") == OK
+
+    result = write(agent, checked(other, seen, WRITER), EDIT)
+    assert result["detail"].startswith("product/1 changed after the read")
+    # The first item says that the direct read is no position for other resources.
+    result = write(agent, checked(other, f"product/2={position(agent)}", WRITER), EDIT)
+    assert "a database from which the caller has no position" in result["detail"]
+
+
+def test_position_without_a_database_counts_for_each(agent, seen):
+    assert outcome(agent, EDIT, "1" + elsewhere(seen)[1:], seen) == STALE
+
+
+def test_create_gives_a_first_position_of_its_database(agent, seen):
+    with agent.transaction(force_rollback=True):
+        assert admit(agent, checked(elsewhere(seen), WRITER))["position"].startswith(seen[:20])
+    assert outcome(agent, CREATE, elsewhere(seen), WRITER) == OK
+
+
 def test_record_from_a_server_with_higher_ids_does_not_conflict(agent, seen):
     agent.execute("INSERT INTO ringfence.changes VALUES ('product/1', 1, txid_current() + 1000000)")
     assert outcome(agent, EDIT, seen) == OK

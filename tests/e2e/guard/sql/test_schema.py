@@ -39,7 +39,9 @@ CATALOG = {
 }
 FUNCTIONS = """SELECT proname, pg_get_functiondef(oid), coalesce(proacl, acldefault('f', proowner))::text
     FROM pg_proc WHERE pronamespace = 'ringfence'::regnamespace ORDER BY oid::regprocedure::text"""
-IS_TIMELINE_KNOWN = "UPDATE ringfence.history SET timeline = timeline = ringfence.timeline()"
+IS_TIMELINE_KNOWN = (
+    "UPDATE ringfence.history SET timeline = timeline = ringfence.timeline(), database_id = ''"
+)
 TABLES = "SELECT tablename FROM pg_tables WHERE schemaname = 'ringfence'"
 
 
