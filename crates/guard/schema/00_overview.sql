@@ -27,6 +27,7 @@
 --  20. Rows without a parent
 --  21. Keys that are credentials
 --  22. An agent's statements outside a guarded write
+--  23. A handler's own commits
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

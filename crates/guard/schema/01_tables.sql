@@ -80,14 +80,15 @@ CREATE TABLE ringfence.operations (
     fence bigint NOT NULL,
     -- The number of the latest attempt. Only an external effect can have more than one.
     begun integer NOT NULL DEFAULT 1,
-    -- Set only for an external effect. After this time, a `running` record counts as `unknown`.
+    -- Set only for an external effect, or after a handler's own commit. After this time, a `running` record counts as `unknown`.
     deadline_unix_ms bigint,
     -- The ID of the cluster operation whose approval the write used.
     approval text COLLATE "C",
     -- The provider's ID for an external effect.
     reference text,
     -- The stored response. If a finished operation has none, `without_answer` is the reason: `too_large` or `retired`.
-    -- `rolled_back` marks an unknown outcome from `record_unknown`, which does not block its resource.
+    -- `rolled_back` marks an unknown outcome from `record_unknown`, which does not block its resource. Nor does `partial`, which
+    -- marks an unfinished write whose handler has committed.
     status integer,
     headers jsonb,
     body bytea,

@@ -18,6 +18,9 @@ BEGIN
     IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
         PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
     END IF;
+    IF ringfence.is_continued(attempt) THEN
+        PERFORM ringfence.end_continuation(attempt);
+    END IF;
     -- `|| ''` keeps the planner from searching `operations_unresolved`, which has an entry for every recent write.
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
@@ -56,6 +59,10 @@ CREATE FUNCTION ringfence.complete(
 DECLARE
     ignored boolean;
 BEGIN
+    -- The handler's first commit has inserted the record.
+    IF ringfence.is_continued(attempt) THEN
+        RETURN ringfence.finish(attempt, of_status, of_headers, of_body, of_state, made => made, fields => fields);
+    END IF;
     IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
         PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
     END IF;

@@ -198,7 +198,9 @@ BEGIN
     END IF;
 
     ignored := set_config('lock_timeout', current_setting('ringfence.lock_timeout'), true) IS NULL;
-    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN
+    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7
+        OR current_setting('ringfence.continued_key', true) <> ''
+    THEN
         RETURN NULL;
     END IF;
     IF EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid'
@@ -610,6 +612,14 @@ DECLARE
     has_summary boolean := current_setting('ringfence.summary', true) = 'on';
     ignored boolean;
 BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        -- Nothing that has happened since the handler's last commit can reject that, or advance its ETag.
+        IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+            PERFORM ringfence.end_write();
+            RETURN current_setting('ringfence.earlier')::jsonb->'result';
+        END IF;
+        PERFORM ringfence.recheck(attempt);
+    END IF;
     IF has_summary THEN
         PERFORM ringfence.run_deferred();
     END IF;
@@ -627,16 +637,16 @@ BEGIN
         END IF;
         IF state #> '{verdict,protected}' = 'true' THEN
             result := ringfence.final_version(state->'attempt', state->'verdict');
-        ELSIF current_setting('ringfence.subject_state') <> '' THEN
+        ELSIF current_setting('ringfence.subject_state') <> '' OR ringfence.earlier_weight() > 0 THEN
             -- A key with a slash counts as protected only once it has a row.
-            result := jsonb_build_object('protected', true, 'version', ringfence.version(current_setting('ringfence.subject')));
+            result := jsonb_build_object('protected', true, 'version', ringfence.own_version(current_setting('ringfence.subject')));
         END IF;
 
         -- The server chose the ID. The response describes the new resource, if all others are below it.
         IF state ? 'created' AND result->>'version' IS NULL THEN
             SELECT min(name COLLATE "C") INTO created FROM jsonb_object_keys(state->'created') AS name;
             IF NOT EXISTS (SELECT FROM jsonb_object_keys(state->'created') AS name WHERE NOT starts_with(name || '/', created || '/')) THEN
-                result := jsonb_build_object('protected', true, 'version', ringfence.version(created), 'created', created);
+                result := jsonb_build_object('protected', true, 'version', ringfence.own_version(created), 'created', created);
             END IF;
         END IF;
     END IF;
@@ -659,6 +669,8 @@ DECLARE
     has_existed boolean;
 BEGIN
     has_existed := CASE
+        -- An earlier commit of this write has created the resource, or has checked all that concerns it.
+        WHEN ringfence.earlier_weight() > 0 OR (NOT is_changed AND ringfence.is_continued(attempt)) THEN false
         -- An external effect has happened by now, and has overwritten nothing.
         WHEN NOT is_changed AND attempt->>'deadline_ms' IS NOT NULL THEN false
         -- The triggers spell the resource differently, so `check_changes` has checked it as another one.
@@ -685,7 +697,7 @@ $$;
 CREATE FUNCTION ringfence.final_version(attempt jsonb, verdict jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     subject text := current_setting('ringfence.subject');
-    own_weight integer := (current_setting('ringfence.subject_state') <> '')::integer;
+    own_weight integer := (current_setting('ringfence.subject_state') <> '')::integer + ringfence.earlier_weight();
     -- A template has no character that JSON or an array literal escapes.
     families text[] := coalesce(translate(verdict->>'families', '[]', '{}')::text[], (ringfence.tables_of(subject)).families);
     committed bigint := (ringfence.sum_changes(subject, families)).version - own_weight;
@@ -694,16 +706,24 @@ DECLARE
     present record;
     added bigint;
     -- `check_positions` has already judged the changes since the admission, and may have disregarded them.
-    is_checked boolean := own_weight = 1 AND attempt->>'expected_versions' IS NULL AND ringfence.checks_positions(attempt);
+    is_checked boolean := own_weight > 0 AND attempt->>'expected_versions' IS NULL AND ringfence.checks_positions(attempt);
 BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        is_present := ringfence.earlier_commit() #>> '{result,version}' IS NOT NULL AND ringfence.earlier_commit() #> '{result,created}' IS NULL;
+        -- A later transaction that leaves the subject alone overwrites nothing in it.
+        IF current_setting('ringfence.subject_state') = '' THEN
+            committed := admitted;
+        END IF;
+    END IF;
+
     -- An external effect has happened by now, so it is rejected only if it may have overwritten something.
-    IF committed <> admitted AND NOT is_checked AND (own_weight = 1 OR attempt->>'deadline_ms' IS NULL) THEN
+    IF committed <> admitted AND NOT is_checked AND (own_weight > 0 OR attempt->>'deadline_ms' IS NULL) THEN
         IF attempt->>'expected_versions' IS NULL THEN
             PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('resource', subject,
                 'detail', format('%s changed during the request; retry with the same key', subject))));
         END IF;
         PERFORM ringfence.reject(ringfence.stale_version(subject,
-            CASE WHEN own_weight = 1 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END));
+            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END));
     END IF;
 
     IF current_setting('ringfence.subject_state') = 'resized' THEN

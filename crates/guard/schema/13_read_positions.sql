@@ -222,7 +222,7 @@ BEGIN
 
     IF is_admitted THEN
         present := (ringfence.sum_changes(verdict->>'subject', ARRAY(SELECT jsonb_array_elements_text(verdict->'families')))).version
-            - (current_setting('ringfence.subject_state') <> '')::integer;
+            - (current_setting('ringfence.subject_state') <> '')::integer - ringfence.earlier_weight();
     END IF;
     RETURN attempt || jsonb_build_object('matched',
         jsonb_build_object('resource', verdict->'subject', 'version', verdict->'version', 'present', present));
@@ -528,7 +528,7 @@ BEGIN
     END IF;
 
     own_weight := (SELECT coalesce(sum(weight), 0) FROM ringfence.changes
-        WHERE resource = item.resource AND transaction_id = own_id AND writer = own_writer);
+        WHERE resource = item.resource AND transaction_id = ANY (ringfence.earlier_ids() || own_id) AND writer = own_writer);
     RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
 END $$;
 
@@ -536,7 +536,8 @@ END $$;
 CREATE FUNCTION ringfence.has_existed(item ringfence.written_resource) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN NOT item.is_new OR EXISTS (
-        SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned());
+        SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned()
+            AND transaction_id <> ALL (ringfence.earlier_ids()));
 END $$;
 
 -- Returns whether another writer has made a change to a resource, or to a family, that a snapshot does not see.
@@ -551,7 +552,7 @@ BEGIN
         WHEN txid_visible_in_snapshot(transaction_id, snapshot) OR newest_merged_id < first_running THEN false
         WHEN writer = of_writer OR (is_independent AND disregards_independent) THEN false
         -- This transaction can stand for others, if it has compacted their records before its admission or has noticed a new layout.
-        WHEN transaction_id = own_id THEN newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0
+        WHEN transaction_id = own_id OR transaction_id = ANY (ringfence.earlier_ids()) THEN newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0
         -- A record that was restored from another server can have an ID that this one has not reached.
         ELSE txid_visible_in_snapshot(transaction_id, present) END);
 END $$;

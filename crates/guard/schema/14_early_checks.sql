@@ -1,6 +1,7 @@
--- 14. Checks at a handler's own commit
+-- 14. Checks at a commit that is only a savepoint
 --
--- A guard turns its handler's commit into a savepoint. The handler takes its changes for durable, and may go on to remove a file, which
+-- A commit is only a savepoint on an `atomic` route, and in autocommit mode; section 23 has the others.
+-- The handler takes its changes for durable, and may go on to remove a file, which
 -- no rollback restores. So the guard calls `check_so_far` at that commit, and the handler stops there if `settle` would reject the write.
 --
 -- The check leaves the notes in `unchecked_changes`, and `settle` checks all of them again. It can therefore pass whatever a later

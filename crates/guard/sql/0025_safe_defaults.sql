@@ -223,6 +223,48 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.finish(
+    attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
+    of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
+    made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
+    END IF;
+    IF ringfence.is_continued(attempt) THEN
+        PERFORM ringfence.end_continuation(attempt);
+    END IF;
+    UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
+        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
+        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
+        body = CASE WHEN of_status IS NOT NULL THEN of_body END,
+        without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN FOUND;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.complete(
+    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        RETURN ringfence.finish(attempt, of_status, of_headers, of_body, of_state, made => made, fields => fields);
+    END IF;
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
+    END IF;
+    ignored := ringfence.insert_record(attempt, of_status, of_headers, of_body, of_state, made, fields);
+    RETURN ringfence.abandon();
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.observe(claims jsonb) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -420,7 +462,9 @@ BEGIN
     END IF;
 
     ignored := set_config('lock_timeout', current_setting('ringfence.lock_timeout'), true) IS NULL;
-    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN
+    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7
+        OR current_setting('ringfence.continued_key', true) <> ''
+    THEN
         RETURN NULL;
     END IF;
     IF EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid'
@@ -429,6 +473,116 @@ BEGIN
         RAISE 'another transaction is waiting for this slow guarded write; retry the write' USING ERRCODE = 'lock_not_available';
     END IF;
     RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    state jsonb;
+    result jsonb := '{"protected": false, "version": null}';
+    created text;
+    has_summary boolean := current_setting('ringfence.summary', true) = 'on';
+    ignored boolean;
+BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+            PERFORM ringfence.end_write();
+            RETURN current_setting('ringfence.earlier')::jsonb->'result';
+        END IF;
+        PERFORM ringfence.recheck(attempt);
+    END IF;
+    IF has_summary THEN
+        PERFORM ringfence.run_deferred();
+    END IF;
+    IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    state := ringfence.current_write();
+    IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN
+        RAISE 'the write with the key % is not the current one; end nested writes first', attempt->>'key' USING ERRCODE = 'RF500';
+    END IF;
+
+    IF state #> '{attempt,compare}' = 'true' THEN
+        IF state #> '{attempt,expected_versions}' = '[]' THEN
+            PERFORM ringfence.check_absence(state->'attempt');
+        END IF;
+        IF state #> '{verdict,protected}' = 'true' THEN
+            result := ringfence.final_version(state->'attempt', state->'verdict');
+        ELSIF current_setting('ringfence.subject_state') <> '' OR ringfence.earlier_weight() > 0 THEN
+            result := jsonb_build_object('protected', true, 'version', ringfence.own_version(current_setting('ringfence.subject')));
+        END IF;
+
+        IF state ? 'created' AND result->>'version' IS NULL THEN
+            SELECT min(name COLLATE "C") INTO created FROM jsonb_object_keys(state->'created') AS name;
+            IF NOT EXISTS (SELECT FROM jsonb_object_keys(state->'created') AS name WHERE NOT starts_with(name || '/', created || '/')) THEN
+                result := jsonb_build_object('protected', true, 'version', ringfence.own_version(created), 'created', created);
+            END IF;
+        END IF;
+    END IF;
+
+    IF has_summary THEN
+        PERFORM ringfence.reject(ringfence.check_summary(state));
+        PERFORM ringfence.end_summary(is_settled => true);
+    END IF;
+    ignored := ringfence.end_write() IS NULL;
+    RETURN result;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_absence(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    subject text := current_setting('ringfence.subject');
+    is_changed boolean := current_setting('ringfence.subject_state') <> '';
+    present record := ringfence.find_rows(subject);
+    added bigint := ringfence.rows_added_to_subject(present.numbers);
+    has_existed boolean;
+BEGIN
+    has_existed := CASE
+        WHEN ringfence.earlier_weight() > 0 OR (NOT is_changed AND ringfence.is_continued(attempt)) THEN false
+        WHEN NOT is_changed AND attempt->>'deadline_ms' IS NOT NULL THEN false
+        WHEN present.stored_name <> subject THEN false
+        WHEN present.row_count > coalesce(added, 0) THEN true
+        WHEN added IS NOT NULL THEN added <= 0
+        ELSE is_changed AND present.stored_name IS NOT NULL END;
+    IF has_existed THEN
+        PERFORM ringfence.reject(ringfence.stale_version(subject,
+            (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer));
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.final_version(attempt jsonb, verdict jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    subject text := current_setting('ringfence.subject');
+    own_weight integer := (current_setting('ringfence.subject_state') <> '')::integer + ringfence.earlier_weight();
+    families text[] := coalesce(translate(verdict->>'families', '[]', '{}')::text[], (ringfence.tables_of(subject)).families);
+    committed bigint := (ringfence.sum_changes(subject, families)).version - own_weight;
+    admitted bigint := coalesce((verdict->>'sum')::bigint, (verdict->>'version')::bigint, committed);
+    is_present boolean := verdict->>'version' IS NOT NULL;
+    present record;
+    added bigint;
+    is_checked boolean := own_weight > 0 AND attempt->>'expected_versions' IS NULL AND ringfence.checks_positions(attempt);
+BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        is_present := ringfence.earlier_commit() #>> '{result,version}' IS NOT NULL AND ringfence.earlier_commit() #> '{result,created}' IS NULL;
+        IF current_setting('ringfence.subject_state') = '' THEN
+            committed := admitted;
+        END IF;
+    END IF;
+
+    IF committed <> admitted AND NOT is_checked AND (own_weight > 0 OR attempt->>'deadline_ms' IS NULL) THEN
+        IF attempt->>'expected_versions' IS NULL THEN
+            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('resource', subject,
+                'detail', format('%s changed during the request; retry with the same key', subject))));
+        END IF;
+        PERFORM ringfence.reject(ringfence.stale_version(subject,
+            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END));
+    END IF;
+
+    IF current_setting('ringfence.subject_state') = 'resized' THEN
+        present := ringfence.find_rows(subject, needs_count => false);
+        added := coalesce(ringfence.rows_added_to_subject(present.numbers), 0);
+        is_present := present.row_count > 0 OR added > 0 OR (is_present AND added = 0);
+    END IF;
+    RETURN jsonb_build_object('protected', true, 'version', CASE WHEN is_present THEN admitted + own_weight END, 'unchanged', own_weight = 0);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.conclude(
@@ -894,6 +1048,22 @@ BEGIN
     INTO general, direct, writer, is_valid;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.with_match(attempt jsonb, verdict jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    present bigint := verdict->>'version';
+BEGIN
+    IF present IS NULL OR attempt #>> '{expected_versions,0}' IS NULL THEN
+        RETURN attempt - 'matched';
+    END IF;
+
+    IF is_admitted THEN
+        present := (ringfence.sum_changes(verdict->>'subject', ARRAY(SELECT jsonb_array_elements_text(verdict->'families')))).version
+            - (current_setting('ringfence.subject_state') <> '')::integer - ringfence.earlier_weight();
+    END IF;
+    RETURN attempt || jsonb_build_object('matched',
+        jsonb_build_object('resource', verdict->'subject', 'version', verdict->'version', 'present', present));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     verdict jsonb := ringfence.compare_version(attempt);
@@ -952,6 +1122,49 @@ BEGIN
         RETURN '%s may have changed, because the database restarted or was replaced';
     END IF;
     RETURN '%s changed';
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    own_writer uuid := nullif(current_setting('ringfence.writer', true), '');
+    families text[];
+    own_weight bigint;
+BEGIN
+    IF version IS NULL THEN
+        RETURN false;
+    END IF;
+
+    families := (ringfence.tables_of(item.resource)).families;
+    IF (item.family = ANY (families)) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+
+    own_weight := (SELECT coalesce(sum(weight), 0) FROM ringfence.changes
+        WHERE resource = item.resource AND transaction_id = ANY (ringfence.earlier_ids() || own_id) AND writer = own_writer);
+    RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.has_existed(item ringfence.written_resource) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN NOT item.is_new OR EXISTS (
+        SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned()
+            AND transaction_id <> ALL (ringfence.earlier_ids()));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.has_unseen_change(of_resource text, snapshot txid_snapshot, of_writer uuid, disregards_independent boolean)
+RETURNS boolean LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    first_running bigint := txid_snapshot_xmin(snapshot);
+    present txid_snapshot := txid_current_snapshot();
+BEGIN
+    RETURN EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id >= first_running AND CASE
+        WHEN txid_visible_in_snapshot(transaction_id, snapshot) OR newest_merged_id < first_running THEN false
+        WHEN writer = of_writer OR (is_independent AND disregards_independent) THEN false
+        WHEN transaction_id = own_id OR transaction_id = ANY (ringfence.earlier_ids()) THEN newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0
+        ELSE txid_visible_in_snapshot(transaction_id, present) END);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$
@@ -1477,6 +1690,197 @@ BEGIN
         HINT = 'If agents may change a column unchecked, such as the time of the last login, list it in `ignore`.';
 END $$;
 
+CREATE FUNCTION ringfence.prepare_commit(attempt jsonb, made bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb;
+    result jsonb;
+    weight integer := ringfence.earlier_weight();
+BEGIN
+    IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+        RETURN NULL;
+    END IF;
+    PERFORM ringfence.run_deferred();
+
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        result := ringfence.settle(attempt);
+        state := ringfence.current_write();
+        weight := weight + (current_setting('ringfence.subject_state') <> '')::integer;
+    ELSIF ringfence.is_continued(attempt) THEN
+        PERFORM ringfence.recheck(attempt);
+    END IF;
+    PERFORM ringfence.record_commit(attempt, made);
+
+    RETURN jsonb_build_object('key', attempt->'key', 'write', state, 'result', result, 'weight', weight,
+        'ids', ringfence.earlier_ids() || txid_current(), 'is_closed', current_setting('ringfence.summary', true) = 'closed',
+        'latest', CASE WHEN attempt->'compare' IS DISTINCT FROM 'true' THEN ringfence.latest_change(attempt) END,
+        'deferred', concat_ws(' ', attempt #>> '{grant,iss}', attempt #>> '{grant,tenant}', attempt->>'resource'),
+        'admitted', current_setting('ringfence.admitted', true));
+END $$;
+
+CREATE FUNCTION ringfence.record_commit(attempt jsonb, made bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    now_unix_ms bigint := ringfence.now_of(attempt);
+    is_external boolean := attempt->>'deadline_ms' IS NOT NULL;
+BEGIN
+    IF current_setting('ringfence.deferred', true) <> '' THEN
+        PERFORM ringfence.abandon();
+        PERFORM ringfence.claim(attempt, 1, '{}', now_unix_ms) WHERE NOT ringfence.is_continued(attempt);
+    END IF;
+
+    UPDATE ringfence.operations SET without_answer = CASE WHEN is_external THEN without_answer ELSE 'partial' END,
+        deadline_unix_ms = CASE WHEN is_external THEN deadline_unix_ms ELSE now_unix_ms + 30000 END,
+        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN '[]'::jsonb END
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown')
+        AND (NOT is_external OR deadline_unix_ms = coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms));
+    IF NOT FOUND THEN
+        PERFORM ringfence.reject_resolved();
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.reject_resolved() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.reject(ringfence.refusal('invalid_transition',
+        '{"detail": "the operation was resolved or claimed again while its handler ran; retry with the same key to get its outcome"}'));
+END $$;
+
+CREATE FUNCTION ringfence.continue_write(earlier jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := nullif(earlier->'write', 'null');
+    own_timeout text := current_setting('lock_timeout');
+BEGIN
+    PERFORM set_config('ringfence.continued_key', earlier->>'key', true), set_config('ringfence.earlier', (earlier - 'write')::text, true),
+        set_config('ringfence.earlier_ids', translate(earlier->>'ids', '[]', '{}'), true),
+        set_config('ringfence.admitted', coalesce(earlier->>'admitted', ''), true), set_config('ringfence.deferred', earlier->>'deferred', true);
+    EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
+    IF state IS NULL THEN
+        RETURN;
+    END IF;
+
+    PERFORM ringfence.resume(state->'attempt', state->'verdict');
+    PERFORM set_config('ringfence.write', (ringfence.current_write()
+        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted')))::text, true);
+    PERFORM set_config('ringfence.lock_timeout', own_timeout, true), set_config('lock_timeout', own_timeout, true);
+
+    IF earlier->'is_closed' = 'true' THEN
+        PERFORM set_config('ringfence.summary', 'closed', true);
+    ELSIF state ? 'summary' THEN
+        PERFORM ringfence.begin_summary(state #> '{summary,needs_approval}' = 'true');
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.is_continued(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT coalesce(current_setting('ringfence.continued_key', true) = attempt->>'key', false)
+$$;
+
+CREATE FUNCTION ringfence.earlier_ids() RETURNS bigint[] LANGUAGE sql STABLE AS $$
+    SELECT coalesce(nullif(current_setting('ringfence.earlier_ids', true), ''), '{}')::bigint[]
+$$;
+
+CREATE FUNCTION ringfence.earlier_commit() RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN nullif(current_setting('ringfence.continued_key', true), '') = current_setting('ringfence.open_key', true)
+        THEN current_setting('ringfence.earlier')::jsonb END
+$$;
+
+CREATE FUNCTION ringfence.own_version(of_resource text) RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+    IF ringfence.earlier_commit() IS NULL THEN
+        RETURN ringfence.version(of_resource);
+    END IF;
+    RETURN (SELECT ringfence.version(of_resource) WHERE NOT EXISTS (
+        SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id <> ALL (ringfence.earlier_ids() || txid_current())));
+END $$;
+
+CREATE FUNCTION ringfence.latest_change(attempt jsonb) RETURNS text LANGUAGE sql AS $$
+    SELECT concat_ws(' ', changed_to, principal, key) FROM ringfence.operations
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND resource = attempt->>'resource'
+        AND changed_fields IS NOT NULL AND (principal, key) <> (attempt #>> '{grant,principal}', attempt->>'key')
+    ORDER BY changed_to DESC, ended_unix_ms DESC, key LIMIT 1
+$$;
+
+CREATE FUNCTION ringfence.recheck(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    earlier jsonb := current_setting('ringfence.earlier');
+    claims jsonb := ringfence.expand_grant(attempt->'grant');
+    superseded_by jsonb;
+BEGIN
+    IF earlier->'is_closed' = 'true' THEN
+        PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
+            'the handler changes rows after its first commit, which the approved summary could not show; ask the service''s owner to '
+            'declare the route `atomic`')));
+    END IF;
+    IF attempt->>'deadline_ms' IS NOT NULL THEN
+        RETURN;
+    END IF;
+
+    superseded_by := ringfence.see(claims, coalesce((attempt->>'alone')::boolean, false));
+    PERFORM ringfence.reject(ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by)))
+    WHERE superseded_by IS NOT NULL;
+
+    IF attempt->'compare' = 'true' THEN
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || current_setting('ringfence.subject'), 0));
+        RETURN;
+    END IF;
+
+    PERFORM pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', claims->>'tenant', attempt->>'resource'), 0));
+    IF ringfence.latest_change(attempt) IS DISTINCT FROM earlier->>'latest' THEN
+        PERFORM ringfence.reject(ringfence.refusal('stale_version', jsonb_build_object('resource', attempt->'resource', 'detail',
+            format('%s changed between two commits of the write', attempt->>'resource'))));
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' AND EXISTS (SELECT FROM ringfence.written_tables()) THEN
+        PERFORM ringfence.recheck(attempt);
+    END IF;
+    PERFORM FROM ringfence.operations
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') FOR UPDATE;
+    IF NOT FOUND THEN
+        PERFORM ringfence.reject_resolved();
+    END IF;
+    PERFORM ringfence.abandon(), set_config('ringfence.continued_key', '', true);
+END $$;
+
+CREATE FUNCTION ringfence.fail_committed(attempt jsonb, of_status integer, of_headers jsonb, of_body bytea) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := attempt #>> '{grant,iss}';
+    of_tenant text := attempt #>> '{grant,tenant}';
+    of_principal text := attempt #>> '{grant,principal}';
+    now_unix_ms bigint := ringfence.now_of(attempt);
+BEGIN
+    PERFORM pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, attempt->>'key'));
+    UPDATE ringfence.operations SET state = CASE WHEN of_status IS NULL THEN 'unknown' ELSE 'failed' END,
+        status = CASE WHEN of_body IS NOT NULL THEN of_status END, headers = of_headers, body = of_body,
+        without_answer = CASE WHEN of_status IS NULL THEN without_answer WHEN of_body IS NULL THEN 'too_large' END,
+        deadline_unix_ms = CASE WHEN without_answer = 'partial' THEN now_unix_ms ELSE deadline_unix_ms END,
+        ended_unix_ms = CASE WHEN of_status IS NOT NULL THEN now_unix_ms END
+    WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = attempt->>'key' AND state || '' IN ('running', 'unknown')
+        AND deadline_unix_ms = coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN (SELECT state FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = attempt->>'key');
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.unresolved(operation ringfence.operations, now_unix_ms bigint) RETURNS jsonb
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN ringfence.state_at(operation, now_unix_ms) = 'unknown' THEN ringfence.refusal('outcome_unknown',
+            CASE WHEN operation.without_answer = 'partial' THEN jsonb_build_object('detail', 'an earlier attempt committed a part of this '
+                'write, and did not finish; read its resources in a new run before you write again') ELSE '{}' END)
+        ELSE ringfence.refusal('operation_in_progress',
+            jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
+$$;
+
+CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advice text DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
+        'detail', concat_ws('; ', problem || ', so the write needs a new approval',
+            'read its resources again, and check whether your change is still needed', advice))))
+$$;
+
 CREATE FUNCTION ringfence.installed_recorders()
 RETURNS TABLE (
     number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
@@ -1488,16 +1892,6 @@ RETURNS TABLE (
         ringfence.array_after(prosrc, 'shown => '), ringfence.array_after(prosrc, 'generated_columns text[[][]] := ')
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
-$$;
-
-CREATE OR REPLACE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
-$$;
-
-CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advice text DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
-        'detail', concat_ws('; ', problem || ', so the write needs a new approval',
-            'read its resources again, and check whether your change is still needed', advice))))
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$
@@ -1525,6 +1919,10 @@ CREATE FUNCTION ringfence.seal_marks(changes ringfence.row_change[]) RETURNS tex
                 string_agg((ordinality - 1)::text, '.' ORDER BY ordinality))
             FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY WHERE value->>'name' = ANY ((item).unbound)) AS marked (marks)
     WHERE marks <> ''
+$$;
+
+CREATE FUNCTION ringfence.earlier_weight() RETURNS integer LANGUAGE sql STABLE AS $$
+    SELECT coalesce((ringfence.earlier_commit()->>'weight')::integer, 0)
 $$;
 
 CREATE FUNCTION ringfence.written_columns(changes ringfence.row_change[])
