@@ -1,6 +1,9 @@
 //! The read positions to which an approval is bound. `crates/guard/schema/13_read_positions.sql` explains their format.
 use crate::{name::NameError, text::checked_text};
-use alloc::vec::Vec;
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 use arcstr::ArcStr;
 use core::str::FromStr;
 
@@ -9,16 +12,18 @@ const MAX_HEADER_BYTES: usize = 8192;
 const MAX_BYTES: usize = 1024;
 /// Leaves room for one position and the writer.
 const MAX_DIRECT_BYTES: usize = MAX_BYTES - 160;
+/// The longest position, with its comma.
+const MAX_POSITION_BYTES: usize = 107;
 /// The number of latest versions for which older direct reads give way. More rarely fit, with UUIDs as keys.
-const KEPT_VERSIONS: usize = 4;
+pub(crate) const KEPT_VERSIONS: usize = 4;
 const INVALID: NameError =
     NameError("read positions must be the value of `Ringfence-Read-Position`, with 1-8192 ASCII characters");
 
 /// The value of a write's `Ringfence-Read-Position`.
 ///
-/// A value over 1,024 bytes keeps only its latest direct reads, and the newest of its other positions stands for them
-/// all. A change after the request for approval therefore always conflicts, and no change that the caller has seen does.
-/// `apply` stores the shortened value, so a change of that rule needs a new level.
+/// A value over 1,024 bytes keeps only its latest direct reads, and the newest of a database's other positions stands
+/// for them all. A change after the request for approval therefore always conflicts, and no change that the caller has
+/// seen does. `apply` stores the shortened value, so a change of that rule needs a new level.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadPositions(ArcStr);
 
@@ -32,12 +37,22 @@ impl FromStr for ReadPositions {
     type Err = NameError;
 
     fn from_str(header: &str) -> Result<Self, NameError> {
-        Self::keeping_versions(header, KEPT_VERSIONS)
+        Self::shortened(header, KEPT_VERSIONS, Self::database_of)
     }
 }
 
 impl ReadPositions {
-    pub(crate) fn keeping_versions(header: &str, kept_versions: usize) -> Result<Self, NameError> {
+    /// Returns the ID of the database that has given a position. It is empty if the position counts for every database.
+    #[must_use]
+    pub fn database_of(position: &str) -> &str {
+        position.get(11..15).filter(|_| position >= "8").unwrap_or_default()
+    }
+
+    pub(crate) fn shortened(
+        header: &str,
+        kept_versions: usize,
+        database_of: fn(&str) -> &str,
+    ) -> Result<Self, NameError> {
         let is_text = header.bytes().all(|byte| byte.is_ascii_graphic() || b" \t".contains(&byte));
         if !is_text || !(1..=MAX_HEADER_BYTES).contains(&header.len()) {
             return Err(INVALID);
@@ -54,7 +69,7 @@ impl ReadPositions {
 
         let mut shortened = positions.join(",");
         if shortened.len() + kept_bytes > MAX_BYTES {
-            shortened = latest_reads(&positions, kept).join(",");
+            shortened = latest_reads(&positions, kept, database_of).join(",");
         }
 
         // A version only excuses a conflict, so the others get the room that the positions leave.
@@ -67,10 +82,14 @@ impl ReadPositions {
     }
 }
 
-/// Returns the latest direct reads, the newest of the other positions, and the writer. It leaves room for the
+/// Returns the latest direct reads, each database's newest other position, and the writer. It leaves room for the
 /// `versions` of those reads.
-fn latest_reads<'a>(items: &[&'a str], versions: &[&str]) -> Vec<&'a str> {
-    let (mut kept, mut direct_bytes, mut newest, mut writer) = (Vec::new(), 0, None, None);
+fn latest_reads<'a>(items: &[&'a str], versions: &[&str], database_of: fn(&str) -> &str) -> Vec<&'a str> {
+    let positions = items.iter().filter_map(|item| item.rsplit('=').next()).filter(|it| it.contains('.'));
+    let databases: BTreeSet<_> = positions.map(database_of).filter(|id| !id.is_empty()).collect();
+    let mut direct_bytes = databases.len().saturating_sub(1) * MAX_POSITION_BYTES;
+
+    let (mut kept, mut others, mut writer) = (Vec::new(), Vec::new(), None);
     for &item in items.iter().rev() {
         match item.split_once('=') {
             Some(("writer", id)) if !id.contains('.') => writer = Some(item),
@@ -80,14 +99,21 @@ fn latest_reads<'a>(items: &[&'a str], versions: &[&str]) -> Vec<&'a str> {
                 if direct_bytes <= MAX_DIRECT_BYTES {
                     kept.push(item);
                 } else {
-                    newest = newest.max(Some(position));
+                    others.push(position);
                 }
             }
-            None => newest = newest.max(Some(item)),
+            None => others.push(item),
         }
     }
 
-    kept.extend(newest.into_iter().chain(writer));
+    others.sort_unstable();
+    let mut newest = BTreeMap::new();
+    for position in others {
+        // A position without a database is older than every position with one.
+        newest.remove("");
+        newest.insert(database_of(position), position);
+    }
+    kept.extend(newest.into_values().chain(writer));
     kept
 }
 
@@ -135,6 +161,18 @@ mod tests {
         }
         let stored_earlier = crate::upgrade::positions_before_versions(&header).unwrap();
         assert!(!stored_earlier.as_str().contains(&format!("/{:036};7=", 28)));
+    }
+
+    #[test]
+    fn a_long_value_keeps_a_position_of_each_database() {
+        let [first, second] = [1, 2].map(|id| format!("80000000000{id:04}00000.{:013}", 1));
+        let direct: Vec<_> = (10..74).map(|row| format!("product/{row}={second}")).collect();
+        let header = format!("{},{first},{second},{}", position(1), direct.join(","));
+
+        let value: ReadPositions = header.parse().unwrap();
+        assert!(value.as_str().ends_with(&format!(",{first},{second}")), "{value}");
+        assert!(!value.as_str().contains(&position(1)));
+        assert!(!crate::upgrade::positions_before_databases(&header).unwrap().as_str().contains(&first));
     }
 
     #[test]

@@ -190,5 +190,9 @@ predicates! {
         fn delays_own_members;
         /// A rejection says that a run holds a whole pool, and a wait shows its abandonment and the end of its run.
         fn explains_waits;
+        /// A slot, a command's key or a job's name belongs to one principal, and is never forgotten.
+        fn keeps_names;
+        /// Read positions are kept and compared by database.
+        fn tells_databases_apart;
     }
 }

@@ -79,8 +79,10 @@ impl State {
     pub(super) fn positions_for_approval(&self, step: &Step<'_>) -> Option<ReadPositions> {
         let (_, positions, writer) = self.present_positions(step).filter(|(_, it, _)| !it.is_empty())?;
         let header = positions.header(writer, self.features().keeps_latest_versions());
-        if self.features().keeps_latest_versions() {
+        if self.features().tells_databases_apart() {
             header.parse().ok()
+        } else if self.features().keeps_latest_versions() {
+            upgrade::positions_before_databases(&header).ok()
         } else {
             upgrade::positions_before_versions(&header).ok()
         }
