@@ -25,9 +25,10 @@
 --  18. Rules on deletions
 --  19. Protecting a schema
 --  20. Rows without a parent
---  21. Keys that are credentials
+--  21. Credentials
 --  22. An agent's statements outside a guarded write
 --  23. A handler's own commits
+--  24. Approvals that fail repeatedly
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

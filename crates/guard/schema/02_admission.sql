@@ -272,14 +272,17 @@ END $$;
 
 -- Returns the verdict for an attempt whose key already has the record `known`. Returns null if the operation may start again,
 -- which is allowed only for an external effect with an unknown outcome that the service can look up at its provider.
--- A different command is a conflict, even while the first one is in progress.
+-- A different command is a conflict, even while the first one is in progress. `other_fingerprints` are those of the same command's
+-- other forms, such as that of an earlier release. No approval is accepted for them.
 CREATE FUNCTION ringfence.earlier(
     known ringfence.operations, attempt jsonb, retention_ms bigint, now_unix_ms bigint
 ) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
         -- A record or an attempt without an account matches any, so that retries keep working while a service is upgraded.
         WHEN known.account <> attempt->>'account' THEN ringfence.refusal('fingerprint_conflict', '{"other_account": true}')
-        WHEN known.fingerprint IS DISTINCT FROM attempt->>'fingerprint' OR known.business_key <> attempt->>'business_key' THEN
+        WHEN (known.fingerprint = attempt->>'fingerprint' OR attempt->'other_fingerprints' ? known.fingerprint) IS NOT TRUE
+            OR known.business_key <> attempt->>'business_key'
+        THEN
             ringfence.refusal('fingerprint_conflict',
                 jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)))
         WHEN known.state IN ('succeeded', 'failed', 'canceled') THEN

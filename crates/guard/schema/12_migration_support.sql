@@ -87,9 +87,7 @@ BEGIN
     IF FOUND THEN
         UPDATE ringfence.history SET has_protected_tables = true;
     END IF;
-    IF EXISTS (SELECT FROM ringfence.protected_tables) THEN
-        PERFORM ringfence.ensure_seal_key();
-    END IF;
+    PERFORM ringfence.ensure_seal_key();
 
     FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
         SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;

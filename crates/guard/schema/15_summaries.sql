@@ -20,7 +20,7 @@
 --                            the number of changes that enclosing writes had made. If the route needs an approval that the write lacks,
 --                            `earlier_tables` has the result of `written_tables` from before the handler.
 
--- The random key of the seals. It has one row once a table is protected.
+-- One row with the random key of the seals, from which `command_key` is also derived.
 CREATE TABLE ringfence.seal_key (
     is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row),
     secret bytea NOT NULL
@@ -518,12 +518,18 @@ DECLARE
     overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
     covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
     actions text[] := (ringfence.actions_of(attempt))[2:];
+    rejection jsonb;
     summary jsonb;
 BEGIN
     -- The approved write would be rejected for this change, so nobody is asked.
     IF overtaken <> '{}' THEN
         RETURN ringfence.refusal('busy', jsonb_build_object('resource', overtaken[1],
             'detail', format('%s changed during the request; retry with the same key', overtaken[1])));
+    END IF;
+
+    rejection := ringfence.repeated_failure(attempt, changes);
+    IF rejection IS NOT NULL THEN
+        RETURN rejection;
     END IF;
 
     IF deleted <> '{}' THEN
@@ -606,9 +612,11 @@ BEGIN
         SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
     END IF;
     IF problem IS NULL THEN
+        DELETE FROM ringfence.failed_approvals WHERE command_id = ringfence.command_id(state->'attempt');
         RETURN NULL;
     END IF;
-    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice);
+    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice)
+        || CASE WHEN advice IS NULL THEN '{}' ELSE ringfence.differing_columns(limits, changes) END;
 END $$;
 
 -- Describes the first change that the parts of a seal do not allow, or returns null.

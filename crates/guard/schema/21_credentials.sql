@@ -1,7 +1,18 @@
--- 21. Keys that are credentials
+-- 21. Credentials
 --
 -- A resource's name is not secret: rejections and summaries give it to an agent that has never read the row. So it must not contain
--- a session token or an API key.
+-- a session token or an API key. A command is not secret either, so a guard replaces each credential in it with an HMAC.
+
+-- Returns the key of those HMACs, in hexadecimal.
+CREATE FUNCTION ringfence.command_key() RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    key bytea := (SELECT secret FROM ringfence.seal_key WHERE is_only_row);
+BEGIN
+    IF key IS NULL THEN
+        RAISE 'the database has no key for credentials; run SELECT ringfence.refresh_protections()' USING ERRCODE = 'RF500';
+    END IF;
+    RETURN encode(ringfence.hmac(key, 'ringfence/command/1'), 'hex');
+END $$;
 
 -- Returns whether a column or a JSON member has the name of a credential, such as `password`, `apiKey` or `session_token`.
 -- Every guard has this list, and sdk/vectors/credentials.json keeps them equal.

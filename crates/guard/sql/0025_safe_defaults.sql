@@ -33,6 +33,16 @@ ALTER TABLE ringfence.outbox ADD claimant text COLLATE "C", ADD claimed_until_un
 -- Read positions name their database.
 ALTER TABLE ringfence.history ADD database_id text COLLATE "C" NOT NULL DEFAULT left(gen_random_uuid()::text, 4);
 
+-- A command gets no third approval after two have failed for the same column.
+CREATE TABLE ringfence.failed_approvals (
+    command_id text COLLATE "C" NOT NULL,
+    column_name text COLLATE "C" NOT NULL,
+    approval text COLLATE "C" NOT NULL,
+    until_unix_ms bigint NOT NULL,
+    PRIMARY KEY (command_id, column_name, approval)
+);
+DO $$ BEGIN PERFORM ringfence.copy_privileges('ringfence.operations', 'ringfence.failed_approvals'); END $$;
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
@@ -958,9 +968,7 @@ BEGIN
     IF FOUND THEN
         UPDATE ringfence.history SET has_protected_tables = true;
     END IF;
-    IF EXISTS (SELECT FROM ringfence.protected_tables) THEN
-        PERFORM ringfence.ensure_seal_key();
-    END IF;
+    PERFORM ringfence.ensure_seal_key();
 
     FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
         SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;
@@ -1343,11 +1351,17 @@ DECLARE
     overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
     covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
     actions text[] := (ringfence.actions_of(attempt))[2:];
+    rejection jsonb;
     summary jsonb;
 BEGIN
     IF overtaken <> '{}' THEN
         RETURN ringfence.refusal('busy', jsonb_build_object('resource', overtaken[1],
             'detail', format('%s changed during the request; retry with the same key', overtaken[1])));
+    END IF;
+
+    rejection := ringfence.repeated_failure(attempt, changes);
+    IF rejection IS NOT NULL THEN
+        RETURN rejection;
     END IF;
 
     IF deleted <> '{}' THEN
@@ -1427,9 +1441,11 @@ BEGIN
         SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
     END IF;
     IF problem IS NULL THEN
+        DELETE FROM ringfence.failed_approvals WHERE command_id = ringfence.command_id(state->'attempt');
         RETURN NULL;
     END IF;
-    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice);
+    RETURN ringfence.outdated_approval(ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource LIMIT 64), problem, advice)
+        || CASE WHEN advice IS NULL THEN '{}' ELSE ringfence.differing_columns(limits, changes) END;
 END $$;
 
 CREATE FUNCTION ringfence.written_values(operation text, relation oid, old_row anyelement, new_row anyelement) RETURNS jsonb LANGUAGE plpgsql
@@ -1635,6 +1651,16 @@ BEGIN
             AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
         AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
+END $$;
+
+CREATE FUNCTION ringfence.command_key() RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    key bytea := (SELECT secret FROM ringfence.seal_key WHERE is_only_row);
+BEGIN
+    IF key IS NULL THEN
+        RAISE 'the database has no key for credentials; run SELECT ringfence.refresh_protections()' USING ERRCODE = 'RF500';
+    END IF;
+    RETURN encode(ringfence.hmac(key, 'ringfence/command/1'), 'hex');
 END $$;
 
 CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -1862,14 +1888,53 @@ BEGIN
         WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = attempt->>'key');
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.unresolved(operation ringfence.operations, now_unix_ms bigint) RETURNS jsonb
-LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE WHEN ringfence.state_at(operation, now_unix_ms) = 'unknown' THEN ringfence.refusal('outcome_unknown',
-            CASE WHEN operation.without_answer = 'partial' THEN jsonb_build_object('detail', 'an earlier attempt committed a part of this '
-                'write, and did not finish; read its resources in a new run before you write again') ELSE '{}' END)
-        ELSE ringfence.refusal('operation_in_progress',
-            jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
-$$;
+CREATE FUNCTION ringfence.differing_columns(limits text[], changes ringfence.row_change[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT CASE WHEN count(name) < count(*) THEN '{}'
+            ELSE jsonb_build_object('columns', coalesce(jsonb_agg(table_name || '.' || name ORDER BY table_name, name), '["*"]')) END
+        FROM ringfence.value_hints(changes, string_to_array(ringfence.seal_field(limits, 'free'), ','), ringfence.seal_field(limits, 'salt'))
+        WHERE hint <> ALL (string_to_array(ringfence.seal_field(limits, 'hints'), ',')));
+END $$;
+
+CREATE FUNCTION ringfence.note_failed_approval(attempt jsonb, columns jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    now_unix_ms bigint := ringfence.now_of(attempt);
+BEGIN
+    DELETE FROM ringfence.failed_approvals
+    WHERE ctid = ANY (ARRAY(SELECT ctid FROM ringfence.failed_approvals WHERE until_unix_ms <= now_unix_ms FOR UPDATE SKIP LOCKED));
+    INSERT INTO ringfence.failed_approvals
+    SELECT ringfence.command_id(attempt), column_name, failed.approval, now_unix_ms + 86400000
+    FROM jsonb_array_elements_text(columns) AS column_name,
+        coalesce(attempt #>> '{approval,approval}', attempt #>> '{approval,operation}') AS failed (approval)
+    WHERE failed.approval IS NOT NULL ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+
+CREATE FUNCTION ringfence.repeated_failure(attempt jsonb, changes ringfence.row_change[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_command text := ringfence.command_id(attempt);
+    now_unix_ms bigint := ringfence.now_of(attempt);
+    names text[] := ARRAY(SELECT column_name FROM ringfence.failed_approvals
+        WHERE command_id = of_command AND until_unix_ms > now_unix_ms GROUP BY 1 HAVING count(*) > 1);
+    free text[];
+BEGIN
+    IF names = '{}' THEN
+        RETURN NULL;
+    END IF;
+
+    free := ringfence.free_columns(changes);
+    names := ARRAY(SELECT failed FROM unnest(names) AS failed WHERE failed = '*' OR failed IN (
+        SELECT table_name || '.' || name FROM ringfence.written_columns(changes) JOIN ringfence.protected_tables ON number = table_number
+        WHERE code <> ALL (free)) ORDER BY 1);
+    IF names = '{}' THEN
+        RETURN NULL;
+    END IF;
+    RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+        'two approvals of this write have failed because %s differed from the summary, so it gets no further approval for a day; '
+        'the service''s owner must list each column that gets a new value in each run as `generated`',
+        ringfence.list_of(array_replace(names, '*', 'a value'), ' and '))));
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
@@ -1879,6 +1944,15 @@ CREATE FUNCTION ringfence.outdated_approval(resources text[], problem text, advi
     SELECT ringfence.refusal('stale_version', jsonb_strip_nulls(jsonb_build_object('resource', resources[1], 'resources', nullif(resources[:64], '{}'),
         'detail', concat_ws('; ', problem || ', so the write needs a new approval',
             'read its resources again, and check whether your change is still needed', advice))))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.unresolved(operation ringfence.operations, now_unix_ms bigint) RETURNS jsonb
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN ringfence.state_at(operation, now_unix_ms) = 'unknown' THEN ringfence.refusal('outcome_unknown',
+            CASE WHEN operation.without_answer = 'partial' THEN jsonb_build_object('detail', 'an earlier attempt committed a part of this '
+                'write, and did not finish; read its resources in a new run before you write again') ELSE '{}' END)
+        ELSE ringfence.refusal('operation_in_progress',
+            jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
 $$;
 
 CREATE FUNCTION ringfence.installed_recorders()
@@ -1902,6 +1976,10 @@ CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE
         ORDER BY 1)
 $$;
 
+CREATE FUNCTION ringfence.command_id(attempt jsonb) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT ringfence.digest_of(jsonb_build_array(attempt #> '{grant,iss}', attempt #> '{grant,principal}', attempt->'fingerprint')::text)
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.seal_tables(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT concat('tables=', string_agg(table_number || ':' || ringfence.short_digest(identities, 16), ',' ORDER BY table_name COLLATE "C"))
     FROM (
@@ -1923,6 +2001,26 @@ $$;
 
 CREATE FUNCTION ringfence.earlier_weight() RETURNS integer LANGUAGE sql STABLE AS $$
     SELECT coalesce((ringfence.earlier_commit()->>'weight')::integer, 0)
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.earlier(
+    known ringfence.operations, attempt jsonb, retention_ms bigint, now_unix_ms bigint
+) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN known.account <> attempt->>'account' THEN ringfence.refusal('fingerprint_conflict', '{"other_account": true}')
+        WHEN (known.fingerprint = attempt->>'fingerprint' OR attempt->'other_fingerprints' ? known.fingerprint) IS NOT TRUE
+            OR known.business_key <> attempt->>'business_key'
+        THEN
+            ringfence.refusal('fingerprint_conflict',
+                jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)))
+        WHEN known.state IN ('succeeded', 'failed', 'canceled') THEN
+            ringfence.told(known, 'replayed', retention_ms, now_unix_ms)
+        WHEN ringfence.state_at(known, now_unix_ms) = 'unknown' AND coalesce(attempt->>'deadline_ms', '') <> ''
+            AND coalesce((attempt->>'lookup')::boolean, false)
+        THEN
+            CASE WHEN known.deadline_unix_ms > now_unix_ms THEN ringfence.refusal('operation_in_progress',
+                jsonb_build_object('left_ms', known.deadline_unix_ms - now_unix_ms)) END
+        ELSE ringfence.unresolved(known, now_unix_ms) END
 $$;
 
 CREATE FUNCTION ringfence.written_columns(changes ringfence.row_change[])
