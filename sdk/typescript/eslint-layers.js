@@ -10,7 +10,6 @@ const LAYERS = [
   ["transport"],
   ["request"],
   ["lease"],
-  ["superseded"],
   ["keys"],
   ["job"],
   ["once"],

@@ -13,7 +13,6 @@ LAYERS = [
     "_common",
     "_values",
     "_transport",
-    "_superseded",
     "_keys",
     "_lease",
     "_request",

@@ -11,7 +11,6 @@ from ringfence._values.encoding import Encoder, name_of
 
 STORED = {
     "_attempt": "Attempt",
-    "_store": "IntentStore",
     "_stream": "Batch",
     "_strict.history": "History HistoryWrite",
     "_types": "Approval Operation Plan Scope",

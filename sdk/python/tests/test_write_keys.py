@@ -8,7 +8,7 @@ from ringfence import InvalidRequest
 from ringfence._keys.route import Part
 from ringfence._keys.write_keys import Identity, Outcome, WriteKeys
 
-POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=(), location=(), shard=())
+POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=())
 PUT = replace(POST, method="PUT")
 
 
@@ -25,11 +25,6 @@ def send(keys, outcome, identity=POST, lease="lease_1"):
     write = begin(keys, identity, lease)
     keys.settle(write, outcome)
     return write
-
-
-def on_shard(name, identity=POST):
-    shard = (Part("x-shard", name),)
-    return replace(identity, location=shard, shard=shard)
 
 
 def assert_ambiguous(keys, lost, identity=POST, lease="lease_1"):
@@ -95,17 +90,6 @@ def test_an_overwritten_update_is_sent_again_as_a_new_write(keys, outcome, is_re
     assert (begin(keys, PUT).key == lost.key) is is_retry
 
 
-def test_a_write_stays_in_doubt_on_its_shard_until_another_shard_replays_it(keys):
-    lost = send(keys, Outcome.UNKNOWN, on_shard("a"))
-    moved = send(keys, Outcome.RECORDED, on_shard("b"))
-    assert moved.key == lost.key
-    assert begin(keys, on_shard("b")).key != lost.key
-    assert_ambiguous(keys, lost, on_shard("a"))
-
-    keys.note_replay(moved)
-    assert begin(keys, on_shard("a")).key != lost.key
-
-
 def test_a_request_that_still_has_its_key_continues_its_write(keys):
     lost = send(keys, Outcome.UNKNOWN)
     assert keys.resume("other") is None
@@ -131,17 +115,6 @@ def test_a_resumed_request_that_is_lost_again_can_be_retried(keys):
     lost = send(keys, Outcome.UNKNOWN)
     keys.settle(keys.resume(lost.key), Outcome.UNKNOWN)
     assert begin(keys).id is lost.id
-
-
-def test_writes_that_move_between_shards_leave_each_other_in_doubt(keys):
-    mail = replace(POST, target="/mail")
-    lost_mail = send(keys, Outcome.UNKNOWN, on_shard("b", mail))
-    lost = send(keys, Outcome.UNKNOWN, on_shard("a"))
-    send(keys, Outcome.UNKNOWN, on_shard("b"))
-    send(keys, Outcome.RECORDED, on_shard("c"))
-    assert_ambiguous(keys, lost, on_shard("a"))
-    assert_ambiguous(keys, lost, on_shard("b"))
-    assert begin(keys, on_shard("b", mail)).key == lost_mail.key
 
 
 def test_only_the_oldest_write_beyond_the_limit_is_evicted(keys, monkeypatch):

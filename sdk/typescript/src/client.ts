@@ -147,7 +147,6 @@ export class Client extends Api {
    * fields, throws `InvalidRequest` before anything runs. An instance of any other class counts as its public fields, or
    * as the value of its `toJSON`. If `work` is bound or reads `this`, two instances could share a result, so `once`
    * warns unless you pass `command`. A constant option that looks like a template, such as `"{alert}"`, is rejected.
-   * With a `store`, such a `slot` only causes a warning, and so does a callback or an `AbortSignal` in the input.
    *
    * A result of your own class is returned as a plain object, with a warning, unless `parse` rebuilds it. If a result
    * cannot be recorded at all, such as a `Response`, the first call still returns it, and later calls throw `Gone`.

@@ -79,10 +79,9 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or with a new key.
  * With an attempt, every call has the attempt's key, so make one write in each run-once function.
  *
- * A request with another tenant header, such as `X-Tenant`, is a new write. One with another credential, region or host
- * header still counts as equal, so set the keys yourself if that selects the tenant. If a job lists that header in
- * `routing`, such a request throws `InvalidRequest` instead. Outside a job, a request with another `X-Shard` or
- * `X-Partition` keeps the key too, so each database executes it once.
+ * A request with another tenant header, such as `X-Tenant`, is a new write. One with another shard, region or host
+ * header, or another value of one that a job lists in `routing`, throws `InvalidRequest`. One with another credential
+ * still counts as equal, so set the keys yourself if that selects the tenant.
  *
  * In a job, a write throws `StepError` unless it is inside `lease.step` or follows `lease.resume`.
  *

@@ -48,7 +48,6 @@ export type { Lease, StepOptions, TakenLease } from "./lease.js";
 export { isResourceId, resourceId, scopeFromName } from "./common/names.js";
 export type { Attempt } from "./once/attempt.js";
 export type { OnceFunction, OnceOptions, OnceWork } from "./once/once.js";
-export { IntentStore } from "./superseded/intent-store.js";
 export { oneOf, type OneOf, type PooledScopes, type Scope, type Scopes } from "./common/options.js";
 export type { JobWaitOptions } from "./job/readiness.js";
 export type { Run } from "./run.js";

@@ -6,7 +6,6 @@ import "./client/leases.js";
 import "./client/waiting.js";
 import "./client/once.js";
 import "./client/once-values.js";
-import "./client/once-store.js";
 import "./client/once-recovery.js";
 import "./client/once-interrupts.js";
 import "./client/fetch.js";

@@ -13,18 +13,18 @@ AGENTS = Path(__file__).with_name("agents")
 SDKS = ("python", "typescript")
 
 
-def run_agent(sdk: str, source: Path, orchestrator: Api, store: Path) -> Any:
-    return _run("agent", sdk, source, orchestrator, store)
+def run_agent(sdk: str, source: Path, orchestrator: Api) -> Any:
+    return _run("agent", sdk, source, orchestrator)
 
 
 def run_worker(sdk: str, source: Path, orchestrator: Api) -> Any:
     return _run("worker", sdk, source, orchestrator)
 
 
-def _run(program: str, sdk: str, source: Path, orchestrator: Api, *args: Path) -> Any:
+def _run(program: str, sdk: str, source: Path, orchestrator: Api) -> Any:
     commands: dict[str, list[str | Path]] = {
-        "python": [sys.executable, AGENTS / f"{program}.py", *args],
-        "typescript": ["node", AGENTS / f"{program}.mjs", *args, source / "sdk/typescript/dist/index.js"],
+        "python": [sys.executable, AGENTS / f"{program}.py"],
+        "typescript": ["node", AGENTS / f"{program}.mjs", source / "sdk/typescript/dist/index.js"],
     }
     env = {
         "PYTHONPATH": str(source / "sdk/python/src"),

@@ -1,20 +1,18 @@
-"""The current build reads each release's guard databases, intent stores, step digests and signed tokens."""
+"""The current build reads each release's guard databases, step digests and signed tokens."""
 
-import json
 import sqlite3
 import time
 from contextlib import closing
 
 import jwt
 import pytest
-import ringfence
 
 from harness import REPOSITORY, Api, wait_until
 
 from . import client_frames
 from .clock import SOON_AFTER_S
 from .releases import PREVIOUS, matrix_since, only
-from .sdks import SDKS, run_agent, run_worker
+from .sdks import SDKS, run_worker
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
 
@@ -105,19 +103,6 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
     assert_statement_admits_write(service, signed["key"], grant, statement)
 
 
-@matrix_since("0.1.1")
-@pytest.mark.parametrize("sdk", SDKS)
-def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, tmp_path):
-    release.unpack(f"{sdk}-intents.tar.xz", tmp_path)
-    first = json.loads((tmp_path / "results.json").read_text())
-    orchestrator = Api(cluster.urls, expected["tokens"]["default"]["orchestrator"])
-    assert first["executed"] == ["größer", "large", "failed", "crashed"]
-    assert run_agent(sdk, REPOSITORY, orchestrator, tmp_path / "store") == {
-        "outcomes": first["outcomes"] | {"failed": "Failed", "crashed": "OutcomeUnknown"},
-        "executed": [],
-    }
-
-
 @matrix_since("0.1.4")
 @pytest.mark.parametrize("sdk", SDKS)
 def test_an_sdk_skips_the_finished_steps_of_a_strict_job(sdk, cluster, expected, release):
@@ -125,20 +110,6 @@ def test_an_sdk_skips_the_finished_steps_of_a_strict_job(sdk, cluster, expected,
     orchestrator = Api(cluster.urls, expected["tokens"]["default"]["orchestrator"])
     assert first["executed"] == ["plain", "nested"]
     assert run_worker(sdk, REPOSITORY, orchestrator) == first | {"executed": []}
-
-
-# Later releases record the cluster.
-@only("0.1.1")
-def test_a_python_intent_store_is_not_replayed_on_another_cluster(make_cluster, release, tmp_path):
-    store = release.unpack("python-intents.tar.xz", tmp_path) / "store"
-    orchestrator, calls = make_cluster(1).role("orchestrator"), []
-    with ringfence.Client(orchestrator.urls, orchestrator.token) as client:
-        for slot in ["größer", "failed", "crashed"] * 2:
-            deploy = client.once("app/other", "deploy", slot=slot, store=store, idempotent=True)
-            with pytest.raises(ringfence.Conflict, match="not through this cluster") as raised:
-                deploy(lambda: calls.append(1))()
-            assert raised.value.code == "store_mismatch"
-        assert calls == [] and {operation["state"] for operation in client.operations()} == {"canceled"}
 
 
 @only(PREVIOUS.version)

@@ -1,4 +1,4 @@
-"""Run-once functions of the TypeScript SDK, with a release's intent store and with the Python SDK."""
+"""Run-once functions of the TypeScript SDK together with those of the Python SDK."""
 
 import json
 import subprocess
@@ -8,9 +8,6 @@ import ringfence
 
 from harness import REPOSITORY
 from harness.process import environment
-
-from .releases import only
-from .sdks import run_agent
 
 PRELUDE = """
 import { Client } from "ringfence";
@@ -36,16 +33,6 @@ def run_current(orchestrator, script):
     result = subprocess.run(command, env=env, **options)
     assert result.returncode == 0, result.stderr
     return json.loads(result.stdout)
-
-
-# Later releases record the cluster.
-@only("0.1.1")
-def test_a_store_of_a_release_is_not_replayed_on_another_cluster(make_cluster, release, tmp_path):
-    store = release.unpack("typescript-intents.tar.xz", tmp_path) / "store"
-    orchestrator = make_cluster(1).role("orchestrator")
-    outcomes = run_agent("typescript", REPOSITORY, orchestrator, store)
-    assert outcomes["executed"] == [] and orchestrator.items("/v1/operations") == []
-    assert {outcomes["outcomes"][slot] for slot in ("größer", "large", "failed", "crashed")} == {"Conflict"}
 
 
 def test_python_and_typescript_share_slots_and_their_successors(make_cluster):

@@ -2,13 +2,11 @@
 
 from collections.abc import AsyncGenerator, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import httpx
 
 from ._common.dual import block
-from ._common.io import has_running_loop
 from ._common.time import Duration, seconds
 from ._handles import AsyncRun, BaseLease, Run
 from ._job.assignment import current_takeover
@@ -30,7 +28,7 @@ from ._request.exchange import (
     resend_prepared,
     settle_prepared,
 )
-from ._request.gateway import Gateway, PreparedProbe
+from ._request.gateway import Gateway
 from ._request.reads import RunReads, WriteReads, reads_of, rereader_of
 from ._request.redirects import RedirectTrace, strip_on_redirect
 from ._request.resends import Resends
@@ -78,10 +76,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     value to write again. To compare requests without their own key, a file is read twice, and any other
     stream over 1 MiB is copied to a temporary file.
 
-    A request with another tenant header, such as `X-Tenant`, is a new write. One with another credential,
-    region or host header still counts as equal, so set the keys yourself if that selects the tenant. If a job
-    lists that header in `routing`, such a request raises `InvalidRequest` instead. Outside a job, a request
-    with another `X-Shard` or `X-Partition` keeps the key too, so each database executes it once.
+    A request with another tenant header, such as `X-Tenant`, is a new write. One with another shard, region
+    or host header, or another value of one that a job lists in `routing`, raises `InvalidRequest`. One with
+    another credential still counts as equal, so set the keys yourself if that selects the tenant.
 
     In a job, each write is recorded in the history, and one in a step has that step's key. A write
     outside a step and before `resume()` raises `StepError`.
@@ -301,17 +298,14 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
     `GuardAuth` does. A request to any origin other than the gateway raises `ConfigurationError` and
     is not sent.
 
-    If neither `url` nor `RINGFENCE_GATEWAY_URL` is set, an origin gets the credential only after it has
-    proved to be a gateway of the run's tenant. A server that can reach the gateway can relay the proof, so
-    set the URL if a model or a user chooses the addresses.
-
     In a job, reads are free, even by POST. A write raises `StepError` unless it is the one write of a
     step or follows `resume()`, and `Forbidden` if it is outside the write set.
 
     Args:
         source: The run, or one of its leases.
         url: The gateway, or a list of its replicas. Only the scheme, host and port are compared.
-            Default: `RINGFENCE_GATEWAY_URL`.
+            Default: `RINGFENCE_GATEWAY_URL`, or else the file `gateway.url` in the client's profile. Without
+            any of these, the constructor raises `ConfigurationError`.
         wait: Time for which to resend a request that awaits approval, another write, a lease or a leader,
             under the same key. The last response is then returned.
         add_key: Whether to add the key. Without one, an upstream in transparent mode recognizes retries
@@ -331,7 +325,7 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         self._run = source._state.run if isinstance(source, BaseLease) else source._state
         self._lease = source._state if isinstance(source, BaseLease) else None
         self._wait_s = seconds("wait", wait)
-        self._gateway = Gateway(self._run, url, self._wait_s)
+        self._gateway = Gateway(url, self._run.creator.nodes.directory)
         self._adds_key, self._name = add_key, name
         self._writes = CURRENT_WRITES.get()
 
@@ -358,10 +352,7 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Authorize a request of an httpx `Client`."""
-        for probe in self._gateway.probes(request):
-            response = yield probe
-            response.read()
-            block(self._gateway.examine(probe, response))
+        self._gateway.require(request.url)
         exchange = self._authorize(request)
         resends = Resends(self._run, self._wait_s)
         with exchange:
@@ -375,10 +366,7 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
 
     async def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         """Authorize a request of an httpx `AsyncClient`."""
-        for probe in self._gateway.probes(request):
-            response = yield probe
-            await response.aread()
-            await self._gateway.examine(probe, response, blocking=not has_running_loop())
+        self._gateway.require(request.url)
         if self._needs_body(request):
             await keep_async_body(request)
         exchange = self._authorize(request)
@@ -394,19 +382,10 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
             exchange.settle(response)
 
     def __call__(self, request: Any) -> Any:
-        if self._gateway.is_known(request.url):
-            self._authorize(request).follow_prepared(request)
-        else:
-            probe = PreparedProbe(self._gateway, request)
-            request.register_hook("response", partial(self._send_after, probe))
+        self._gateway.require(request.url)
+        self._authorize(request).follow_prepared(request)
         request.register_hook("response", [self._resend, settle_prepared])
         return request
-
-    def _send_after(self, probe: PreparedProbe, response: Any, **options: Any) -> Any:
-        if not probe.restore(response):
-            return response
-        self._authorize(response.request).follow_prepared(response.request)
-        return response.connection.send(response.request, **options)
 
     def _resend(self, response: Any, **options: Any) -> Any:
         request, exchange = response.request, exchange_of(response.request)

@@ -190,8 +190,9 @@ class AlreadyWritten(Conflict):
 class WriteRejected(Error):
     """A step's function returned, but its write had no effect. The step can run again.
 
-    A job that can do without the write catches this outside the step, and checks `status`. A retry of the job
-    runs the step again, so put any fallback inside the same step.
+    A job that can do without the write catches this outside the step, and checks `status`. Once a later step
+    has written, a retry of the job raises this again and sends nothing, unless the write was stale, was
+    throttled or needed approval.
     """
 
     code = "write_rejected"

@@ -14,7 +14,6 @@ from ringfence._common.types import Json
 from ringfence._lease.evidence import count_write
 from ringfence._once.execution import Execution, Owner
 from ringfence._once.intent import Intent, Options, derive_key
-from ringfence._superseded.store_records import Records
 from ringfence.fingerprint import fingerprint
 
 from ..support import Cluster
@@ -23,7 +22,6 @@ KEY = derive_key("charge", "order-1")
 SUCCESSOR_KEY = derive_key(KEY, "op_1")
 CHARGED = {"state": "succeeded", "result": {"body": "charged"}}
 
-KEYS = "GET /.well-known/jwks.json"
 APPROVAL = "GET /v1/approvals/apr_1"
 CLAIM = "POST /v1/operations"
 READ = "GET /v1/operations/op_1"
@@ -81,7 +79,6 @@ class Slot:
         self.runs = 0
         """How often the function has run."""
         self.options = Options(
-            store=None,
             lease_fields={"ttl_ms": 1000},
             wait_s=2,
             approval_wait=None,
@@ -89,10 +86,8 @@ class Slot:
             idempotent=False,
             accept=frozenset(),
             no_effect=(NoEffect,),
-            infers_no_effect=False,
         )
 
-        cluster.on(KEYS, {"cluster": "first"})
         cluster.on(CLAIM, operation("queued"))
         cluster.on(START, operation("running"))
         cluster.on(RESUME, operation("unknown"))
@@ -105,10 +100,6 @@ class Slot:
 
     def join_job(self) -> None:
         self.lease.run.job = cast(Any, SimpleNamespace(debug=log.debug))
-
-    def records(self, cluster: str = "first") -> Records:
-        assert self.options.store
-        return Records(self.options.store, self._intent(lambda: None), cluster)
 
     def call(self, function: Callable[[], object] = lambda: "charged", returns: object = Any) -> Any:
         def counted() -> object:

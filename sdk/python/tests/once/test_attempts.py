@@ -7,7 +7,6 @@ import pytest
 
 from ringfence import Failed, LeaseLost, NoEffect, OutcomeUnknown, Unavailable, WriteRejected, current_attempt
 from ringfence._lease.evidence import count_write
-from ringfence._superseded.store_records import History
 
 from ..support import URL, problem, response
 from .slot import (
@@ -32,17 +31,12 @@ SPENT = response(422, error="fingerprint_conflict", state="failed")
 EXISTS = response(412, request=httpx.Request("PUT", URL, headers={"If-None-Match": "*"}))
 
 
-@pytest.fixture(params=["cluster", "store"])
-def left_unknown(request, cluster, slot):
+@pytest.fixture
+def left_unknown(cluster, slot):
     """Record an earlier call without an ending. Return the writes of a retry that settles nothing."""
     slot.configure(idempotent=True)
-    if request.param == "cluster":
-        cluster.on(CLAIM, operation("unknown"))
-        return [CLAIM, RESUME]
-
-    request.getfixturevalue("store")
-    slot.records().begin(operation("running"), "earlier")
-    return [CLAIM, START, MARK_UNKNOWN]
+    cluster.on(CLAIM, operation("unknown"))
+    return [CLAIM, RESUME]
 
 
 @pytest.mark.parametrize(
@@ -57,23 +51,6 @@ def left_unknown(request, cluster, slot):
 def test_only_a_listed_exception_requeues(cluster, slot, error, report):
     slot.configure(no_effect=(NoEffect, LookupError))
     with pytest.raises(type(error)):
-        slot.call(raising(error))
-    assert cluster.writes == [CLAIM, START, report]
-
-
-@pytest.mark.parametrize(
-    ("kind", "cause", "report"),
-    [
-        (ModelRetry, None, REQUEUE),
-        (ModelRetry, TimeoutError(), MARK_UNKNOWN),
-        (ValueError, None, MARK_UNKNOWN),
-    ],
-)
-def test_a_frameworks_retry_requeues_unless_a_response_was_lost(cluster, slot, kind, cause, report):
-    slot.configure(infers_no_effect=True)
-    error = kind()
-    error.__cause__ = cause
-    with pytest.raises(kind):
         slot.call(raising(error))
     assert cluster.writes == [CLAIM, START, report]
 
@@ -163,11 +140,10 @@ def test_an_accepted_rejection_is_a_result(cluster, slot):
     assert cluster.writes == [CLAIM, START, COMPLETE]
 
 
-def test_a_creation_that_found_its_object_does_not_run_again(cluster, slot, store):
+def test_a_creation_that_found_its_object_does_not_run_again(cluster, slot):
     slot.join_job()
     with pytest.raises(WriteRejected, match="does not run again"):
         slot.call(rejected(EXISTS))
-    assert slot.records().history(None) == History()
 
     cluster.on(CLAIM, operation(**cluster.sent(COMPLETE)[0].body))
     with pytest.raises(WriteRejected, match="does not run again"):

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from ringfence import ApprovalDenied, ApprovalPending, Busy, Conflict, OutcomeUnknown, Stale
+from ringfence.fingerprint import fingerprint
 
 from ..support import RUN_TOKEN, problem
 from .slot import (
@@ -105,14 +106,37 @@ def test_a_command_that_a_person_has_canceled_stays_canceled(cluster, slot, succ
     assert (raised.value.code, cluster.writes) == (code, [CLAIM])
 
 
-def test_a_canceled_operation_that_the_store_saw_start_is_unknown(cluster, slot, store):
-    slot.join_job()
-    slot.records().begin(operation("running"), "earlier")
-    cluster.on(CLAIM, operation("canceled", cancel_reason="approval_expired"))
-    cluster.on(FIND_SUCCESSOR, {"items": []})
-    with pytest.raises(OutcomeUnknown):
+def use_imported_slot(cluster, state, cents=100, **fields):
+    command = {"digest": fingerprint("", "orders/1", "charge", {"cents": cents})}
+    cluster.on(CLAIM, problem(409, "fingerprint_conflict", operation="op_1", state=state))
+    cluster.on(READ, operation(state, action="import_slot", fingerprint="other", command=command, **fields))
+
+
+def test_an_imported_slot_replays_only_its_own_command(cluster, slot):
+    use_imported_slot(cluster, **CHARGED)
+    assert slot.call() == "charged"
+    use_imported_slot(cluster, cents=200, **CHARGED)
+    with pytest.raises(Conflict, match="other arguments"):
+        slot.call()
+    assert slot.runs == 0
+
+
+@pytest.mark.parametrize("state", ["queued", "running", "unknown", "canceled"])
+@pytest.mark.parametrize(("cents", "raised"), [(100, OutcomeUnknown), (200, Conflict)])
+def test_an_imported_slot_without_an_ending_never_runs(cluster, slot, state, cents, raised):
+    slot.configure(idempotent=True)
+    use_imported_slot(cluster, state, cents)
+    with pytest.raises(raised):
         slot.call()
     assert cluster.writes == [CLAIM]
+
+
+@pytest.mark.parametrize("refusal", [problem(403, "forbidden"), problem(410, "key_retired")])
+def test_a_slot_that_is_retired_or_another_principals_fails(cluster, slot, refusal):
+    cluster.on(CLAIM, refusal)
+    with pytest.raises(type(refusal)) as raised:
+        slot.call()
+    assert (raised.value.code, cluster.writes) == (refusal.code, [CLAIM])
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The signs of an effect that overrule a function's request for another call."""
+"""The signs of an effect that overrule the rejection of a function's write."""
 
 import httpx
 import pytest

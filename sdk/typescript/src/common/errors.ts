@@ -106,7 +106,11 @@ export class AlreadyWritten extends RingfenceError {
   }
 }
 
-/** A step's function returned although its write had no effect. The step is not finished, and can be called again. */
+/**
+ * A step's function returned although its write had no effect. The step is not finished, and can be called again. Once a
+ * later step has written, a retry of the job throws this again and sends nothing, unless the write was stale, was
+ * throttled or needed approval.
+ */
 export class WriteRejected extends RingfenceError {
   /** The HTTP status, if there was a response. */
   readonly status?: number;
@@ -117,8 +121,7 @@ export class WriteRejected extends RingfenceError {
     const problem = response ? `got the status ${response.status}` : "had no effect";
     super(
       "write_rejected",
-      `the write of the step "${step}" ${problem}; call the step again, or catch this error outside it. ` +
-        "A retry of the job runs the step again, so put any fallback inside the same step",
+      `the write of the step "${step}" ${problem}; call the step again, or catch this error outside it`,
       details,
     );
     this.status = response?.status;

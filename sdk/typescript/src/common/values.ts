@@ -46,12 +46,11 @@ const DECODERS = new Map<unknown, (value: never) => unknown>([
  * Returns a copy of the command in which different values differ, or throws `InvalidRequest`.
  *
  * `name` is what the caller calls the value. Dates, buffers and typed arrays keep the form that `JSON.stringify`
- * gives them, because that is the form in which a target receives them. With `ignored`, callbacks and abort
- * signals are left out instead of rejected, and their paths are added to it.
+ * gives them, because that is the form in which a target receives them.
  */
-export function encodeCommand(value: unknown, name: string, ignored?: string[]): unknown {
+export function encodeCommand(value: unknown, name: string): unknown {
   try {
-    const command = new CommandEncoder(ignored).encode(value, name);
+    const command = new CommandEncoder().encode(value, name);
     canonicalJson(command);
     return command;
   } catch (cause) {
@@ -67,7 +66,7 @@ export function encodeCommand(value: unknown, name: string, ignored?: string[]):
 /** Returns whether a value still has the command that {@link encodeCommand} returned for it. */
 export function hasCommand(value: unknown, command: unknown): boolean {
   try {
-    return canonicalJson(encodeCommand(value, "input", [])) === canonicalJson(command);
+    return canonicalJson(encodeCommand(value, "input")) === canonicalJson(command);
   } catch {
     return false;
   }
@@ -143,12 +142,7 @@ abstract class Encoder {
 }
 
 class CommandEncoder extends Encoder {
-  constructor(private readonly ignored?: string[]) {
-    super();
-  }
-
   protected special(value: unknown, path: string): unknown {
-    if (builtInType(value) === "AbortSignal" && this.#ignore(path)) return {};
     if (typeof value === "number" && !isExact(value))
       throw new TypeError(`${path} is ${value}, which JSON cannot hold exactly`);
     if (types.isDate(value) && Number.isNaN(value.getTime()))
@@ -156,13 +150,8 @@ class CommandEncoder extends Encoder {
     return value === undefined ? null : undefined;
   }
 
-  protected omits(value: unknown, path: string): boolean {
-    return value === undefined || (typeof value === "function" && this.#ignore(path));
-  }
-
-  #ignore(path: string): boolean {
-    this.ignored?.push(path);
-    return this.ignored !== undefined;
+  protected omits(value: unknown): boolean {
+    return value === undefined;
   }
 }
 

@@ -48,8 +48,8 @@ export function warnAboutSteps({ id, job, history, may_be_incomplete }: JobRecor
     if (outcome === "done" && called_in !== attempt && !undoes && !undone_by && !resolution && !tool)
       warn(
         `${step} is still in effect, although this attempt did not call it`,
-        "if it reverses another step, declare that with `undoes`. If it is a fallback for another step, " +
-          "both may have taken effect, so check the data and put both requests in one step",
+        "if it reverses another step, declare that with `undoes`. If it is a fallback for a stale, " +
+          "throttled or unapproved step, both may have taken effect, so check the data",
       );
   }
 }

@@ -60,6 +60,8 @@ export interface StepRules {
   encode: (value: unknown, isLookedUp: boolean) => string;
   /** Returns whether an unguarded tool has failed without an effect. */
   noEffect?: (error: unknown) => boolean;
+  /** Returns whether the function must have read or written through this package. */
+  needsRequest?: () => boolean;
 }
 
 export interface StepResult {
@@ -125,7 +127,7 @@ export class StepCall {
   /** Runs the function, and returns its result as the cluster has stored it. */
   async run(
     work: () => unknown,
-    { encode, noEffect }: StepRules,
+    { encode, noEffect, needsRequest }: StepRules,
     positionsOf: (result: string) => string | undefined,
   ): Promise<StepResult> {
     let hasReturned = false;
@@ -138,6 +140,7 @@ export class StepCall {
 
       await this.#write.noteFailure();
       await this.#checkConfirmed();
+      if (needsRequest?.()) this.#checkNotEmpty();
       const text = encode(value, this.#isUnconfirmed);
       const readPositions = positionsOf(text);
       const entry = await this.#end({ result: text, read_positions: readPositions });
@@ -328,6 +331,17 @@ export class StepCall {
     if (last?.request && (last.error instanceof ApprovalPending || last.error instanceof ApprovalDenied))
       throw last.error;
     throw this.refusal ?? new WriteRejected(this.name, last?.response, { cause: last?.error });
+  }
+
+  /** A request of a plain `fetch` is invisible here, and its step would finish even after a 401. */
+  #checkNotEmpty(): void {
+    if (this.hasMadeRequest || this.#isUnconfirmed || this.#write.entry?.outcome === "done") return;
+    throw new StepError(
+      "invalid_step",
+      `the step "${this.name}" is not finished, because it has neither read nor written through the SDK; send its ` +
+        "request with `guardFetch(job)` or `gatewayFetch(job)`, and wrap any other effect in `job.once`. If it has no " +
+        "effect, pass `rerunnable: true`",
+    );
   }
 
   async #end(end: Partial<End>): Promise<HistoryEntry> {

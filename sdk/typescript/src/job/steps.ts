@@ -1,12 +1,12 @@
-import { hasCode, RingfenceError, StepError, warn } from "../common/errors.js";
+import { hasCode, RingfenceError, StepError } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import type { HistoryEntry } from "../common/types.js";
 import type { Begin, HistoryUpdate } from "./events.js";
 import { observers } from "./observer.js";
 import type { Recorder } from "./recorder.js";
+import { Refusals } from "./refused.js";
 import { JobReads } from "./step-reads.js";
 import { StepCall, type StepResult, type StepRules } from "./step.js";
-import { parseResult } from "./values.js";
 
 /** The steps of one attempt. Decides whether a call runs, is replayed or repeats a name. */
 export class Steps {
@@ -16,10 +16,11 @@ export class Steps {
   /** A framework can run a finished tool call again, which the cluster would take for a repeated name. */
   readonly #toolResults = new Map<string, StepResult>();
   readonly #reads: JobReads;
-  #hasEmptyStep = false;
+  readonly #refusals: Refusals;
 
   constructor(private readonly recorder: Recorder) {
     this.#reads = new JobReads(recorder);
+    this.#refusals = new Refusals(recorder);
   }
 
   /** Returns `undefined` if there is nothing to undo. */
@@ -30,6 +31,7 @@ export class Steps {
     if (tool && this.#toolResults.has(toolCall)) return this.#toolResults.get(toolCall);
 
     this.#reads.loadStaleSteps();
+    this.#refusals.noteCall(step);
     this.#calling.add(begin);
     try {
       const { entry, result: text, read_positions: readPositions } = (await this.#begin(begin)) ?? {};
@@ -86,22 +88,11 @@ export class Steps {
     this.#returned.delete(step);
     this.running.add(call);
     try {
-      const result = await call.run(work, rules, positionsOf);
-      if (!tool && !call.hasMadeRequest) this.#warnIfEmpty(step, result);
-      return result;
+      return await call.run(this.#refusals.workOf(step, work), rules, positionsOf);
     } finally {
       this.running.delete(call);
       if (call.ending?.entry) this.#reads.noteEnd(call.ending.entry);
       for (const name of call.ending?.reset ?? []) this.#returned.delete(name);
     }
-  }
-
-  #warnIfEmpty(step: string, { text, entry }: StepResult): void {
-    if (this.#hasEmptyStep || entry.outcome === "done" || parseResult(text) !== undefined) return;
-    this.#hasEmptyStep = true;
-    warn(
-      `the step "${step}" is recorded as finished without a write`,
-      "if it should write, send the request with `guardFetch(lease)` or `gatewayFetch(lease)`, and check `response.ok`",
-    );
   }
 }

@@ -165,7 +165,9 @@ export class Worker {
     const begin = { step: name, arguments: digest, undoes, rerunnable: rerunnable || undefined };
     const rules = { encode: (value: unknown) => serializeResult(name, value, lease) };
     if (this.#call?.runInner) return parseResult(await this.#call.runInner(begin, checkedWork, rules));
-    const result = await this.callStep(begin, checkedWork, rules);
+    // Only the cluster sees the requests of a client that has the job's credential.
+    const needsRequest = () => !rerunnable && !this.#isAdopting;
+    const result = await this.callStep(begin, checkedWork, { ...rules, needsRequest });
     return result && parseResult(result.text);
   }
 

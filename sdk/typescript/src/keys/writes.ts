@@ -1,9 +1,9 @@
 import { randomUUID } from "node:crypto";
-import { InvalidRequest, warnOnce } from "../common/errors.js";
+import { InvalidRequest } from "../common/errors.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
 import { invocations } from "../request/invocation.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
-import { counted, type Declared, isShard, isTenant, partsOf } from "../request/route.js";
+import { counted, type Declared, isTenant, partsOf } from "../request/route.js";
 import type { Adapter } from "../request/send.js";
 import { isKeyOpen } from "./usage.js";
 
@@ -18,11 +18,8 @@ interface Identity {
   series: string;
   digest: string;
   tenant: string;
-  /** The tenant's headers, and those that a job has declared. */
+  /** All routing headers, including those of the tenant. */
   route: string;
-  /** All routing headers. */
-  location: string;
-  shard: string;
   name?: string;
   /** The ID of the adapter's lease, if it was given one. */
   lease?: string;
@@ -35,8 +32,6 @@ interface OpenWrite extends Identity {
   /** The number of writes that began after this one had failed, and that may have taken effect. */
   laterWrites: number;
   hasLaterLease: boolean;
-  /** Whether a request for another shard has taken its key, and may not have settled it. */
-  hasPassedKeyOn?: boolean;
 }
 
 /**
@@ -44,9 +39,7 @@ interface OpenWrite extends Identity {
  *
  * A library retries by calling `fetch` again, so a write that equals an open one takes over its key. That holds only
  * for an immediate retry. "Stop, start, stop" needs a new key and "pay, log, pay" the old one, but the two look alike.
- *
- * An equal write for another shard keeps the key, which suits both of its meanings. In the same database it is replayed
- * as a retry, and in another one it is executed as a write of its own.
+ * So do a retry and a new write with another shard or region, which may or may not lead to the same database.
  */
 export class WriteKeys {
   /** The writes without an outcome that are not in flight, oldest first. */
@@ -62,15 +55,11 @@ export class WriteKeys {
   ): Promise<Response> {
     const [given, identity] = [keyOf(request), identityOf(adapter, request, declared)];
     const earlier =
-      given === undefined
-        ? this.#takeRetried(identity, request)
-        : (this.#take((open) => open.key === given && open.shard === identity.shard) ??
-          this.#take(({ key }) => key === given));
+      given === undefined ? this.#takeRetried(identity, request) : this.#take(({ key }) => key === given);
     const key = earlier?.key ?? (given === undefined ? (chooseKey?.() ?? randomUUID()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
-    const keySource = earlier && given === undefined && this.#leaveBehind(earlier, identity);
 
     if (key) request.init.headers.set("Idempotency-Key", key);
     let isOpen = true;
@@ -79,8 +68,6 @@ export class WriteKeys {
       const response = await send();
       isOpen = await isKeyOpen(response, earlier !== undefined).catch(() => true);
       if (response.ok) for (const open of overwritten) this.#open.delete(open);
-      // A replay shows that the write for another shard went to the same database.
-      if (keySource && response.headers.get("Idempotency-Replayed") === "true") this.#open.delete(keySource);
       evidence = await evidenceOf(response);
       return response;
     } catch (error) {
@@ -110,33 +97,16 @@ export class WriteKeys {
   #takeRetried(identity: Identity, request: Prepared): OpenWrite | undefined {
     const { series, digest, route, tenant } = identity;
     const isEqual = (open: OpenWrite) =>
-      open.series === series &&
-      open.digest === digest &&
-      open.tenant === tenant &&
-      !(open.hasPassedKeyOn && open.shard !== identity.shard);
+      open.series === series && open.digest === digest && open.tenant === tenant;
     const retried = this.#take(
       (open) => isEqual(open) && open.route === route && !isAmbiguous(open, identity),
     );
-    if (retried && retried.location !== identity.location)
-      warnOnce(
-        "a write with another region, host or shard header was taken for the retry of an equal one",
-        "if they are separate writes, give each its own Idempotency-Key",
-      );
     if (retried) return retried;
 
     // For the same tenant, another route can lead to the same database or to another one.
     const ambiguous = [...this.#open].find((open) => isEqual(open) && open.mayHaveEffect);
     if (ambiguous) throw needsKey(request, ambiguous.key);
     return undefined;
-  }
-
-  /** Keeps a write in doubt on its own shard, where a retry with a new key could repeat it. */
-  #leaveBehind(earlier: OpenWrite, { shard }: Identity): OpenWrite | undefined {
-    if (earlier.shard === shard || !earlier.mayHaveEffect) return undefined;
-    this.#take((open) => open.key === earlier.key && open.shard === shard);
-    const left = { ...earlier, laterWrites: 1, hasPassedKeyOn: true };
-    this.#keep(left);
-    return left;
   }
 
   #take(matches: (open: OpenWrite) => boolean): OpenWrite | undefined {
@@ -150,11 +120,10 @@ export class WriteKeys {
   }
 
   /** After "close" is lost and "reopen" succeeds, another "close" must be executed and not replayed. */
-  #overwrittenBy({ url, method, route, shard }: Identity): OpenWrite[] {
+  #overwrittenBy({ url, method, route }: Identity): OpenWrite[] {
     if (!UPDATES.includes(method)) return [];
     return [...this.#open].filter(
-      (open) =>
-        open.url === url && open.route === route && open.shard === shard && UPDATES.includes(open.method),
+      (open) => open.url === url && open.route === route && UPDATES.includes(open.method),
     );
   }
 }
@@ -169,12 +138,8 @@ function identityOf(
   // Equal writes of two run-once functions are separate effects.
   const series = `${invocations.getStore()?.attempt.key ?? ""} ${method} ${pathname}${search}`.trimStart();
   const parts = counted(partsOf(url, headers, declared), declared ?? []);
-  // A job records its writes, so it needs a key for each shard.
-  const shards = declared ? [] : parts.filter(isShard);
-  const tenants = parts.filter((part) => isTenant(part) && !shards.includes(part));
-  const [tenant, location, shard] = [JSON.stringify(tenants), JSON.stringify(parts), JSON.stringify(shards)];
-  const route = JSON.stringify(parts.filter((part) => tenants.includes(part) || declared?.includes(part[0])));
-  return { url, method, series, digest, tenant, route, location, shard, name, lease: lease?.id };
+  const [tenant, route] = [JSON.stringify(parts.filter(isTenant)), JSON.stringify(parts)];
+  return { url, method, series, digest, tenant, route, name, lease: lease?.id };
 }
 
 /** Returns whether a write that equals an open one could be either its retry or a new action. */

@@ -1,4 +1,12 @@
-import { ApprovalDenied, Conflict, hasCode, RingfenceError, Stale } from "../common/errors.js";
+import {
+  ApprovalDenied,
+  Conflict,
+  Gone,
+  hasCode,
+  NotFound,
+  RingfenceError,
+  Stale,
+} from "../common/errors.js";
 import { quoted } from "../common/text.js";
 import { fingerprint } from "../common/fingerprint.js";
 import type { Operation } from "../common/types.js";
@@ -9,6 +17,7 @@ import { hasCaller } from "./callers.js";
 import type { Intent } from "./intent.js";
 import { successorKey } from "./keys.js";
 import { hasFoundExistingObject } from "./rejections.js";
+import { isImported, isImportedCall } from "./upgrade.js";
 
 export interface Claim {
   operation: Operation;
@@ -82,7 +91,9 @@ export class Claims {
         if (!(error instanceof RingfenceError)) throw error;
         const id = error.code === "fingerprint_conflict" && error.operation;
         if (!id) throw error;
-        if (!(await this.#displace(id))) {
+        const other = await this.#holderOfKey(id);
+        if (other && isImported(other) && isImportedCall(other, this.intent.request)) return other;
+        if (!other || isImported(other) || !(await this.#displace(other))) {
           const message = `the slot "${this.intent.slot}" was used for another call (operation ${id}); use a new slot`;
           const { problem, key } = error;
           throw new Conflict(error.code, message, { problem, key, operation: id, cause: error });
@@ -98,10 +109,17 @@ export class Claims {
     return this.api.createOperation(key, request, { signal });
   }
 
+  /** Returns the operation that a claim conflicts with, unless it is past its retention. */
+  #holderOfKey(id: string): Promise<Operation | undefined> {
+    return this.api.getOperation(id, { signal: this.intent.signal }).catch((error) => {
+      if (error instanceof Gone || error instanceof NotFound) return undefined;
+      throw error;
+    });
+  }
+
   /** Cancels the slot's operation if another command left it queued. Returns whether a successor may be claimed. */
-  async #displace(id: string): Promise<boolean> {
-    const { signal } = this.intent;
-    const operation = await this.api.getOperation(id, { signal });
+  async #displace(operation: Operation): Promise<boolean> {
+    const [{ id }, { signal }] = [operation, this.intent];
     if (this.#hasSameCommand(operation)) return false;
     if (operation.state !== "queued")
       return operation.state === "canceled" || hasFoundExistingObject(operation);

@@ -1,4 +1,4 @@
-import { Busy, hasCode, Stale, warn } from "../common/errors.js";
+import { Busy, hasCode, Stale } from "../common/errors.js";
 import { now, sleep } from "../common/time.js";
 import type { Operation } from "../common/types.js";
 import { checkStepRun, type OnceHooks } from "../job/step.js";
@@ -6,7 +6,6 @@ import { withinTakeover } from "../job/takeover.js";
 import type { Lease } from "../lease.js";
 import { enclosingAttempts } from "../request/invocation.js";
 import type { Run } from "../run.js";
-import { Records } from "../superseded/intent-records.js";
 import type { Api } from "../transport/api.js";
 import { enter, leave } from "./callers.js";
 import { type Claim, Claims } from "./claims.js";
@@ -16,7 +15,7 @@ import { slotKey } from "./keys.js";
 import { blockingCaller, deadlock, NESTING_GRACE_MS } from "./nesting.js";
 import { recorded, replay, unknown } from "./outcome.js";
 import { EXISTS, hasFoundExistingObject, rejectionError } from "./rejections.js";
-import { report } from "./report.js";
+import { isImported } from "./upgrade.js";
 
 const POLL_MS = 250;
 const DEFAULT_TTL_MS = 10_000;
@@ -41,10 +40,9 @@ export class Execution {
 
   static async #start(context: Context, intent: Intent, hooks?: OnceHooks): Promise<unknown> {
     const api = context.run ?? context.client;
-    const records = intent.store && (await Records.open(api, intent.store, intent));
-    const key = records ? await records.key() : slotKey(intent.request.action, intent.slot);
+    const key = slotKey(intent.request.action, intent.slot);
     const claims = new Claims(api, intent, key, hooks?.beforeClaim);
-    const execution = new Execution(context, intent, api, claims, records, hooks);
+    const execution = new Execution(context, intent, api, claims, hooks);
     return execution.#result().finally(() => leave(execution));
   }
 
@@ -53,7 +51,6 @@ export class Execution {
     private readonly intent: Intent,
     private readonly api: Api,
     private readonly claims: Claims,
-    private readonly records?: Records,
     private readonly hooks?: OnceHooks,
   ) {
     this.#deadline = now() + intent.waitMs;
@@ -65,8 +62,6 @@ export class Execution {
         const done = await this.#advance(await this.claims.current());
         if (done) return done.result;
       } catch (error) {
-        const retired = hasCode(error, "key_retired") && (await this.records?.evicted());
-        if (retired) return replay(retired, retired.outcome, this.intent.parse);
         const blocked = hasCode(error, "operation_in_progress", "already_held", "write_set_conflict");
         // The function's own error is for the caller, even if it has one of these codes.
         if (!blocked || this.#executor?.invoked || now() >= this.#deadline) throw error;
@@ -89,24 +84,12 @@ export class Execution {
     const { id, state } = operation;
     if (own) enter(this, id);
     if (state !== "queued") this.#blocker = undefined;
-    const earlier = await this.records?.earlier(operation);
-    if (earlier?.outcome) {
-      if (own && (state === "running" || state === "unknown"))
-        await report(this.api, this.context.client, id, earlier.outcome, { stored: true });
-      return { result: replay(operation, earlier.outcome, parse) };
-    }
     if (hasFoundExistingObject(operation)) return { result: this.#replayIfAccepted(operation) };
-    if (state === "succeeded" || state === "failed") {
-      const outcome = recorded(operation);
-      // A person may have resolved the operation. With its outcome, the slot can be pruned.
-      if (own && earlier)
-        await this.records!.finish(operation, outcome).catch((error) =>
-          warn(`failed to store the result of operation ${id}`, error),
-        );
-      return { result: replay(operation, outcome, parse) };
-    }
+    if (state === "succeeded" || state === "failed")
+      return { result: replay(operation, recorded(operation), parse) };
+    if (isImported(operation)) throw unknown(operation, "its intent store had no result");
     // A job cannot choose another slot. If the approval expired during this call, report that first.
-    const mayAskAgain = !!this.context.run?.worker && !this.#hasAwaitedApproval && !earlier;
+    const mayAskAgain = !!this.context.run?.worker && !this.#hasAwaitedApproval;
     if (state === "canceled") return this.claims.afterCancellation(operation, mayAskAgain);
     if (state === "unknown" && !(own && idempotent))
       throw unknown(operation, operation.detail ?? "no result was reported");
@@ -120,14 +103,7 @@ export class Execution {
     }
     if (state === "awaiting_approval") return this.#awaitDecision(operation);
     return this.#withLease((run, lease) => {
-      const executor = (this.#executor = new Executor(
-        this.context,
-        this.intent,
-        this.records,
-        run,
-        lease,
-        this.hooks,
-      ));
+      const executor = (this.#executor = new Executor(this.context, this.intent, run, lease, this.hooks));
       return lease.during(() => executor.execute(operation));
     }, id);
   }

@@ -6,11 +6,10 @@ import type { Lease } from "../lease.js";
 import { type Invocation, invocations } from "../request/invocation.js";
 import type { Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
-import type { Records } from "../superseded/intent-records.js";
 import { Attempt } from "./attempt.js";
 import { cancelAsReplaced } from "./claims.js";
+import { hasLostResponse } from "./evidence.js";
 import type { Context, Intent } from "./intent.js";
-import { hasLostResponse, isInterrupt } from "./interrupts.js";
 import { type Outcome, replay, succeeded, unknown } from "./outcome.js";
 import { EXISTS, rejectionError, showsExistingObject } from "./rejections.js";
 import { report } from "./report.js";
@@ -30,7 +29,6 @@ export class Executor {
   constructor(
     private readonly context: Context,
     private readonly intent: Intent,
-    private readonly records: Records | undefined,
     private readonly run: Run,
     private readonly lease: Lease,
     private readonly hooks?: OnceHooks,
@@ -41,9 +39,7 @@ export class Executor {
     const { signal } = this.intent;
     const current = await this.run.getOperation(claimed.id, { signal });
     if (current.state !== claimed.state) return undefined;
-    const earlier = await this.records?.earlier(current);
-    if (earlier?.outcome) return undefined;
-    this.#isRetry = current.state === "unknown" || earlier !== undefined;
+    this.#isRetry = current.state === "unknown";
     signal?.throwIfAborted();
     this.lease.check();
     const operation = current.state === "unknown" ? await this.#resume(current) : await this.#start(current);
@@ -94,16 +90,9 @@ export class Executor {
 
   /** Does everything between the start and the function, and undoes the start if that fails. */
   async #prepare(operation: Operation): Promise<Attempt> {
-    const { signal, idempotent } = this.intent;
+    const { signal } = this.intent;
     try {
       const approval = operation.approval ? await this.run.getApproval(operation.approval, { signal }) : null;
-      if (this.records && !(await this.records.begin(operation))) {
-        this.#isRetry = true;
-        // A target deduplicates only a retry that has the same key.
-        const { key = operation.key } = (await this.records.earlier(operation)) ?? {};
-        if (!idempotent || key !== operation.key)
-          throw unknown(operation, "the intent store shows an earlier execution");
-      }
       signal?.throwIfAborted();
       this.lease.check();
       return new Attempt(operation, this.lease, approval?.statement, signal);
@@ -139,8 +128,7 @@ export class Executor {
   /** The error of a nested run-once call does not prove that this function had no effect. */
   async #onError(operation: Operation, error: unknown, isNested: boolean): Promise<unknown> {
     if (error instanceof Failed && !error.operation && !this.#isRetry) {
-      const { fingerprint } = operation;
-      const outcome: Outcome = { fingerprint, state: "failed", body: { error: error.message } };
+      const outcome: Outcome = { state: "failed", body: { error: error.message } };
       await this.#record(operation, outcome);
       return replay(operation, outcome, undefined);
     }
@@ -155,10 +143,9 @@ export class Executor {
       throw error;
     }
     await this.#markUnknown(operation);
-    const why = isInterrupt(error)
-      ? "the function called interrupt(), which `noEffect` does not accept"
-      : messageOf(error);
-    throw unknown(operation, why, error);
+    const doubt = unknown(operation, messageOf(error), error);
+    doubt.message += ". If that error always comes before the effect, also accept it in `noEffect`";
+    throw doubt;
   }
 
   /** Returns the last rejection if guards have rejected all writes of a job's function, which does not accept that. */
@@ -183,8 +170,6 @@ export class Executor {
       await this.#allowRerun(operation, rejection);
     } else {
       this.hooks?.onRejection(rejection);
-      // The store would bind the slot to this input.
-      await this.records?.retract(operation);
       const [outcome] = await succeeded(operation, value, this.intent);
       await this.#record(operation, { ...outcome, state: "failed", status: EXISTS });
     }
@@ -193,17 +178,6 @@ export class Executor {
 
   async #hadNoEffect(error: unknown, isNested: boolean): Promise<boolean> {
     if (error instanceof NoEffect) return !this.#isRetry && !isNested;
-    if (await this.#isDeclared(error)) return true;
-    if (!isInterrupt(error) || isNested || this.records) return false;
-    if (this.#invocation?.writes || hasLostResponse(error)) return false;
-    warn(
-      `the function of ${this.intent.request.action} called interrupt(), so it will run again and repeat any earlier effect`,
-      "call interrupt() outside the function, or pass `noEffect: isGraphInterrupt` if no effect can precede it",
-    );
-    return true;
-  }
-
-  async #isDeclared(error: unknown): Promise<boolean> {
     try {
       return (await this.intent.noEffect?.(error)) === true;
     } catch (cause) {
@@ -213,30 +187,18 @@ export class Executor {
   }
 
   async #record(operation: Operation, outcome: Outcome): Promise<void> {
-    let stored = false;
-    try {
-      stored = (await this.records?.finish(operation, outcome)) ?? false;
-    } catch (error) {
-      warn(`failed to store the result of operation ${operation.id}`, error);
-    }
-    await report(this.run, this.context.client, operation.id, outcome, {
-      stored,
-      signal: this.intent.signal,
-    });
+    await report(this.run, this.context.client, operation.id, outcome, this.intent.signal);
   }
 
   /** Returns the operation to the queue after an attempt without effect. After a retry, it stays unknown. */
   async #undo(operation: Operation): Promise<void> {
     if (this.#isRetry) return this.#markUnknown(operation);
     try {
-      // In the other order, the next executor could find the record and report an unknown outcome.
-      await this.records?.retract(operation);
       await this.run.requeueOperation(operation.id, this.lease.id);
     } catch (error) {
       warn(`operation ${operation.id} had no effect, but could not be requeued; resolve it as failed`, error);
       // After a lost response, the operation may be queued, or running for another caller of the same lease.
       if (error instanceof OutcomeUnknown) return;
-      await this.records?.begin(operation).catch(() => {});
       await this.#markUnknown(operation);
     }
   }

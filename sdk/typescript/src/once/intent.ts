@@ -3,7 +3,6 @@ import type { Approval, OperationRequest } from "../common/types.js";
 import type { Lease } from "../lease.js";
 import type { LeaseOptions } from "../lease/holder.js";
 import type { Run } from "../run.js";
-import type { IntentStore } from "../superseded/intent-store.js";
 import type { Attempt } from "./attempt.js";
 
 /** The handles that exist already. An execution creates and ends the others. */
@@ -17,7 +16,6 @@ export interface Context {
 export interface Intent {
   request: OperationRequest;
   slot: string;
-  store?: IntentStore;
   lease: LeaseOptions;
   idempotent: boolean;
   accept: readonly number[];

@@ -2,7 +2,7 @@
 import { canonicalJson } from "../common/fingerprint.js";
 import { sha256 } from "../common/hash.js";
 
-/** Returns the key of a slot that has no intent store. */
+/** Returns the key of a slot. */
 export function slotKey(action: string, slot: string): string {
   return derive(action, slot);
 }

@@ -1,20 +1,18 @@
 import { types } from "node:util";
-import { ConfigurationError, InvalidRequest, NoEffect, warn } from "../common/errors.js";
+import { ConfigurationError, InvalidRequest, NoEffect } from "../common/errors.js";
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration } from "../common/time.js";
 import type { Approval } from "../common/types.js";
 import { encodeCommand, hasCommand } from "../common/values.js";
 import type { LeaseOptions } from "../lease/holder.js";
-import { IntentStore } from "../superseded/intent-store.js";
 import type { Attempt } from "./attempt.js";
 import { Execution } from "./execution.js";
 import { usesInstance } from "./instance.js";
 import type { Context } from "./intent.js";
+import { checkNoStore } from "./upgrade.js";
 
 /** A field of a Python template, such as `{alert}` or `{order.id}`. */
 const PLACEHOLDER = /\{[a-z_]\w*(\.\w+|\[\w+\])*(![rsa])?\}/i;
-/** A program with a store can be correct despite the doubts that this accompanies. */
-const STORE_ONLY = "without a `store`, this is an error";
 
 /** A constant, or a function of the input. */
 type Derived<Input, Value> = Value | ((input: Input) => Value);
@@ -27,30 +25,24 @@ export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHol
   action: string;
   /**
    * Names one intended effect of this action, such as a ticket or an order. It must be the same after a restart.
-   * Without a `store`, all agents of a principal share it, in every language.
+   * All agents of a principal share it, in every language.
    */
   slot: Derived<Input, string>;
   /**
-   * Superseded: omit it in new code.
-   * A directory that also records keys and results, beyond the cluster's retention and size limit. It must survive
-   * restarts. Adding or removing it starts every slot afresh. Default: the cluster is the only record.
-   */
-  store?: string | IntentStore;
-  /**
    * Returns the values that determine the effect. Approvers see them, and for an approved write they must equal the
-   * target's command. Include the fields of `this` that change the effect. Default: the input.
+   * target's command. A function that uses `this` needs it, with the fields that change the effect. Default: the input.
    */
   command?: (input: Input) => unknown;
   /** The version that the write is based on. Default: none. */
   expectedVersion?: Derived<Input, string | undefined>;
-  /** Deduplicates across agents that have different principals, slots or stores. Default: none. */
+  /** Deduplicates across agents that have different principals or slots. Default: none. */
   businessKey?: Derived<Input, string | undefined>;
   /** Whether the target deduplicates by the attempt's key, so an unknown outcome can be retried. Default: false. */
   idempotent?: boolean;
   /**
    * Returns true for an error that proves that the function had no effect. The call throws that error unchanged, and
-   * the slot can be called again. `NoEffect` always counts. Without a `store`, so does LangGraph's `interrupt()`, with a
-   * warning, unless a write through this package may have taken effect or the error was caused by a timeout.
+   * the slot can be called again. `NoEffect` always counts. Any other error makes the outcome unknown, even that of
+   * LangGraph's `interrupt()`.
    */
   noEffect?: (error: unknown) => boolean | PromiseLike<boolean>;
   /**
@@ -84,12 +76,12 @@ export function once<Input, Result>(
   options: OnceOptions<Input>,
   work: OnceWork<Input, Result>,
 ): OnceFunction<Input, Result> {
-  const { resource, action, slot, store, command, expectedVersion, businessKey, ...behaviour } = options;
+  checkNoStore(options);
+  const { resource, action, slot, command, expectedVersion, businessKey, ...behaviour } = options;
   const { idempotent = false, accept = [], waitMs = 60_000, approvalWaitMs, ...callbacks } = behaviour;
   const { onApproval, noEffect, parse, ttlMs, maxHoldMs, stallMs, ...rest } = callbacks;
   rejectUnknown(rest);
   checkOptions(options, work);
-  const intents = typeof store === "string" ? new IntentStore(store) : store;
 
   return async (input, { signal } = {}) => {
     const derive = <Value extends string | undefined>(option: string, value: Derived<Input, Value>) =>
@@ -98,7 +90,7 @@ export function once<Input, Result>(
     // An unpaired surrogate would be hashed like any other.
     if (typeof name !== "string" || !name || /\p{Surrogate}/u.test(name))
       throw new InvalidRequest("invalid_field", `the slot of ${action} must be a non-empty Unicode string`);
-    const encoded = commandOf({ action, command, store }, input);
+    const encoded = commandOf({ action, command }, input);
     const result = Execution.run(context, {
       request: {
         resource: derive("resource", resource),
@@ -108,7 +100,6 @@ export function once<Input, Result>(
         business_key: derive("businessKey", businessKey),
       },
       slot: name,
-      store: intents,
       lease: { ttlMs, maxHoldMs, stallMs },
       idempotent,
       accept,
@@ -139,33 +130,22 @@ function notPromised<Value>(option: string, action: string, value: Value): Value
 }
 
 function commandOf<Input>(
-  { action, command, store }: Pick<OnceOptions<Input>, "action" | "command" | "store">,
+  { action, command }: Pick<OnceOptions<Input>, "action" | "command">,
   input: Input,
 ): unknown {
   const chosen = command ? notPromised("command", action, command(input)) : input;
   // All inputs would have the same command.
   if (chosen === undefined && input !== undefined) {
     const message = `the \`command\` of ${action} returned nothing; return the values that determine the effect, or null`;
-    if (!store) throw new InvalidRequest("invalid_field", message);
-    warn(message, STORE_ONLY);
+    throw new InvalidRequest("invalid_field", message);
   }
-  const ignored: string[] = [];
-  const encoded = encodeCommand(chosen, command ? "command" : "input", store ? ignored : undefined);
-  if (ignored.length > 0)
-    warn(
-      `the command of ${action} leaves out ${ignored.join(", ")}; use \`command\` to choose the values`,
-      STORE_ONLY,
-    );
-  return encoded;
+  return encodeCommand(chosen, command ? "command" : "input");
 }
 
 function checkOptions<Input>(options: OnceOptions<Input>, work: unknown): void {
-  const { resource, action, slot, store, command, noEffect, parse, onApproval } = options;
+  const { resource, action, slot, command, noEffect, parse, onApproval } = options;
   if (!resource || !action || !slot || typeof work !== "function")
     throw new ConfigurationError("once() needs `resource`, `action`, `slot` and a function");
-  // An unset variable must not switch to the keys that a slot has without a store.
-  if ("store" in options && !store)
-    throw new ConfigurationError(`the \`store\` of ${action} is empty; pass a directory, or omit the option`);
   for (const [name, value] of Object.entries({ command, noEffect, parse, onApproval })) {
     if (value != null && typeof value !== "function")
       throw new ConfigurationError(`the \`${name}\` of ${action} must be a function`);
@@ -179,18 +159,14 @@ function checkOptions<Input>(options: OnceOptions<Input>, work: unknown): void {
     const placeholder = typeof value === "string" && PLACEHOLDER.exec(value)?.[0];
     if (!placeholder) continue;
     const message = `the \`${name}\` of ${action} is a constant, so ${placeholder} is not filled in; pass a function of the input`;
-    // A constant slot rejects another command, but a constant business key would silently drop it.
-    if (!store || name !== "slot") throw new ConfigurationError(message);
-    warn(message, STORE_ONLY);
+    throw new ConfigurationError(message);
   }
   checkDuration("waitMs", options.waitMs ?? 0);
   checkDuration("approvalWaitMs", options.approvalWaitMs ?? 0);
-  if (!command && usesInstance(work)) {
-    // Not an error, because `resource` or `slot` may have been built from the instance.
-    warn(
-      `the function of ${action} uses \`this\`, so instances that share a slot also share its result`,
-      "pass `command: (input) => ({ input, account: this.account })` with the fields that determine the effect, " +
+  if (!command && usesInstance(work))
+    throw new ConfigurationError(
+      `the function of ${action} uses \`this\`, so instances that share a slot would also share its result; ` +
+        "pass `command: (input) => ({ input, account: this.account })` with the fields that determine the effect, " +
         "or `command: (input) => input` if there are none",
     );
-  }
 }

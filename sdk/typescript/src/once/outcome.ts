@@ -4,13 +4,12 @@ import type { Ending, Operation, OperationResult } from "../common/types.js";
 import { decodeResult, encodeResult } from "../common/values.js";
 import type { Intent } from "./intent.js";
 
-/** The references of a result that the cluster does not have, from this client and from the Python client. */
+/** The references of a result that the cluster does not have, from earlier releases and from today's clients. */
 const OMITTED = ["the result is only in the executor's intent store", "result not stored"] as const;
 /** The reference that tells `undefined` from `null`, so that other clients read a plain `null` for both. */
 const UNDEFINED = "no return value";
 
 export interface Outcome {
-  fingerprint: string;
   state: Ending;
   body: unknown;
   /** The function returned `undefined`. */
@@ -27,7 +26,7 @@ export async function succeeded(
   value: unknown,
   { parse }: Intent,
 ): Promise<[Outcome, unknown]> {
-  const outcome: Outcome = { fingerprint: operation.fingerprint, state: "succeeded", body: null };
+  const outcome: Outcome = { state: "succeeded", body: null };
   const subject = `the result of operation ${operation.id}`;
   try {
     const { body, simplified } = value === undefined ? { body: null, simplified: [] } : encodeResult(value);
@@ -47,9 +46,8 @@ export async function succeeded(
 }
 
 /** Returns the outcome that the cluster has recorded for a finished operation. */
-export function recorded({ fingerprint, state, result }: Operation): Outcome {
+export function recorded({ state, result }: Operation): Outcome {
   return {
-    fingerprint,
     state: state as Ending,
     body: result?.body ?? null,
     empty: result?.reference === UNDEFINED || undefined,
@@ -59,7 +57,7 @@ export function recorded({ fingerprint, state, result }: Operation): Outcome {
 
 /** Reverses {@link recorded}. */
 export function toResult({ body, empty, omitted, status }: Outcome): OperationResult {
-  if (omitted) return { status, reference: OMITTED[0] };
+  if (omitted) return { status, reference: OMITTED[1] };
   return empty ? { status, reference: UNDEFINED } : { status, body };
 }
 

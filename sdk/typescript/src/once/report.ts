@@ -9,22 +9,18 @@ import { type Outcome, toResult } from "./outcome.js";
 const PERSIST_MS = 300_000;
 const RETRY_MS = 250;
 
-interface ReportOptions {
-  /** Whether an intent store has the outcome, so that the next call reports it again. */
-  stored: boolean;
-  /** Stops the retries, but not the first attempt. */
-  signal?: AbortSignal;
-}
-
-/** Reports an outcome. A failure is only a warning, because it must not hide the result from the caller. */
+/**
+ * Reports an outcome. A failure is only a warning, because it must not hide the result from the caller. `signal` stops
+ * the retries, but not the first attempt.
+ */
 export async function report(
   executor: Api,
   owner: Api,
   id: string,
   outcome: Outcome,
-  { stored, signal }: ReportOptions,
+  signal?: AbortSignal,
 ): Promise<void> {
-  const deadline = now() + (stored ? 0 : PERSIST_MS);
+  const deadline = now() + PERSIST_MS;
   for (let sent = outcome; ;) {
     try {
       return await finish(executor, owner, id, sent.state, toResult(sent));
@@ -32,12 +28,14 @@ export async function report(
       const isOutage = [Unavailable, OutcomeUnknown, Busy].some((type) => error instanceof type);
       if (error instanceof InvalidRequest && !sent.omitted) {
         sent = { ...sent, omitted: true };
-        if (!stored) warn(`the cluster rejected the result of operation ${id}; return less data`, error);
+        warn(`the cluster rejected the result of operation ${id}; return less data`, error);
       } else if (isOutage && now() < deadline && !signal?.aborted) {
         await sleep(RETRY_MS);
       } else {
-        const next = `${stored ? "call again or " : ""}have an orchestrator resolve it`;
-        return warn(`failed to report operation ${id} as ${sent.state}; ${next}`, error);
+        return warn(
+          `failed to report operation ${id} as ${sent.state}; have an orchestrator resolve it`,
+          error,
+        );
       }
     }
   }

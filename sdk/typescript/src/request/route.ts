@@ -34,12 +34,12 @@ const CREDENTIAL_NAME = RegExp(
   "i",
 );
 const TENANT_NAME = RegExp(
-  "^(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization|partition" +
-    "|project|realm|schema|shard|tenant|workspace)([-_]?(id|name))?$",
+  "^(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization" +
+    "|project|realm|schema|tenant|workspace)([-_]?(id|name))?$",
 );
-const SHARD_NAME = /^(x-)?(forwarded-)?(partition|shard)([-_]?(id|name))?$/;
 /** Unlike its tenant, a retry can change these when it fails over. */
-const LOCATION_NAME = /^(x-)?(forwarded-)?(cell|cluster|host|region|site|zone)([-_]?(id|name))?$/;
+const LOCATION_NAME =
+  /^(x-)?(forwarded-)?(cell|cluster|host|partition|region|shard|site|zone)([-_]?(id|name))?$/;
 const PLAIN = /^[\w.:-]{0,64}$/;
 const NAME = /^[^\s?=&:,*]+$/;
 
@@ -67,10 +67,6 @@ export function counted(parts: Part[], declared: Declared): Part[] {
 
 export function isTenant(part: Part): boolean {
   return TENANT_NAME.test(labelOf(part));
-}
-
-export function isShard(part: Part): boolean {
-  return SHARD_NAME.test(labelOf(part));
 }
 
 /** Returns the headers of a request by name, and then its query parameters in their order. */

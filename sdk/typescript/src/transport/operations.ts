@@ -7,7 +7,3 @@ export async function findByKey(api: Api, key: string, signal?: AbortSignal): Pr
   for await (const operation of api.operations({ key }, { signal })) return operation;
   return undefined;
 }
-
-export function hasStarted({ state }: Operation): boolean {
-  return state !== "awaiting_approval" && state !== "queued" && state !== "canceled";
-}

@@ -14,7 +14,6 @@ export const cluster = await Cluster.start(1);
 export const token = await cluster.token("orchestrator");
 export const client = cluster.connect({ token });
 export const approver = await cluster.client("approver");
-export const store = join(cluster.directory, "intents");
 
 const rules = [{ scope: "group/**", actions: ["add"], approval: "per_operation", statement: "at_start" }];
 writeFileSync(join(cluster.directory, "policy.json"), JSON.stringify({ rules }));
@@ -98,7 +97,7 @@ export async function assertFree(scope) {
   assert.deepEqual([...holders, ...waiting], []);
 }
 
-/** Returns the options of a run-once function without a store. The action `add` needs approval. */
+/** Returns the options of a run-once function. The action `add` needs approval. */
 export const slotOn = (resource = newScope(), action = "replace") => ({ resource, action, slot: resource });
 export const states = async ({ resource }, api = client) =>
   (await collect(api.operations({ resource }))).map(({ state }) => state);

@@ -15,7 +15,6 @@ import {
   queued,
   slotOn,
   states,
-  store,
   throughProxy,
   withRejections,
 } from "./fixture.js";
@@ -30,129 +29,124 @@ async function assertCallableAgain(options) {
   assert.deepEqual(await states(options), ["succeeded"]);
 }
 
-for (const [name, base] of Object.entries({ "without a store": {}, "with a store": { store } })) {
-  const slot = (...args) => ({ ...slotOn(...args), ...base });
-
-  describe(`an attempt without effect, ${name},`, { concurrency: 4, timeout: 120_000 }, () => {
-    const interrupt = Object.assign(new Error(), { name: "GraphInterrupt", interrupts: [] });
-    const declared = Object.assign(new RangeError(), { code: "write_set_conflict" });
-    for (const error of [new NoEffect(), interrupt, declared]) {
-      it(`keeps its slot and approval after ${error.name}`, async () => {
-        const options = slot(newScope(), "add");
-        const noEffect = (error) => error === declared || error === interrupt;
-        const call = client.once({ ...options, noEffect, onApproval: approve }, throwing(error));
-        assert.equal(await call().catch((error) => error), error);
-        await assertCallableAgain(options);
-      });
-    }
-
-    it("keeps its slot if the call is aborted during the start", async () => {
-      const [options, controller] = [slot(), new AbortController()];
-      const { client } = await throughProxy(({ path }) => path.endsWith("/start") && controller.abort());
-      const call = client.once(options, assert.fail);
-      await assert.rejects(call(undefined, { signal: controller.signal }), { name: "AbortError" });
+describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () => {
+  const interrupt = Object.assign(new Error(), { name: "GraphInterrupt", interrupts: [] });
+  const declared = Object.assign(new RangeError(), { code: "write_set_conflict" });
+  for (const error of [new NoEffect(), interrupt, declared]) {
+    it(`keeps its slot and approval after ${error.name}`, async () => {
+      const options = slotOn(newScope(), "add");
+      const noEffect = (error) => error === declared || error === interrupt;
+      const call = client.once({ ...options, noEffect, onApproval: approve }, throwing(error));
+      assert.equal(await call().catch((error) => error), error);
       await assertCallableAgain(options);
     });
+  }
 
-    it("keeps its slot if the lease is lost and the response to the start with it", async (t) => {
-      const options = slot();
-      let lease, revoked;
-      const { client: lossy } = await throughProxy(async ({ path }) => {
-        if (!path.endsWith("/start") || revoked) return false;
-        return (revoked = client.revokeLease(lease.id, lease.fence, "test"));
-      });
-      lease = await (await newRun(t, lossy)).lease(options.resource);
-      await assert.rejects(lease.once(options, assert.fail)(), { name: "LeaseLost" });
-      await assertCallableAgain(options);
-    });
-
-    it("keeps its slot if every response to the start is lost", async () => {
-      const options = slot();
-      const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 1500 });
-      await assert.rejects(client.once(options, assert.fail)(), { name: "Unavailable" });
-      await assertCallableAgain(options);
-    });
-
-    it("is succeeded by a corrected command, and does not run again", async () => {
-      const options = slot();
-      await assert.rejects(client.once(options, declined)("typo"), NoEffect);
-      const [{ id, key }] = await operations(options);
-      const work = mock.fn((_, attempt) => attempt.key);
-      const call = client.once(options, work);
-      const successor = `once-${createHash("sha256")
-        .update(JSON.stringify([key, id]))
-        .digest("hex")}`;
-      assert.deepEqual(await Promise.all([call("1.0"), call("1.0")]), [successor, successor]);
-      for (const other of ["typo", "2.0"])
-        await assert.rejects(call(other), { code: "fingerprint_conflict" });
-      assert.equal(work.mock.callCount(), 1);
-    });
-
-    it("can return to an earlier command, which then runs once", async (t) => {
-      const [options, work] = [slot(), mock.fn((input) => input)];
-      for (const input of "ABAB") await assert.rejects(client.once(options, declined)(input), NoEffect);
-      const call = client.once(options, work);
-      assert.deepEqual([await call("A"), await call("A"), work.mock.callCount()], ["A", "A", 1]);
-      await assert.rejects(call("B"), { code: "fingerprint_conflict" });
-      const replaying = agent(t, "crashing", { options, command: "A", at: "start" });
-      assert.deepEqual([await replaying.exited, replaying.output], [[0, null], ""]);
-    });
-
-    it("can return to a command that another process has replaced", async () => {
-      const options = slot();
-      await assert.rejects(client.once(options, declined)("A"), NoEffect);
-      const [{ id }] = await operations(options);
-      await client.request("POST", `/v1/operations/${id}/cancel`, { body: { replaced: true } });
-      assert.equal(await client.once(options, (input) => input)("A"), "A");
-    });
-
-    it("cannot return to a command that a person has canceled", async () => {
-      const options = slot();
-      const call = client.once(options, declined);
-      await assert.rejects(call("A"), NoEffect);
-      await client.cancelOperation((await operations(options))[0].id);
-      await assert.rejects(call("B"), NoEffect);
-      await assert.rejects(call("A"), { code: "fingerprint_conflict" });
-    });
-
-    it("is not replaced while it waits for its lease", async (t) => {
-      const options = slot();
-      const blocker = await (await newRun(t)).lease(options.resource);
-      const pay = client.once({ ...options, waitMs: 20_000 }, (amount) => amount);
-      const first = pay(5);
-      await queued(options.resource, 1);
-      const impatient = client.once({ ...options, waitMs: 0 }, assert.fail);
-      await assert.rejects(impatient(500), { code: "fingerprint_conflict" });
-      await assert.rejects(pay(500), { code: "fingerprint_conflict" });
-      await blocker.release();
-      assert.equal(await first, 5);
-    });
-
-    it("does not disprove an earlier attempt or an outer function", async () => {
-      const [retried, outer, inner] = [slot(), slot(), slot()];
-      const unknown = { name: "OutcomeUnknown" };
-      await assert.rejects(client.once(retried, throwing(new RangeError()))(), unknown);
-      await assert.rejects(client.once({ ...retried, idempotent: true }, declined)(), unknown);
-      await assert.rejects(client.once(outer, () => client.once(inner, declined)())(), unknown);
-      const all = await Promise.all([retried, outer, inner].map((options) => states(options)));
-      assert.deepEqual(all, [["unknown"], ["unknown"], ["queued"]]);
-    });
-
-    it("is unknown if it cannot be requeued, until an idempotent retry has resumed it", async () => {
-      const options = slot();
-      const rejecting = await withRejections((path) =>
-        /requeue|resume/.test(path) ? [409, "invalid_transition"] : undefined,
-      );
-      await assert.rejects(rejecting.once(options, declined)(), NoEffect);
-      assert.deepEqual(await states(options), ["unknown"]);
-
-      const retry = (owner) => owner.once({ ...options, idempotent: true }, () => "done")();
-      await assert.rejects(retry(rejecting), { name: "OutcomeUnknown", message: /cannot be resumed/ });
-      assert.equal(await retry(client), "done");
-      assert.deepEqual(await states(options), ["succeeded"]);
-    });
+  it("keeps its slot if the call is aborted during the start", async () => {
+    const [options, controller] = [slotOn(), new AbortController()];
+    const { client } = await throughProxy(({ path }) => path.endsWith("/start") && controller.abort());
+    const call = client.once(options, assert.fail);
+    await assert.rejects(call(undefined, { signal: controller.signal }), { name: "AbortError" });
+    await assertCallableAgain(options);
   });
-}
+
+  it("keeps its slot if the lease is lost and the response to the start with it", async (t) => {
+    const options = slotOn();
+    let lease, revoked;
+    const { client: lossy } = await throughProxy(async ({ path }) => {
+      if (!path.endsWith("/start") || revoked) return false;
+      return (revoked = client.revokeLease(lease.id, lease.fence, "test"));
+    });
+    lease = await (await newRun(t, lossy)).lease(options.resource);
+    await assert.rejects(lease.once(options, assert.fail)(), { name: "LeaseLost" });
+    await assertCallableAgain(options);
+  });
+
+  it("keeps its slot if every response to the start is lost", async () => {
+    const options = slotOn();
+    const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 1500 });
+    await assert.rejects(client.once(options, assert.fail)(), { name: "Unavailable" });
+    await assertCallableAgain(options);
+  });
+
+  it("is succeeded by a corrected command, and does not run again", async () => {
+    const options = slotOn();
+    await assert.rejects(client.once(options, declined)("typo"), NoEffect);
+    const [{ id, key }] = await operations(options);
+    const work = mock.fn((_, attempt) => attempt.key);
+    const call = client.once(options, work);
+    const successor = `once-${createHash("sha256")
+      .update(JSON.stringify([key, id]))
+      .digest("hex")}`;
+    assert.deepEqual(await Promise.all([call("1.0"), call("1.0")]), [successor, successor]);
+    for (const other of ["typo", "2.0"]) await assert.rejects(call(other), { code: "fingerprint_conflict" });
+    assert.equal(work.mock.callCount(), 1);
+  });
+
+  it("can return to an earlier command, which then runs once", async (t) => {
+    const [options, work] = [slotOn(), mock.fn((input) => input)];
+    for (const input of "ABAB") await assert.rejects(client.once(options, declined)(input), NoEffect);
+    const call = client.once(options, work);
+    assert.deepEqual([await call("A"), await call("A"), work.mock.callCount()], ["A", "A", 1]);
+    await assert.rejects(call("B"), { code: "fingerprint_conflict" });
+    const replaying = agent(t, "crashing", { options, command: "A", at: "start" });
+    assert.deepEqual([await replaying.exited, replaying.output], [[0, null], ""]);
+  });
+
+  it("can return to a command that another process has replaced", async () => {
+    const options = slotOn();
+    await assert.rejects(client.once(options, declined)("A"), NoEffect);
+    const [{ id }] = await operations(options);
+    await client.request("POST", `/v1/operations/${id}/cancel`, { body: { replaced: true } });
+    assert.equal(await client.once(options, (input) => input)("A"), "A");
+  });
+
+  it("cannot return to a command that a person has canceled", async () => {
+    const options = slotOn();
+    const call = client.once(options, declined);
+    await assert.rejects(call("A"), NoEffect);
+    await client.cancelOperation((await operations(options))[0].id);
+    await assert.rejects(call("B"), NoEffect);
+    await assert.rejects(call("A"), { code: "fingerprint_conflict" });
+  });
+
+  it("is not replaced while it waits for its lease", async (t) => {
+    const options = slotOn();
+    const blocker = await (await newRun(t)).lease(options.resource);
+    const pay = client.once({ ...options, waitMs: 20_000 }, (amount) => amount);
+    const first = pay(5);
+    await queued(options.resource, 1);
+    const impatient = client.once({ ...options, waitMs: 0 }, assert.fail);
+    await assert.rejects(impatient(500), { code: "fingerprint_conflict" });
+    await assert.rejects(pay(500), { code: "fingerprint_conflict" });
+    await blocker.release();
+    assert.equal(await first, 5);
+  });
+
+  it("does not disprove an earlier attempt or an outer function", async () => {
+    const [retried, outer, inner] = [slotOn(), slotOn(), slotOn()];
+    const unknown = { name: "OutcomeUnknown" };
+    await assert.rejects(client.once(retried, throwing(new RangeError()))(), unknown);
+    await assert.rejects(client.once({ ...retried, idempotent: true }, declined)(), unknown);
+    await assert.rejects(client.once(outer, () => client.once(inner, declined)())(), unknown);
+    const all = await Promise.all([retried, outer, inner].map((options) => states(options)));
+    assert.deepEqual(all, [["unknown"], ["unknown"], ["queued"]]);
+  });
+
+  it("is unknown if it cannot be requeued, until an idempotent retry has resumed it", async () => {
+    const options = slotOn();
+    const rejecting = await withRejections((path) =>
+      /requeue|resume/.test(path) ? [409, "invalid_transition"] : undefined,
+    );
+    await assert.rejects(rejecting.once(options, declined)(), NoEffect);
+    assert.deepEqual(await states(options), ["unknown"]);
+
+    const retry = (owner) => owner.once({ ...options, idempotent: true }, () => "done")();
+    await assert.rejects(retry(rejecting), { name: "OutcomeUnknown", message: /cannot be resumed/ });
+    assert.equal(await retry(client), "done");
+    assert.deepEqual(await states(options), ["succeeded"]);
+  });
+});
 
 describe("a run-once slot", { concurrency: 4, timeout: 120_000 }, () => {
   it("is not taken from a process that waits for the lease, until that process has died", async (t) => {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it, mock } from "node:test";
 import { runInNewContext } from "node:vm";
 import { canonicalJson } from "ringfence";
-import { client, collect, slotOn, states, store } from "./fixture.js";
+import { client, collect, slotOn, states } from "./fixture.js";
 
 class Money {
   #cents;
@@ -99,7 +99,7 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
   });
 
   it("are not executed with an input that has changed since the call", async () => {
-    const [options, input] = [{ ...slotOn(), store }, { amount: 5 }];
+    const [options, input] = [slotOn(), { amount: 5 }];
     const result = client.once(options, assert.fail)(input);
     input.amount = 500;
     await assert.rejects(result, { name: "NoEffect", message: /changed/ });
@@ -107,7 +107,7 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
     assert.deepEqual((await operationOf(options)).command, { amount: 5 });
   });
 
-  it("should be explicit if the function depends on an instance", async (t) => {
+  it("must be explicit if the function depends on an instance", async () => {
     const options = slotOn();
     class Account {
       constructor(name, extra) {
@@ -115,11 +115,8 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
         this.refund = client.once({ ...options, ...extra }, (cents) => `${cents} to ${this.name}`);
       }
     }
-    const { mock } = t.mock.method(process, "emitWarning", () => {});
-    const warnings = () => mock.calls.filter(({ arguments: [message] }) => message.includes("`this`")).length;
-    new Account("ann");
-    client.once(options, Money.prototype.cents.bind(new Money(5)));
-    assert.equal(warnings(), 2);
+    assert.throws(() => new Account("ann"), /uses `this`/);
+    assert.throws(() => client.once(options, Money.prototype.cents.bind(new Money(5))), /uses `this`/);
     const account = (name) => new Account(name, { command: (cents) => ({ cents, name }) });
     assert.equal(await account("ann").refund(5), "5 to ann");
     await assert.rejects(account("bob").refund(5), { code: "fingerprint_conflict" });
@@ -128,7 +125,6 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
       return ((text) => `this ${text}, ${"and this."}`.length).apply(this, args);
     };
     assert.equal(await client.once(slotOn(), wrapper)("a"), 17);
-    assert.equal(warnings(), 2);
   });
 });
 
@@ -153,11 +149,10 @@ describe("run-once results", { concurrency: 4, timeout: 120_000 }, () => {
     },
   };
   for (const [name, result] of Object.entries(results)) {
-    it(`keep ${name} on the first call and on a replay, with and without a store`, async () => {
-      for (const options of [slotOn(), { ...slotOn(), store }]) {
-        assert.deepEqual(await client.once(options, () => result)(), result);
-        assert.deepEqual(await client.once(options, assert.fail)(), result);
-      }
+    it(`keep ${name} on the first call and on a replay`, async () => {
+      const options = slotOn();
+      assert.deepEqual(await client.once(options, () => result)(), result);
+      assert.deepEqual(await client.once(options, assert.fail)(), result);
     });
   }
 
@@ -187,7 +182,7 @@ describe("run-once results", { concurrency: 4, timeout: 120_000 }, () => {
   it("reach the first caller even if they cannot be recorded", async () => {
     for (const [options, result] of [
       [slotOn(), new Money(5)],
-      [{ ...slotOn(), store }, new Response()],
+      [slotOn(), new Response()],
       [slotOn(), "x".repeat(270_000)],
     ]) {
       assert.equal(await client.once(options, () => result)(), result);
@@ -229,26 +224,6 @@ describe("run-once mistakes", { timeout: 120_000 }, () => {
     assert.deepEqual(await states(options), []);
     assert.equal(await client.once({ ...slotOn(), command: () => null }, () => 1)({ cents: 5 }), 1);
     assert.equal(await client.once({ ...slotOn(), command: (input) => input }, () => 1)(), 1);
-  });
-
-  it("only warns about the calls with a store that 0.1.1 accepted", async (t) => {
-    const { mock } = t.mock.method(process, "emitWarning", () => {});
-    const input = { cents: 5, onProgress() {}, signal: new AbortController().signal };
-    for (const [extra, value, command] of [
-      [{}, input, JSON.parse(JSON.stringify(input))],
-      [{ command() {} }, 5, null],
-      [{ slot: "publish /users/{id}" }, 5, 5],
-    ]) {
-      mock.resetCalls();
-      const options = { ...slotOn(), store, ...extra };
-      assert.equal(await client.once(options, () => "done")(value), "done");
-      assert.equal(mock.callCount(), 1);
-      assert.equal(await client.once(options, assert.fail)(value), "done");
-      assert.deepEqual((await operationOf(options)).command ?? null, command);
-    }
-    await assert.rejects(client.once({ ...slotOn(), store }, assert.fail)(new Money(5)), {
-      name: "InvalidRequest",
-    });
   });
 
   it("names the slot that has another command", async () => {

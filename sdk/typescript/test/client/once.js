@@ -1,10 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readdirSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
 import { describe, it, mock } from "node:test";
-import { Failed, guardFetch, IntentStore, NoEffect } from "ringfence";
-import { until } from "../support/wait.js";
+import { Failed, guardFetch, NoEffect } from "ringfence";
 import {
   agent,
   approve,
@@ -21,24 +18,22 @@ import {
   newScope,
   slotOn,
   states,
-  store,
   throughProxy,
   versionOf,
 } from "./fixture.js";
 
-const intent = (resource, action) => ({ ...slotOn(resource, action), store });
 const write =
   ({ url, request }) =>
   async (_, attempt) =>
     (await guardFetch(attempt)(url, request)).json();
 
 function plainWrite() {
-  const options = intent();
+  const options = slotOn();
   return { options, url: membersUrl(options.resource), request: creation() };
 }
 
 async function approvedWrite() {
-  const options = { ...intent(await newGroup(), "add"), expectedVersion: "1" };
+  const options = { ...slotOn(await newGroup(), "add"), expectedVersion: "1" };
   return {
     options,
     command: "bob",
@@ -60,7 +55,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   };
   for (const [name, owner] of Object.entries(owners)) {
     it(`executes one of several concurrent calls of a ${name}`, async (t) => {
-      const [options, work] = [intent(), mock.fn(({ n }) => n + 1)];
+      const [options, work] = [slotOn(), mock.fn(({ n }) => n + 1)];
       const call = (await owner(t, options.resource)).once({ ...options, slot: ({ id }) => id }, work);
       const input = { id: options.slot, n: 1 };
       assert.deepEqual(await Promise.all([call(input), call(input), call(input)]), [2, 2, 2]);
@@ -71,7 +66,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   }
 
   it("survives a lost response at every step", async () => {
-    const [seen, options, work] = [new Set(), intent(), mock.fn(() => "done")];
+    const [seen, options, work] = [new Set(), slotOn(), mock.fn(() => "done")];
     const { client, sent } = await throughProxy(({ path }) => !seen.has(path) && seen.add(path));
     assert.equal(await client.once(options, work)(), "done");
     for (const step of ["/v1/runs", "/v1/operations", "/v1/leases", "/start", "/complete"])
@@ -81,7 +76,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("replays a declared failure", async () => {
-    const options = intent();
+    const options = slotOn();
     const failure = { name: "Failed", message: "declined" };
     await assert.rejects(client.once(options, () => Promise.reject(new Failed("declined")))(), failure);
     await assert.rejects(client.once(options, assert.fail)(), failure);
@@ -89,7 +84,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("treats any other error as unknown, even if a retry is rejected", async () => {
-    const [options, cause] = [intent(), new RangeError()];
+    const [options, cause] = [slotOn(), new RangeError()];
     await assert.rejects(client.once(options, () => Promise.reject(cause))(), {
       name: "OutcomeUnknown",
       cause,
@@ -101,7 +96,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("records a result that arrives after the lease is lost", async () => {
-    const options = intent();
+    const options = slotOn();
     await client.once(options, async (_, { lease, signal }) => {
       await Promise.all([once(signal, "abort"), client.revokeLease(lease.id, lease.fence, "test")]);
     })();
@@ -109,30 +104,27 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("shares a result by business key, unless it is too large for the cluster", async () => {
-    const elsewhere = (options) => client.once({ ...options, store: `${store}-other` }, assert.fail)();
-    const [small, large] = [intent(), intent()].map((options) => ({ ...options, businessKey: "alert-7" }));
+    const elsewhere = (options) => client.once({ ...options, slot: `${options.slot}-other` }, assert.fail)();
+    const [small, large] = [slotOn(), slotOn()].map((options) => ({ ...options, businessKey: "alert-7" }));
     await client.once(small, () => "done")();
     assert.equal(await elsewhere(small), "done");
     await client.once(large, () => "x".repeat(270_000))();
-    assert.equal((await client.once(large, assert.fail)()).length, 270_000);
     await assert.rejects(elsewhere(large), { code: "answer_too_large" });
   });
 
-  it("does not execute again if the cluster does not know the key", async () => {
+  it("rejects the slot of another principal, and names its owner", async () => {
     const stranger = cluster.connect({ token: await cluster.token("orchestrator", "renamed") });
-    const [finished, interrupted, work] = [intent(), intent(), mock.fn()];
-    await client.once(finished, () => "done")();
-    await assert.rejects(client.once(interrupted, () => Promise.reject(new RangeError()))());
-    assert.equal(await stranger.once(finished, work)(), "done");
-    await assert.rejects(stranger.once(interrupted, work)(), { name: "OutcomeUnknown" });
-    assert.equal(work.mock.callCount(), 0);
+    const options = slotOn();
+    await client.once(options, () => "done")();
+    await assert.rejects(stranger.once(options, assert.fail)(), {
+      name: "Forbidden",
+      message: /belongs to orchestrator:/,
+    });
   });
 
-  it("does not replace a corrupt key", async () => {
-    const intents = new IntentStore(`${store}-corrupt`);
-    assert.equal(await intents.key("../slot"), await intents.key("../slot"));
-    writeFileSync(join(intents.directory, readdirSync(intents.directory)[0]), "");
-    await assert.rejects(intents.key("../slot"), { code: "intent_store" });
+  it("rejects a store with the command that imports it", () => {
+    for (const store of ["intents", undefined])
+      assert.throws(() => client.once({ ...slotOn(), store }, assert.fail), /ringfence op import DIR/);
   });
 
   it("performs an approved write at a guarded target, in a later run", async (t) => {
@@ -146,7 +138,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("stops waiting for approval on abort or denial", async () => {
-    const [options, controller] = [intent(newScope(), "add"), new AbortController()];
+    const [options, controller] = [slotOn(newScope(), "add"), new AbortController()];
     const call = (onApproval, signal) =>
       client.once({ ...options, onApproval }, assert.fail)("bob", { signal });
     await assert.rejects(
@@ -188,7 +180,6 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
 
   it("performs an approved idempotent write that had not reached its target before a crash", async (t) => {
     const call = await approvedWrite();
-    delete call.options.store;
     const pending = client.once({ ...call.options, onApproval: approve }, () =>
       Promise.reject(new NoEffect()),
     );
@@ -199,14 +190,9 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
     assert.deepEqual(await states(call.options), ["succeeded"]);
   });
 
-  for (const expired of [false, true]) {
-    it(`reports a stored result after a crash, ${expired ? "after" : "before"} the lease expires`, async (t) => {
-      const call = plainWrite();
-      await crash(t, call, "report");
-      if (expired)
-        await until("the lease expires", async () => (await states(call.options))[0] === "unknown");
-      assert.deepEqual(await client.once(call.options, assert.fail)(), { members: ["ann"] });
-      assert.deepEqual(await states(call.options), ["succeeded"]);
-    });
-  }
+  it("does not run again after a crash before the report", async (t) => {
+    const call = plainWrite();
+    await crash(t, call, "report");
+    await assert.rejects(client.once(call.options, assert.fail)(), { name: "OutcomeUnknown" });
+  });
 });

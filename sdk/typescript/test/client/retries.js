@@ -29,20 +29,6 @@ async function target(t, ...script) {
   return { run, lease, url, keys, put, send: (init, path = "") => guardFetch(lease)(url + path, init) };
 }
 
-// A process warns only once, so this must precede the cases for other shards, which cause the same warning.
-describe("the first write without a key on another route", { timeout: 120_000 }, () => {
-  it("keeps its key in another region, with a warning", async (t) => {
-    const { send, keys } = await target(t, "lose", "lose");
-    const { mock } = t.mock.method(process, "emitWarning", () => {});
-    for (const region of ["eu", "eu", "us"]) {
-      await send(json("POST", 5, { "X-Region": region })).catch(() => {});
-      const hasWarned = mock.calls.some((call) => /another region/.test(call.arguments[0]));
-      assert.equal(hasWarned, region === "us");
-    }
-    assert.deepEqual(keys(), [1, 1, 1]);
-  });
-});
-
 describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
   it("is replayed by a guard when ky retries it", async (t) => {
     const scope = newScope();
@@ -113,14 +99,14 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
       assert.deepEqual(keys(), [1, 2, 2, 3]);
     });
 
-  for (const isReplayed of [true, false])
-    it(`keeps its key for another shard, and ${isReplayed ? "a replay settles" : "leaves open"} the first`, async (t) => {
-      const { send, keys } = await target(t, "lose", [201, { "Idempotency-Replayed": String(isReplayed) }]);
-      const write = (shard) => send(json("POST", 5, { "X-Shard": shard }));
+  for (const header of ["X-Region", "X-Shard"])
+    it(`is not sent with another ${header} until it is settled`, async (t) => {
+      const { send, keys } = await target(t, "lose");
+      const write = (location) => send(json("POST", 5, { [header]: location }));
       await assert.rejects(write("1"), lost);
-      for (const shard of "223") await write(shard);
-      assert.deepEqual(keys(), [1, 1, 2, 3]);
-      await (isReplayed ? write("1") : assert.rejects(write("1"), needsKey));
+      await assert.rejects(write("2"), needsKey);
+      for (const location of "12") await write(location);
+      assert.deepEqual(keys(), [1, 1, 2]);
     });
 
   it("is not sent under a later lease, but its own lease can still retry it", async (t) => {

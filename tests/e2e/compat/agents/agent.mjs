@@ -1,16 +1,15 @@
 // Calls a run-once function for each kind of ending, and prints the outcomes and the executed slots.
+// With a `store`, this program has written the intent stores of the fixtures.
 import { pathToFileURL } from "node:url";
 
-const [store, sdk] = process.argv.slice(2);
-const { Client, Failed, IntentStore } = await import(pathToFileURL(sdk));
+const { Client, Failed } = await import(pathToFileURL(process.argv[2]));
 
-// The cluster does not store the large result, so only the intent store can return it.
 const results = { größer: { id: 9, notes: [null, 0.25] }, large: "x".repeat(200_000) };
 const executed = [];
-const outcomes = { key: await new IntentStore(store).key("key only") };
+const outcomes = {};
 const client = new Client();
 const deploy = client.once(
-  { resource: ({ number }) => `app/typescript/${number}`, action: "deploy", slot: ({ slot }) => slot, store },
+  { resource: ({ number }) => `app/typescript/${number}`, action: "deploy", slot: ({ slot }) => slot },
   ({ slot }) => {
     executed.push(slot);
     if (slot === "failed") throw new Failed("rejected by the target");

@@ -17,7 +17,7 @@ try {
       results[step] = await lease.step(step, value, () => {
         executed.push(step);
         return [value, "kg"];
-      });
+      }, { rerunnable: true });
     throw interruption;
   });
 } catch (error) {

@@ -22,7 +22,7 @@ def main() -> None:
         assignment = client.assign_job("python", "app/jobs/python", expires_in=3600)
         with suppress(InterruptedError), client.take(assignment) as lease:
             for step, value in ARGUMENTS.items():
-                results[step] = lease.step(step, echo, step, value=value)
+                results[step] = lease.step(step, echo, step, value=value, rerunnable=True)
             raise InterruptedError
     print(json.dumps({"results": results, "executed": executed}))
 

@@ -10,7 +10,7 @@ from harness.gateway import MockUpstream
 from .. import client_frames
 from ..framing import frame, varint
 from ..replication import CONFIG, append_entries, snapshots
-from ..sdks import SDKS, run_agent, run_worker
+from ..sdks import SDKS, run_worker
 from ..state import replay, visible_state
 from ..targets import approve_release
 from ..waiters import Waiters
@@ -52,7 +52,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         member.kill()
         in_log = Workload(cluster.operator, "default").run()
         _write_signed_tokens(in_log, output)
-        _write_sdk_stores(build, cluster, in_log, output)
+        _write_sdk_steps(build, in_log, output)
         gateways.run("default", in_log)
         gateways.write(output)
         transparent.run("log")
@@ -101,12 +101,7 @@ def _write_signed_tokens(workload: Workload, output: Path) -> None:
     write_json(output / "signed-tokens.json", signed)
 
 
-def _write_sdk_stores(build: Build, cluster: Cluster, workload: Workload, output: Path) -> None:
-    for sdk in SDKS:
-        store, results = cluster.directory / f"{sdk}/store", cluster.directory / f"{sdk}/results.json"
-        results.parent.mkdir()
-        write_json(results, run_agent(sdk, build.source, workload.api("orchestrator"), store))
-        pack(output / f"{sdk}-intents.tar.xz", [store, results])
+def _write_sdk_steps(build: Build, workload: Workload, output: Path) -> None:
     steps = {sdk: run_worker(sdk, build.source, workload.api("orchestrator")) for sdk in SDKS}
     write_json(output / "sdk-steps.json", steps)
 

@@ -6,21 +6,16 @@ The imports are inside the tests, because they take seconds.
 import asyncio
 import functools
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Annotated
 
-import httpx
 import pytest
 import ringfence
 
 from approvals.rules.tenant import Tenant
 from harness import Cluster
-from harness.gateway import DROP, MockUpstream, Reply
-from harness.selection import first_in_ci
-from leases.python_client.senders import SENDERS
 
 
 @dataclass
@@ -59,6 +54,11 @@ def once(client):
     return functools.partial(client.once, "order/{order}", "refund", slot="{order}")
 
 
+def model_arguments(**arguments):
+    """Return the command of a tool whose effect depends only on what the model has passed."""
+    return {name: arguments[name] for name in ("order", "amount", "details") if name in arguments}
+
+
 def recorded(client):
     return [(operation["state"], operation["command"]) for operation in client.operations()]
 
@@ -80,13 +80,17 @@ def tool_graph(tool):
     return builder.compile(checkpointer=InMemorySaver(), store=InMemoryStore())
 
 
-def test_langgraph_interrupt_keeps_the_slot_and_approval(client, tenant, once):
+def test_declared_langgraph_interrupt_keeps_the_slot_and_approval(client, tenant, once):
+    from langgraph.errors import GraphInterrupt
     from langgraph.types import Command, interrupt
 
     tenant.set_rules({"scope": "order/**", "approval": "per_operation"})
     effects = []
 
-    @once(on_approval=lambda approval: tenant.approve(client.get_operation(approval["operation_id"])))
+    def approve(approval):
+        tenant.approve(client.get_operation(approval["operation_id"]))
+
+    @once(on_approval=approve, no_effect=GraphInterrupt)
     def refund(order: str) -> str:
         """Refund an order."""
         effects.append(interrupt("To which account?"))
@@ -104,7 +108,7 @@ def test_langgraph_contexts_stay_out_of_the_command(client, once):
     from langchain_core.tools import InjectedToolCallId
     from langgraph.prebuilt import InjectedState, InjectedStore, ToolRuntime
 
-    @once()
+    @once(command=model_arguments)
     def refund(
         order: str,
         details: Refund,
@@ -124,14 +128,35 @@ def test_langgraph_contexts_stay_out_of_the_command(client, once):
     assert recorded(client) == [("succeeded", {"order": "7", "details": {"amount": "5"}})]
 
 
+def test_function_with_a_context_needs_a_command(client, once):
+    from langchain_core.runnables import RunnableConfig
+    from langchain_core.tools import InjectedToolArg
+
+    def refund(order: str, config: RunnableConfig) -> str:
+        return config["configurable"]["user"]
+
+    def with_handle(order: str, db: Annotated[object, InjectedToolArg]) -> None: ...
+
+    ann, bob = ({"configurable": {"user": user}} for user in ("ann", "bob"))
+    for function, argument in [(refund, ann), (with_handle, object())]:
+        with pytest.raises(ringfence.InvalidRequest, match=r"framework's context.*`command=`"):
+            once()(function)("7", argument)
+    assert recorded(client) == []
+
+    for_user = once(command=lambda order, config: [order, config["configurable"]["user"]])(refund)
+    assert for_user("7", ann) == for_user("7", ann) == "ann"
+    with pytest.raises(ringfence.Conflict, match="other arguments"):
+        for_user("7", bob)
+
+
 def test_data_that_a_langchain_application_injects_is_part_of_the_command(client, once):
     from langchain_core.tools import InjectedToolArg
 
     @once()
-    def refund(order: str, user: Annotated[str, InjectedToolArg], db: Annotated[object, InjectedToolArg]):
+    def refund(order: str, user: Annotated[str, InjectedToolArg]):
         return user
 
-    refund("7", "ann", object())
+    refund("7", "ann")
     assert recorded(client) == [("succeeded", {"order": "7", "user": "ann"})]
 
 
@@ -154,7 +179,7 @@ def test_pydantic_ai_model_retry_allows_corrected_arguments(client, once):
 
     effects = []
 
-    @once()
+    @once(command=model_arguments, no_effect=ModelRetry)
     async def refund(context: RunContext[None], order: str, amount: Decimal) -> Refund:
         if amount > 10:
             raise ModelRetry("the order cost 10")
@@ -170,105 +195,28 @@ def test_pydantic_ai_model_retry_allows_corrected_arguments(client, once):
     ]
 
 
-def runs_again(decorator, order, work=lambda: None):
-    """Return whether a function runs again after it did `work` and raised `ModelRetry`."""
+def test_only_no_effect_lets_a_function_run_again_after_model_retry(once):
     from pydantic_ai import ModelRetry
 
     calls = []
 
-    @decorator
     def refund(order):
         calls.append(order)
-        try:
-            work()
-        finally:
-            raise ModelRetry("try again") from None
+        raise ModelRetry("try again")
 
-    with pytest.raises(ModelRetry):
-        refund(order)
-    with pytest.raises((ModelRetry, ringfence.OutcomeUnknown)):
-        refund(order)
-    return len(calls) == 2
+    for order, no_effect, second in [("7", None, ringfence.OutcomeUnknown), ("8", ModelRetry, ModelRetry)]:
+        for raised in (ModelRetry, second):
+            with pytest.raises(raised):
+                once(no_effect=no_effect)(refund)(order)
+    assert calls == ["7", "8", "8"]
 
 
-def test_model_retry_follows_the_callers_choice(once, tmp_path, caplog):
-    from pydantic_ai import ApprovalRequired, ModelRetry
-
-    cases = [
-        ({"store": tmp_path}, False, 0),
-        ({"store": tmp_path, "no_effect": ModelRetry}, True, 0),
-        ({}, True, 1),
-        ({"no_effect": KeyError}, True, 1),
-        ({"no_effect": ModelRetry}, True, 0),
-        ({"no_effect": ApprovalRequired}, False, 0),
-        ({"no_effect": (KeyError, ringfence.NoEffect)}, False, 0),
-        ({"no_effect": ()}, False, 0),
-    ]
-    for order, (options, *expected) in enumerate(cases):
-        caplog.clear()
-        assert [runs_again(once(**options), order), caplog.text.count("`no_effect`")] == expected, options
-
-
-def test_model_retry_after_a_sign_of_an_effect_leaves_the_outcome_unknown(client, once, cleanup):
-    upstream, pool, run, http = map(
-        cleanup.enter_context,
-        (closing(MockUpstream()), ThreadPoolExecutor(), client.run(), httpx.Client(trust_env=False)),
-    )
-    url = upstream.url
-    gateway = functools.partial(ringfence.GatewayAuth, run, url=url)
-    signs = {
-        "timeout": lambda: asyncio.run(asyncio.wait_for(asyncio.Event().wait(), 0)),
-        "lost": lambda: (upstream.script(DROP), http.post(url)),
-        "guard": lambda: http.post(url, auth=ringfence.GuardAuth()),
-        "gateway": lambda: http.post(url, auth=gateway()),
-        "thread": lambda: pool.submit(http.post, url, auth=gateway()).result(),
-        "headers": lambda: pool.submit(ringfence.current_attempt().headers).result(),
-    }
-    harmless = {"read": lambda: http.get(url, auth=gateway()), "invalid": lambda: int("five")}
-    assert [name for name, work in (signs | harmless).items() if runs_again(once(), name, work)] == [
-        *harmless
-    ]
-    try:
-        raise TimeoutError
-    except TimeoutError:
-        assert runs_again(once(), "earlier")
-
-
-@pytest.mark.parametrize("library", first_in_ci("httpx", "httpx2-async", "requests"))
-def test_model_retry_after_only_rejected_writes_leaves_the_slot_open(
-    client, once, cleanup, monkeypatch, library
-):
-    monkeypatch.setenv("no_proxy", "*")
-    upstream, run = map(cleanup.enter_context, (closing(MockUpstream()), client.run()))
-    gateway = functools.partial(ringfence.GatewayAuth, run, url=upstream.url)
-    failed = {"Ringfence-State": "failed"}
-    cases = [
-        (ringfence.GuardAuth, [Reply(400)], True),
-        (gateway, [Reply(422, {}, failed), Reply(404)], True),
-        (lambda: gateway(add_key=False), [Reply(400)], True),
-        (ringfence.GuardAuth, [Reply(201), Reply(400)], False),
-        (ringfence.GuardAuth, [Reply(504), Reply(400)], False),
-        (ringfence.GuardAuth, [Reply(303, headers={"Location": "/next"}), Reply(404)], False),
-        (ringfence.GuardAuth, [Reply(409, {"error": "operation_in_progress"})], False),
-        (gateway, [Reply(422, {"exit_status": 1}, failed)], False),
-    ]
-
-    def write(adapter, replies):
-        upstream.reset()
-        upstream.script(*replies)
-        while len(upstream.requests) < len(replies):
-            SENDERS[library]("POST", upstream.url, auth=adapter())
-
-    for order, (adapter, replies, expected) in enumerate(cases):
-        assert runs_again(once(), order, functools.partial(write, adapter, replies)) == expected, replies
-
-
-def test_langgraph_interrupt_after_the_effect_does_not_repeat_it(once, tmp_path):
+def test_langgraph_interrupt_after_the_effect_does_not_repeat_it(once):
     from langgraph.types import Command, interrupt
 
     effects = []
 
-    @once(store=tmp_path)
+    @once()
     def refund(order: str) -> str:
         """Refund an order."""
         effects.append(order)
@@ -295,7 +243,7 @@ def test_pydantic_ai_deferred_call_may_have_had_its_effect(client, once):
 def test_pydantic_ai_approval_keeps_the_slot(client, once):
     from pydantic_ai import ApprovalRequired, DeferredToolRequests, DeferredToolResults, RunContext
 
-    @once()
+    @once(command=model_arguments, no_effect=ApprovalRequired)
     def refund(context: RunContext[None], order: str, amount: int) -> int:
         if not context.tool_call_approved:
             raise ApprovalRequired
@@ -318,9 +266,10 @@ def test_openai_agents_contexts_stay_out_of_the_command(client, once):
 
     for annotation in (RunContextWrapper[str], ToolContext[str]):
 
-        @once()
         def refund(context: annotation, order: str) -> str:
             return context.context
+
+        refund = once(command=model_arguments)(refund)
 
         call = function_call("refund", {"order": "7"}, call_id=uuid.uuid4().hex)
         model = ScriptedModel([ModelStep([call]), ModelStep([assistant_message("done")])])
@@ -336,7 +285,7 @@ def test_mcp_context_stays_out_of_the_command(client, once):
     server = MCPServer("billing")
 
     @server.tool()
-    @once()
+    @once(command=model_arguments)
     async def refund(order: str, amount: Decimal, context: Context) -> Refund:
         return Refund(amount)
 
@@ -348,13 +297,16 @@ def test_mcp_context_stays_out_of_the_command(client, once):
     assert recorded(client) == [("succeeded", {"order": "7", "amount": "5"})]
 
 
-def test_bound_celery_task_stays_out_of_the_command(client, once):
+def test_bound_celery_task_needs_a_command(client, once):
     from celery import Celery
 
-    @Celery("billing", broker="memory://", set_as_current=False).task(bind=True, shared=False)
-    @once()
     def refund(self, order: str) -> str:
         return self.request.id
 
-    results = [refund.apply(["7"], task_id=task, throw=True).result for task in ("first", "second")]
+    app = Celery("billing", broker="memory://", set_as_current=False)
+    with pytest.raises(ringfence.InvalidRequest, match="framework's context"):
+        app.task(bind=True, shared=False, name="plain")(once()(refund)).apply(["7"], throw=True)
+
+    task = app.task(bind=True, shared=False)(once(command=model_arguments)(refund))
+    results = [task.apply(["7"], task_id=name, throw=True).result for name in ("first", "second")]
     assert results == ["first", "first"] and recorded(client) == [("succeeded", {"order": "7"})]

@@ -184,14 +184,16 @@ def test_error_that_needs_a_person_is_not_retried(app, orchestrator, assignment,
 
 
 @pytest.mark.parametrize("shape", ["chain", "link", "chord"])
-def test_redelivery_without_a_result_does_not_continue_again(app, worker, assignment, events, job, shape):
-    def send():
+def test_redelivery_without_a_result_runs_the_error_handler(app, assignment, events, job, shape):
+    def send(is_copy=False):
         first, rest = app.signature("unstored", [assignment], task_id=job), app.signature("follow", [job])
         shapes = {
             "chain": lambda: first | rest,
             "link": lambda: first.set(link=rest),
             "chord": lambda: chord([first], rest, app=app),
         }
+        if is_copy:
+            first.link_error(app.signature("follow", ["handler", job], immutable=True))
         shapes[shape]().apply_async()
 
     def results():
@@ -200,10 +202,10 @@ def test_redelivery_without_a_result_does_not_continue_again(app, worker, assign
     send()
     wait_until("the next task runs", results)
     app.AsyncResult(job).forget()
-    send()
-    wait_until("the copy ends", lambda: f"task {job} does not continue" in worker.stderr or results()[1:])
+    send(is_copy=True)
+    wait_until("the copy ends", lambda: results()[1:])
     app.send_task("follow", ["last", job]).get(90)
-    assert results() == [[1] if shape == "chord" else 1, "last"]
+    assert results() == [[1] if shape == "chord" else 1, "handler", "last"]
 
 
 def test_failure_of_a_fenced_out_worker_spares_its_successor(

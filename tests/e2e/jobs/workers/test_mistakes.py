@@ -5,10 +5,10 @@ from contextlib import suppress
 from itertools import product
 
 import pytest
-from ringfence import AlreadyWritten, LeaseLost, OutcomeUnknown, WriteRejected
+from ringfence import AlreadyWritten, LeaseLost, NoEffect, OutcomeUnknown, StepError, WriteRejected
 
 from harness.api import HTTP
-from harness.gateway import DROP
+from harness.gateway import DROP, Reply
 
 from .driver import Crash
 from .marks import gateway_only, guard_in_ci, guard_only
@@ -39,36 +39,85 @@ def test_fallback_inside_a_step_pays_once(shop, order, fault, retried_card):
     assert order.effects == ["wallet"]
 
 
-@guard_only
-def test_fallback_in_another_step_is_advised_against(order, driver):
+def pay_by_card(order, lease, text=""):
+    return lease.step("card", lambda: order.send(lease, "card", text).status_code)
+
+
+def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(has, shop, order):
     with suppress(Crash), order.take() as lease:
-        with pytest.raises(WriteRejected, match="fallback inside the same step"):
-            lease.step("card", lambda: order.send(lease, "card", INVALID).status_code)
+        with pytest.raises(WriteRejected):
+            pay_by_card(order, lease, INVALID)
         order.step(lease, "wallet")
         raise Crash
+
+    for _ in range(2):
+        with suppress(Crash), order.take() as lease:
+            with pytest.raises(WriteRejected) as raised:
+                lease.step("card", pytest.fail)
+            assert raised.value.response.status_code == 400
+            assert "job resolve" in str(raised.value) or not has("error details")
+            order.step(lease, "wallet")
+            raise Crash
+    assert order.effects == ["wallet"] and len(shop.front.writes) == 2
+
+    order.resolve("card", "--again")
     with order.take() as lease:
-        order.step(lease, "card")
-    assert "fallback" in driver.log
+        assert pay_by_card(order, lease) == 201
 
 
-@needs("reads")
+@guard_only
+@pytest.mark.parametrize("case", ["throttled", "stale", "undone", "no later write", "called again later"])
+def test_other_refusals_are_retried(shop, order, case):
+    with suppress(Crash), order.take() as lease:
+        order.step(lease, "reserve")
+        shop.front.script(Reply({"throttled": 429, "stale": 412}.get(case, 402)))
+        with pytest.raises(WriteRejected):
+            pay_by_card(order, lease)
+        if case != "no later write":
+            order.step(lease, "wallet")
+        if case == "undone":
+            order.step(lease, "refund", undoes="wallet")
+        raise Crash
+
+    with order.take() as lease:
+        if case == "called again later":
+            order.step(lease, "wallet")
+        assert pay_by_card(order, lease) == 201
+
+
+@needs("once")
+@guard_only
+def test_run_once_function_without_effect_does_not_run_again_after_its_fallback(order):
+    def decline():
+        raise NoEffect
+
+    with suppress(Crash), order.take() as lease:
+        with pytest.raises(NoEffect):
+            lease.step("card", lambda: lease.once(order.resource, order.name, decline))
+        order.step(lease, "wallet")
+        raise Crash
+    with order.take() as lease, pytest.raises(WriteRejected, match="has written since"):
+        lease.step("card", pytest.fail)
+
+
 @guard_in_ci
-def test_step_without_a_request_or_a_result_warns_once(shop, order, driver):
+def test_step_that_neither_reads_nor_writes_through_the_sdk_fails(has, shop, order):
     def interrupted():
         order.write(lease, "reserve")
         raise Crash
 
     with order.take() as lease:
+        with pytest.raises(StepError, match="neither read nor written"):
+            lease.step("pay", lambda: HTTP.post(f"{order.url}/pay", json={"text": INVALID}).status_code)
+        order.step(lease, "pay")
+
         with suppress(Crash):
             lease.step("reserve", interrupted)
         lease.step("reserve", lambda: None)
-        lease.step("compute", lambda: 0)
-        lease.step("read", lambda: lease.send(shop.via, "GET", order.url).close())
-        lease.step("write", lambda: order.send(lease, "write").close())
-        for name in ("pay", "ship"):
-            lease.step(name, lambda: HTTP.post(f"{order.url}/pay", json={"text": ""}).close())
-    [warning] = [each for each in driver.log.splitlines() if "finished without a write" in each]
-    assert "'pay'" in warning
+        assert lease.step("compute", lambda: 0, rerunnable=True) == 0
+        if has("reads"):
+            lease.step("read", lambda: lease.send(shop.via, "GET", order.url).close())
+    assert order.effects == ["pay", "reserve"] and order.job["state"] == "finished"
 
 
 @guard_only

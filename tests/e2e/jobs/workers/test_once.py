@@ -41,11 +41,6 @@ class Signup:
             return in_once(order, lease, sign_up, condition, **options)
 
 
-@pytest.fixture(params=in_ci(["cluster", "store"], "cluster"))
-def records(request, tmp_path):
-    return {"store": str(tmp_path)} if request.param == "store" else {}
-
-
 @pytest.mark.parametrize("condition", in_ci([None, {"If-Match": '"7"'}], None), ids=str)
 def test_function_that_accepts_its_rejection_finishes(order, condition):
     signup = Signup(order)
@@ -53,18 +48,18 @@ def test_function_that_accepts_its_rejection_finishes(order, condition):
     assert signup.mails == 1 and order.job["state"] == "finished"
 
 
-def test_function_that_has_found_its_object_waits_for_the_declaration_and_runs_once(order, records):
+def test_function_that_has_found_its_object_waits_for_the_declaration_and_runs_once(order):
     signup = Signup(order)
     for accept in (None, None, [404]):
         with pytest.raises(WriteRejected, match=r"accept(=|: )\[412\]") as raised:
-            signup.attempt(accept=accept, **records)
+            signup.attempt(accept=accept)
         assert raised.value.response.status_code == 412 and signup.mails == 1
 
-    assert signup.attempt(accept=[412], **records) == "exists"
+    assert signup.attempt(accept=[412]) == "exists"
     assert signup.mails == 1 and order.job["state"] == "finished"
 
 
-def test_creation_that_has_lost_a_race_is_drafted_again(shop, order, records):
+def test_creation_that_has_lost_a_race_is_drafted_again(shop, order):
     def attempt():
         def draft():
             return {"If-Match": shop.note_of(order.name)[1]["ETag"]} if order.rows else {"If-None-Match": "*"}
@@ -78,7 +73,7 @@ def test_creation_that_has_lost_a_race_is_drafted_again(shop, order, records):
             condition = lease.step("draft", draft, rerunnable=True)
             if not order.rows:
                 shop.insert_note(order.name, "first")
-            in_once(order, lease, save, condition, **records)
+            in_once(order, lease, save, condition)
 
     with pytest.raises(WriteRejected):
         attempt()

@@ -11,7 +11,6 @@ import pytest
 import requests
 import ringfence
 
-from harness import wait_until
 from harness.api import HTTP
 from harness.gateway import Gateway, MockUpstream, Reply
 
@@ -81,7 +80,6 @@ def test_guarded_writes(cluster, tenant, client, connect, run, make_service, sen
         SCOPE,
         "replace",
         slot="handover",
-        store=tmp_path,
         idempotent=True,
         expected_version=created.headers["ETag"],
         on_approval=lambda _: approve(connect("approver")),
@@ -99,16 +97,16 @@ def test_guarded_writes(cluster, tenant, client, connect, run, make_service, sen
     assert send("GET", url, auth=auth).headers["ETag"] == '"2"'
 
 
-def test_gateway_writes(tenant, connect, run, send, gateway, upstream, pool, tmp_path):
-    url, auth = gateway.url + "/api/members", ringfence.GatewayAuth(run)
+def test_gateway_writes(tenant, connect, run, send, gateway, upstream, pool):
+    url, auth = gateway.url + "/api/members", ringfence.GatewayAuth(run, url=gateway.url)
     with run.lease(SCOPE) as lease:
         for _ in range(2):
-            headers = {"idempotency-key": ringfence.IntentStore(tmp_path).key("first")}
+            headers = {"idempotency-key": "first"}
             assert send("POST", url, json={"n": 1}, headers=headers, auth=auth).status_code == 201
         assert send("GET", url, auth=auth).status_code == 200
         tenant.set_rules(GATED)
         # The first pause of so long a wait is over a minute, so the decision must end it.
-        patient = ringfence.GatewayAuth(lease, wait=86_400)
+        patient = ringfence.GatewayAuth(lease, url=gateway.url, wait=86_400)
         response = pool.submit(send, "POST", url, json={"n": 2}, auth=patient)
         approve(connect("approver"))
         assert response.result(30).status_code == 201
@@ -117,79 +115,27 @@ def test_gateway_writes(tenant, connect, run, send, gateway, upstream, pool, tmp
     assert [write.json()["n"] for write in upstream.writes] == [1, 2]
 
 
-def test_first_request_to_another_origin_is_not_sent(run, send, gateway, other):
-    auth = ringfence.GatewayAuth(run)
-    # Neither does a redirect to the gateway make an origin the gateway.
-    for reply in (Reply(401), Reply(307, headers={"Location": gateway.url + "/api/members"})):
-        other.default = reply
-        with pytest.raises(ringfence.ConfigurationError, match="RINGFENCE_GATEWAY_URL"):
-            send("POST", other.url + "/members", json={"secret": 1}, auth=auth)
-    assert authorized(other) == other.writes == [] and not any(each.body for each in other.requests)
+def test_gateway_url_is_required_or_in_the_profile(cluster, tenant, run, send, upstream, other, tmp_path):
+    with pytest.raises(ringfence.ConfigurationError, match="RINGFENCE_GATEWAY_URL"):
+        ringfence.GatewayAuth(run)
 
-    assert send("GET", gateway.url + "/api/members", auth=auth).status_code == 200
-    other.requests.clear()
-    with pytest.raises(ringfence.ConfigurationError, match=f"is not the gateway {gateway.url}"):
-        send("GET", other.url, auth=ringfence.GatewayAuth(run))
-    assert authorized(other) == []
+    (tmp_path / "gateway.url").write_text(upstream.url + "\n")
+    client = ringfence.Client(cluster.urls, tenant.orchestrator.token, directory=tmp_path)
+    with client, client.run() as with_profile:
+        auth = ringfence.GatewayAuth(with_profile)
+        with pytest.raises(ringfence.ConfigurationError, match="is not the gateway"):
+            send("POST", other.url, json={}, auth=auth)
+        send("POST", upstream.url, json={}, auth=auth)
+    assert other.requests == [] and len(authorized(upstream)) == 1
 
 
-def test_origin_that_imitates_a_gateway_gets_no_credential(tenant, run, send, gateway, other):
-    wait_until("the gateway has announced itself", lambda: tenant.admin.call("GET", "/v1/gateways")["items"])
-    earlier = HTTP.get(gateway.url + "/metrics", headers={"Ringfence-Challenge": "ab"}).headers[
-        "Ringfence-Proof"
-    ]
-    for proof in ({}, {"Ringfence-Proof": earlier}, {"Ringfence-Proof": "not a proof"}):
-        other.default = Reply(401, headers={"Ringfence-Error": "unauthenticated", **proof})
-        with pytest.raises(ringfence.ConfigurationError, match="not a gateway"):
-            send("POST", other.url, auth=ringfence.GatewayAuth(run))
-    assert authorized(other) == []
-
-
-def test_origin_without_a_proof_gets_no_credential_before_any_gateway_has_started(tenant, run, send, other):
-    tenant.cluster.role("gateway", tenant=tenant.name)
-    other.default = Reply(401, headers={"Ringfence-Error": "unauthenticated"})
-    with pytest.raises(ringfence.ConfigurationError, match="not a gateway"):
-        send("POST", other.url, json={}, auth=ringfence.GatewayAuth(run))
-    assert other.requests and authorized(other) == other.writes == []
-
-
-def test_each_replica_is_recognized(run, make_gateway, upstream):
-    replicas = [make_gateway(name) for name in ("first", "second")]
+def test_each_listed_replica_is_called(run, make_gateway, upstream):
+    replicas = [make_gateway(name).url for name in ("first", "second")]
+    auth = ringfence.GatewayAuth(run, url=replicas)
     with run.lease(SCOPE):
-        for library, replica in zip(
-            (httpx, requests, httpx, requests), replicas + replicas[::-1], strict=True
-        ):
-            assert (
-                library.post(
-                    replica.url + "/api/members", json={}, auth=ringfence.GatewayAuth(run)
-                ).status_code
-                == 201
-            )
-    assert len(upstream.writes) == 4
-
-
-def test_gateway_is_recognized_behind_a_proxy_that_serves_only_its_prefix(run, send, gateway, other):
-    def forward(request):
-        if not request.path.startswith("/prefix/"):
-            return Reply(404)
-        url = gateway.url + request.path.removeprefix("/prefix")
-        response = HTTP.request(request.method, url, headers=request.headers, content=request.body)
-        headers = {name: value for name, value in response.headers.items() if name.startswith("ringfence")}
-        return Reply(response.status_code, response.content, headers)
-
-    other.default = forward
-    with run.lease(SCOPE):
-        response = send("POST", other.url + "/prefix/api/members", json={}, auth=ringfence.GatewayAuth(run))
-    assert response.status_code == 201 and len(authorized(other)) == 1
-
-
-def test_recognition_works_with_a_hook_that_raises_for_errors(client, gateway):
-    url = gateway.url + "/api/members"
-    hooks = {"response": [lambda response, **_: response.raise_for_status()]}
-    with client.run() as run, httpx.Client(event_hooks=hooks, auth=ringfence.GatewayAuth(run)) as http:
-        assert http.get(url).status_code == 200
-    with client.run() as run:
-        assert requests.get(url, hooks=hooks, auth=ringfence.GatewayAuth(run)).status_code == 200
+        for library, replica in zip((httpx, requests), replicas, strict=True):
+            assert library.post(replica + "/api/members", json={}, auth=auth).status_code == 201
+    assert len(upstream.writes) == 2
 
 
 def test_configured_gateway_is_the_only_origin(run, send, upstream, other, monkeypatch):

@@ -125,7 +125,7 @@ async def test_canceled_stream_read_loses_no_event(aclient, arun):
 async def test_once_replays_and_is_unknown_after_a_cancel(aclient, tmp_path):
     calls = asyncio.Queue()
 
-    @aclient.once(SCOPE, "add", slot="{delay}", store=tmp_path)
+    @aclient.once(SCOPE, "add", slot="{delay}")
     async def add(delay):
         calls.put_nowait(delay)
         await asyncio.sleep(delay)

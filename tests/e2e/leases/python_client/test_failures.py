@@ -61,7 +61,7 @@ def test_every_first_response_is_lost(client, connect, relay, tmp_path):
     relay.after = lambda request: DROP if len(relay.to(request.path)) == 1 else None
     calls = []
 
-    @connect(url=relay.url).once(SCOPE, "add", slot="a", store=tmp_path)
+    @connect(url=relay.url).once(SCOPE, "add", slot="a")
     def add():
         calls.append(1)
         return "added"

@@ -83,7 +83,7 @@ def test_lease_without_a_grant_is_renewed_and_has_no_headers(connect, relay):
 
 def test_run_once_function_can_use_a_lease_without_a_grant(run, tmp_path):
     with run.lease(SCOPE, grant=False) as lease:
-        assert lease.once(SCOPE, "add", slot="a", store=tmp_path)(lambda: "added")() == "added"
+        assert lease.once(SCOPE, "add", slot="a")(lambda: "added")() == "added"
 
 
 def test_run_credential_joins_its_run(client, run):

@@ -14,7 +14,7 @@ from harness.gateway import DROP
 from .support import GATED, SCOPE, approve, pending
 
 CRASHING = """
-    @client.once("group/on-call", "add", slot="{ticket}", store="intents", ttl=2)
+    @client.once("group/on-call", "add", slot="{ticket}", ttl=2)
     def add(ticket, member="bob"):
         print(ringfence.current_attempt().key)
         %s
@@ -28,9 +28,9 @@ def effect():
 
 
 @pytest.fixture
-def define(client, effect, tmp_path):
-    def make(owner=client, store="intents", slot="{ticket}", **options):
-        @owner.once(SCOPE, "add", slot=slot, store=store and tmp_path / store, **options)
+def define(client, effect):
+    def make(owner=client, slot="{ticket}", **options):
+        @owner.once(SCOPE, "add", slot=slot, **options)
         def add(ticket, member="bob"):
             return effect(ringfence.current_attempt().key)
 
@@ -53,16 +53,15 @@ def test_slot_runs_once_and_rejects_other_arguments(client, define, effect):
 
 
 @pytest.mark.parametrize("owner", ["client", "run", "lease"])
-@pytest.mark.parametrize("store", ["intents", None])
-def test_concurrent_calls_run_once(client, run, define, effect, pool, owner, store):
-    add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire(), store)
+def test_concurrent_calls_run_once(client, run, define, effect, pool, owner):
+    add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire())
     started = []
     effect.side_effect = lambda _: wait_until("all four calls overlap", lambda: len(started) == 4) and "added"
     assert list(pool.map(lambda ticket: started.append(ticket) or add(ticket), ["T-1"] * 4)) == ["added"] * 4
     assert effect.call_count == 1
 
 
-def test_without_a_store_the_key_comes_from_the_action_and_slot(client, connect):
+def test_the_key_comes_from_the_action_and_slot(client, connect):
     for case in json.loads((REPOSITORY / "sdk/vectors/once-keys.json").read_text())["cases"]:
         first, second = (
             owner.once(SCOPE, case["action"], slot=lambda slot: slot) for owner in (client, connect())
@@ -82,11 +81,11 @@ def test_results_of_the_typescript_sdk_are_understood(client, run, define):
             run.start_operation(operation["id"], lease.id)
             run.complete_operation(operation["id"], state, result)
             with pytest.raises(kind, match=message):
-                define(store=None)(state)
+                define()(state)
 
 
-def test_business_key_deduplicates_across_stores(define, effect):
-    assert [define(store=store, business_key="{ticket}")("T-1") for store in "ab"] == ["added"] * 2
+def test_business_key_deduplicates_across_slots(define, effect):
+    assert [define(slot=slot, business_key="{ticket}")("T-1") for slot in "ab"] == ["added"] * 2
     assert effect.call_count == 1
 
 
@@ -120,12 +119,13 @@ def test_crash_in_the_function_is_unknown_or_retried_with_its_key(client, define
     assert states(client) == ["succeeded"]
 
 
-def test_crash_before_the_report_replays(client, define, effect, script, relay):
+def test_crash_before_the_report_is_unknown(define, effect, script, relay):
     relay.before = lambda request: DROP if request.path.endswith("/complete") else None
     process = script(CRASHING % "return 'first'", RINGFENCE_URL=relay.url)
     wait_until("it reports", lambda: any(each.path.endswith("/complete") for each in relay.requests))
     process.kill()
-    assert define()("T-1") == "first" and states(client) == ["succeeded"]
+    with pytest.raises(ringfence.OutcomeUnknown):
+        define()("T-1")
     effect.assert_not_called()
 
 
@@ -163,41 +163,36 @@ def test_result_is_recorded_after_the_run_is_revoked(client, run, define, effect
     assert define(run)("T-1") is True and states(client) == ["succeeded"]
 
 
-def test_store_prevents_a_repeat_that_the_cluster_would_allow(cluster, tenant, define, effect):
-    effect.side_effect = TimeoutError
-    with pytest.raises(TimeoutError):
-        define()("T-1")
-    token = cluster.role("orchestrator", "renamed", tenant.name).token
-    with ringfence.Client(cluster.urls, token) as other, pytest.raises(ringfence.OutcomeUnknown):
-        define(other)("T-1")
+def test_another_principal_cannot_use_the_slot_or_the_name_of_a_job(cluster, tenant, client, define, effect):
+    define()("T-1")
+    client.assign_job("add-T-1", "jobs/1")
+    owner = next(client.operations())["created_by"]
+    with ringfence.Client(cluster.urls, cluster.role("orchestrator", "renamed", tenant.name).token) as other:
+        for call in (lambda: define(other)("T-1"), lambda: other.assign_job("add-T-1", "jobs/2")):
+            with pytest.raises(ringfence.Forbidden, match=owner):
+                call()
     assert effect.call_count == 1
 
 
 def test_result_that_the_cluster_cannot_store_still_succeeds(client, define, effect):
     opaque = object()
-    effect.side_effect = ["x" * 300_000, 2**70, opaque, "x" * 300_000]
-    for _ in range(2):
-        assert len(define()("large")) == 300_000 and define()("inexact") == 2**70
-    assert define()("opaque") is opaque and len(define(store=None)("large")) == 300_000
-    for store, slot in [("intents", "opaque"), (None, "large")]:
+    effect.side_effect = [2**70, opaque, "x" * 300_000]
+    assert define()("inexact") == define()("inexact") == 2**70
+    assert define()("opaque") is opaque and len(define()("large")) == 300_000
+    for slot in ("opaque", "large"):
         with pytest.raises(ringfence.Gone, match="succeeded, but"):
-            define(store=store)(slot)
-    assert states(client) == ["succeeded"] * 4
+            define()(slot)
+    assert states(client) == ["succeeded"] * 3
 
 
-def test_bad_slot_command_or_store_runs_nothing(define, effect, tmp_path):
+def test_bad_slot_command_or_store_runs_nothing(define, effect):
     for slot, ticket in [("{typo}", "T-1"), ("{ticket}", None), ("{ticket}", ""), ("a", object())]:
         with pytest.raises(ringfence.InvalidRequest):
             define(slot=slot)(ticket)
     for slot, ticket in [("{ticket[id]}", {"id": None}), ("{ticket}", object()), ("{ticket}", {"a", "b"})]:
         with pytest.raises(ringfence.InvalidRequest, match="failed to fill in"):
             define(slot=slot, command=lambda **_: {})(ticket)
-    assert not (tmp_path / "intents").exists()
-    ringfence.IntentStore(tmp_path / "intents").key("add/a")
-    [key] = tmp_path.glob("intents/*.key")
-    key.write_text("{")
-    for store in ("intents", key):
-        with pytest.raises(ringfence.Error) as raised:
-            define(slot="a", store=store)("T-1")
-        assert raised.value.code == "intent_store"
+    for use in (lambda: define(store="intents"), lambda: define(store=""), lambda: ringfence.IntentStore):
+        with pytest.raises(ringfence.ConfigurationError, match="ringfence op import DIR"):
+            use()
     effect.assert_not_called()

@@ -14,7 +14,6 @@ from harness.gateway import DROP, Reply
 
 from .support import GATED, SCOPE, approve, pending, waiter
 
-with_and_without_store = pytest.mark.parametrize("store", [None, "intents"])
 COMMAND = {"ticket": "T-1", "member": "bob"}
 
 
@@ -24,9 +23,9 @@ def effect():
 
 
 @pytest.fixture
-def define(client, effect, tmp_path):
-    def make(owner=client, store=None, **options):
-        @owner.once(SCOPE, "add", slot="{ticket}", store=store and tmp_path / store, **options)
+def define(client, effect):
+    def make(owner=client, **options):
+        @owner.once(SCOPE, "add", slot="{ticket}", **options)
         def add(ticket, member="bob"):
             return effect(member)
 
@@ -54,10 +53,9 @@ def states(client):
     return [operation["state"] for operation in client.operations()]
 
 
-@with_and_without_store
-def test_no_effect_keeps_the_slot_and_its_approval(client, define, effect, approving, store):
+def test_no_effect_keeps_the_slot_and_its_approval(client, define, effect, approving):
     effect.side_effect = [ringfence.NoEffect(), ConnectionRefusedError(), "added"]
-    add = define(store=store, no_effect=ConnectionRefusedError, **approving)
+    add = define(no_effect=ConnectionRefusedError, **approving)
     for kind in (ringfence.NoEffect, ConnectionRefusedError):
         with pytest.raises(kind):
             add("T-1")
@@ -66,10 +64,9 @@ def test_no_effect_keeps_the_slot_and_its_approval(client, define, effect, appro
     assert effect.call_count == 3 and len(list(client.approvals())) == 1
 
 
-@with_and_without_store
-def test_corrected_arguments_succeed_a_call_without_effect(client, define, effect, store):
+def test_corrected_arguments_succeed_a_call_without_effect(client, define, effect):
     effect.side_effect = [ringfence.NoEffect()] * 2 + ["added"]
-    add = define(store=store, business_key="{ticket}")
+    add = define(business_key="{ticket}")
     for member in ("bbo", "obb"):
         with pytest.raises(ringfence.NoEffect):
             add("T-1", member)
@@ -84,16 +81,15 @@ def test_corrected_arguments_succeed_a_call_without_effect(client, define, effec
     )
 
 
-@with_and_without_store
-def test_call_can_return_to_arguments_that_had_no_effect(client, define, effect, script, store):
+def test_call_can_return_to_arguments_that_had_no_effect(client, define, effect, script):
     effect.side_effect = ringfence.NoEffect
-    add = define(store=store)
+    add = define()
     for member in ("ann", "bob", "ann", "bob"):
         with pytest.raises(ringfence.NoEffect):
             add("T-1", member)
 
     other_process = script(f"""
-        add = client.once("{SCOPE}", "add", slot="T-1", store={store!r})(lambda ticket, member: "added")
+        add = client.once("{SCOPE}", "add", slot="T-1")(lambda ticket, member: "added")
         print(add("T-1", "ann"))
     """)
     assert (other_process.wait(), other_process.stdout) == (0, "added\n")
@@ -149,13 +145,12 @@ def test_call_that_waits_in_another_process_is_not_replaced(client, run, define,
     assert (first.wait(), first.stdout, states(client)) == (0, "bob\n", ["succeeded"])
 
 
-@with_and_without_store
-def test_call_that_waits_for_its_own_run_is_not_replaced(client, run, define, effect, pool, store):
+def test_call_that_waits_for_its_own_run_is_not_replaced(client, run, define, effect, pool):
     with run.lease(SCOPE) as lease:
-        first = pool.submit(define(run, store), "T-1")
+        first = pool.submit(define(run), "T-1")
         wait_until("the slot is claimed", lambda: states(client))
         with pytest.raises(ringfence.Conflict, match="fingerprint_conflict"):
-            define(lease, store)("T-1", "eve")
+            define(lease)("T-1", "eve")
     assert first.result() == "added"
     effect.assert_called_once_with("bob")
 
@@ -230,22 +225,11 @@ class CancelAt:
                 resume, value = self._coroutine.throw, error
 
 
-@pytest.mark.parametrize(
-    ("store", "persistently"),
-    [
-        ("intents", True),
-        *(
-            pytest.param(*each, marks=pytest.mark.long)
-            for each in [("intents", False), (None, True), (None, False)]
-        ),
-    ],
-)
-def test_cancellation_at_any_await_leaves_no_unknown_outcome(
-    client, approving, tmp_path, store, persistently
-):
+@pytest.mark.parametrize("persistently", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_cancellation_at_any_await_leaves_no_unknown_outcome(client, approving, persistently):
     calls, interrupted = [], set()
 
-    @client.once(SCOPE, "add", slot="{point}", store=store and tmp_path / store, **approving)
+    @client.once(SCOPE, "add", slot="{point}", **approving)
     async def add(point):
         calls.append(point)
         return "added"
@@ -270,11 +254,8 @@ def test_cancellation_at_any_await_leaves_no_unknown_outcome(
     assert set(states(client)) == {"succeeded"}
 
 
-@with_and_without_store
 @pytest.mark.parametrize("fault", ["start is lost", "its response is lost", "lease is revoked", "read fails"])
-def test_fault_between_start_and_function_requeues(
-    client, connect, define, effect, relay, approving, store, fault
-):
+def test_fault_between_start_and_function_requeues(client, connect, define, effect, relay, approving, fault):
     started, failures, admin = [], iter([Reply(500)]), connect("admin")
 
     def before(request):
@@ -292,9 +273,9 @@ def test_fault_between_start_and_function_requeues(
 
     relay.before, relay.after = before, after
     with pytest.raises(ringfence.Error):
-        define(connect(url=relay.url), store, **approving)("T-1")
+        define(connect(url=relay.url), **approving)("T-1")
     assert states(client) == ["queued"] and not effect.called
-    assert define(store=store)("T-1") == "added"
+    assert define()("T-1") == "added"
 
 
 def test_idempotent_retry_gets_the_approval_statement(client, approving):

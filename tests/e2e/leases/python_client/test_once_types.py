@@ -235,7 +235,7 @@ def test_instance_that_the_slot_names_stays_out_of_the_command(client, once):
     assert [operation["command"] for operation in client.operations()] == [{"alert": "A-1"}] * 2
 
 
-def test_instance_that_is_not_a_value_stays_out_of_the_command(client, once):
+def test_instance_without_attributes_stays_out_of_the_command(client, once):
     class Pager:
         @once()
         def page(self, slot):
@@ -254,29 +254,22 @@ def test_instance_that_is_not_a_value_stays_out_of_the_command(client, once):
     with pytest.raises(ringfence.Conflict, match="fingerprint_conflict"):
         OtherPager().page("T-1")
     pager.team = "storage"
-    assert pager.page("T-1") == "paged" and pager.page_team("T-2") == "storage"
+    assert pager.page_team("T-2") == "storage"
 
 
-def test_only_instance_runs_once_and_a_different_one_conflicts(once, caplog):
+def test_instance_that_is_not_a_value_needs_a_command(client, once):
     class Pager:
         def __init__(self, team):
-            self.team, self.connection, self.pages = team, object(), 0
+            self.team, self.connection = team, object()
 
         @once()
         def page(self, slot):
-            self.pages += 1
             return self.team
 
-    pager = Pager("storage")
-    assert (pager.page("T-1"), pager.page("T-1"), pager.pages) == ("storage", "storage", 1)
-    assert caplog.text.count("does not identify its instance") == 1
-    for team in ("web", "storage"):
-        with pytest.raises(ringfence.Conflict, match="another instance"):
-            Pager(team).page("T-1")
-    assert [Pager("web").page("T-2") for _ in range(2)] == ["web", "web"]
-    with pytest.raises(ringfence.Conflict, match="another instance"):
-        Pager("storage").page("T-2")
-    assert once()(functools.partial(lambda connection, slot: "sent", object()))("T-3") == "sent"
+    for page in (Pager("storage").page, once()(functools.partial(lambda connection, slot: "sent", object()))):
+        with pytest.raises(ringfence.InvalidRequest, match=r"cannot identify the instance.*command="):
+            page("T-1")
+    assert list(client.operations()) == []
 
 
 def test_value_that_its_own_method_changes_still_replays(once):
@@ -295,24 +288,6 @@ def test_value_that_its_own_method_changes_still_replays(once):
     pager.team = "web"
     with pytest.raises(ringfence.Conflict, match="fingerprint_conflict"):
         pager.page("a")
-
-
-def test_method_replays_a_slot_whose_command_has_no_instance(once, tmp_path):
-    # Release 0.1.1 wrote such a key and such a command.
-    ringfence.IntentStore(tmp_path).key("add/T-1")
-    once(store=tmp_path)(lambda slot: "first")("T-1")
-
-    @dataclass
-    class Pager:
-        team: str
-
-        @once(store=tmp_path)
-        def page(self, slot):
-            return "second"
-
-    assert Pager("storage").page("T-1") == "first"
-    with pytest.raises(ringfence.Conflict, match="another instance"):
-        Pager("web").page("T-1")
 
 
 def test_result_is_replayed_as_its_annotated_type(once):
@@ -375,7 +350,7 @@ def test_unusable_annotation_or_option_is_rejected_when_decorating(once):
     for hint in (httpx.Response, Reply | None, Iterator[int], Callable[[], int], Login):
         with pytest.raises(ringfence.InvalidRequest, match="cannot be replayed"):
             once()(returning(hint, None))
-    for options in ({"no_effect": "ValueError"}, {"store": ""}, {"approval_wait": -1}):
+    for options in ({"no_effect": "ValueError"}, {"approval_wait": -1}):
         with pytest.raises(ringfence.InvalidRequest):
             once(**options)
 

@@ -115,7 +115,7 @@ def test_own_sigterm_handler_stays_in_charge(client, script, before_the_client):
 
 def test_sigterm_leaves_a_started_operation_unknown(client, script):
     process = script("""
-        @client.once("group/on-call", "add", slot="a", store="intents", ttl=600)
+        @client.once("group/on-call", "add", slot="a", ttl=600)
         def add():
             print("started")
             idle()

@@ -2,7 +2,7 @@
 
 import pickle
 import threading
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 
 import pytest
 import requests
@@ -134,30 +134,27 @@ def test_write_for_another_tenant_neither_retries_nor_replaces_a_lost_one(lease,
         write("a", "second")
 
 
-def test_retry_in_another_region_keeps_its_key_with_a_warning(lease, upstream, caplog):
-    upstream.script(DROP, DROP)
-    for region in ("eu", "eu", "us"):
-        with suppress(*LOST):
-            requests.post(upstream.url, headers={"X-Region": region}, auth=ringfence.GuardAuth(lease))
-        assert ("another region" in caplog.text) == (region == "us")
-    assert keys(upstream) == "aaa"
+@pytest.mark.parametrize("header", ["X-Region", "X-Shard"])
+@pytest.mark.parametrize("is_resumed", [False, True], ids=["lease", "resumed job"])
+def test_equal_write_for_another_location_needs_a_key(client, upstream, cleanup, header, is_resumed):
+    def write(location, **headers):
+        requests.post(upstream.url, headers={header: location, **headers}, auth=ringfence.GuardAuth(lease))
 
-
-@pytest.mark.parametrize("is_replayed", [True, False], ids=["one database", "two databases"])
-def test_equal_write_for_another_shard_keeps_the_key_and_only_a_replay_settles_the_first(
-    lease, upstream, is_replayed
-):
-    def write(shard):
-        requests.post(upstream.url, headers={"X-Shard": shard}, auth=ringfence.GuardAuth(lease))
-
-    upstream.script(DROP, Reply(201, headers={"Idempotency-Replayed": "true"} if is_replayed else {}))
-    with suppress(*LOST):
+    if is_resumed:
+        lease = cleanup.enter_context(client.take(client.assign_job(header, SCOPE), routing=[]))
+        lease.resume()
+    else:
+        lease = cleanup.enter_context(cleanup.enter_context(client.run()).lease(SCOPE))
+    upstream.script(DROP)
+    with pytest.raises(LOST):
         write("1")
-    for shard in "223":
-        write(shard)
-    assert keys(upstream) == "aabc"
-    with nullcontext() if is_replayed else pytest.raises(ringfence.InvalidRequest, match="Idempotency-Key"):
-        write("1")
+    with pytest.raises(ringfence.InvalidRequest, match="other routing headers") as raised:
+        write("2")
+    assert raised.value.code == "idempotency_key_missing"
+
+    write("1")
+    write("2")
+    assert keys(upstream) == "aab"
 
 
 def test_retry_that_fails_before_its_headers_leaves_the_key_to_the_next(lease, upstream):

@@ -52,10 +52,10 @@ def rejected_writes(run):
 
 @pytest.mark.parametrize("library", [httpx, requests])
 def test_a_stale_write_is_reported_with_its_cause(client, run, url, upstream, library):
-    auth = ringfence.GatewayAuth(run, add_key=False)
+    auth = ringfence.GatewayAuth(run, url=url, add_key=False)
     assert library.get(url, auth=auth).status_code == 200
     with client.run() as other:
-        assert library.put(url, json=["ann"], auth=ringfence.GatewayAuth(other)).status_code == 200
+        assert library.put(url, json=["ann"], auth=ringfence.GatewayAuth(other, url=url)).status_code == 200
     assert library.put(url, json=["bob"], auth=auth).status_code == 412
     [write] = rejected_writes(run)
     assert (write["request"], other.id in write["detail"]) == ("PUT /api/members", True)
@@ -67,7 +67,7 @@ def test_a_stale_write_is_reported_with_its_cause(client, run, url, upstream, li
 def test_a_run_once_function_is_told_if_it_blocks_its_write(client, run, url, caplog, resource):
     @client.once(resource, "wrap", slot="a")
     def write() -> int:
-        return httpx.put(url, json=[], auth=ringfence.GatewayAuth(run, wait=3600)).status_code
+        return httpx.put(url, json=[], auth=ringfence.GatewayAuth(run, url=url, wait=3600)).status_code
 
     expected = (503, True) if resource == SCOPE else (200, False)
     assert (write(), "blocks its own gateway write" in caplog.text) == expected
@@ -75,7 +75,9 @@ def test_a_run_once_function_is_told_if_it_blocks_its_write(client, run, url, ca
 
 def test_wait_outlasts_the_lease_of_another_run(client, run, url, upstream, pool):
     with client.run() as holder, holder.lease(SCOPE):
-        response = pool.submit(httpx.put, url, json=["ann"], auth=ringfence.GatewayAuth(run, wait=60))
+        response = pool.submit(
+            httpx.put, url, json=["ann"], auth=ringfence.GatewayAuth(run, url=url, wait=60)
+        )
         wait_until("the write is rejected", lambda: rejected_writes(run))
     assert response.result(30).status_code == 200
     assert len(upstream.writes) == 1
@@ -85,16 +87,16 @@ def test_wait_outlasts_the_lease_of_another_run(client, run, url, upstream, pool
 def test_a_retry_is_recognized(run, url, upstream, add_key):
     upstream.script(DROP)
     for _ in range(2):
-        httpx.post(url, json="ann", auth=ringfence.GatewayAuth(run, add_key=add_key))
+        httpx.post(url, json="ann", auth=ringfence.GatewayAuth(run, url=url, add_key=add_key))
     assert len(upstream.writes) == 1
 
 
-def test_a_settled_write_stays_unknown_and_lets_the_next_holder_work(client, run, url, upstream, tmp_path):
+def test_a_settled_write_stays_unknown_and_lets_the_next_holder_work(client, run, url, upstream):
     upstream.script(DROP)
-    lost = httpx.put(url, json=["ann"], auth=ringfence.GatewayAuth(run, wait=60)).json()
+    lost = httpx.put(url, json=["ann"], auth=ringfence.GatewayAuth(run, url=url, wait=60)).json()
     assert lost["error"] == "outcome_unknown"
 
-    @client.once(SCOPE, "replace", slot="next", store=tmp_path / "store", wait=30)
+    @client.once(SCOPE, "replace", slot="next", wait=30)
     def replace():
         return client.get_operation(lost["operation"])
 

@@ -42,8 +42,8 @@ def finish_warnings(job: JobRecord, attempt: int) -> Iterator[str]:
         if is_in_effect and entry.called_in not in (None, attempt) and not (entry.resolution or entry.tool):
             yield (
                 f"the step {entry.name!r}, which this attempt did not call, is still in effect; if it "
-                "reverses another step, pass that one's name as `undoes`. If it is a fallback for another "
-                "step, both may have taken effect, so check the data and put both requests in one step"
+                "reverses another step, pass that one's name as `undoes`. If it is a fallback for a stale, "
+                "throttled or unapproved step, both may have taken effect, so check the data"
             )
 
 

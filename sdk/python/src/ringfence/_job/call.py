@@ -136,6 +136,7 @@ class _StepCall:
         job = self._job
         job.lease.grant()
         job.reads.load_stale_steps()
+        job.refusals.note_call(str(self._name))
         was_called = self._has_other_call()
         try:
             if job.begins.defer(self._call):
@@ -191,6 +192,7 @@ class _StepCall:
 
     async def _execute(self, step: Step, function: Callable[[], Any]) -> None:
         session = self._session
+        await self._job.refusals.replay(session, self._name)
         if not (self._call.tool or OBSERVER.get()):
             step.reads = self._job.reads.start(self._call, step.entry)
         try:
@@ -199,6 +201,7 @@ class _StepCall:
             await step.note_failure(session)
             raise
         await step.note_failure(session)
+        self._check_not_empty(step)
 
         # The function may have ignored an error, or seen the effect of a write whose response was lost.
         result = None
@@ -208,8 +211,18 @@ class _StepCall:
         await uninterrupted(session, functools.partial(self._end, result=result))
         if not self._result:
             raise step.unconfirmed_error()
-        if value is None and not (step.has_made_request or self._call.tool) and step.entry.outcome != "done":
-            self._job.warn_of_empty_step(self._name)
+
+    def _check_not_empty(self, step: Step) -> None:
+        """A request without `auth=` is invisible here, and its step would finish even after a 401."""
+        # Only the cluster sees the requests of a client that has the job's credential.
+        is_exempt = self._call.tool or self._call.rerunnable or self._job.is_adopting
+        if is_exempt or step.has_made_request or step.is_unconfirmed or step.entry.outcome == "done":
+            return
+        raise StepError(
+            f"the step {self._name!r} is not finished, because it has neither read nor written through the "
+            "SDK; send its request with `auth=GuardAuth(job)` or `auth=GatewayAuth(job)`, and wrap any other "
+            "effect in `job.once`. If it has no effect, pass `rerunnable=True`"
+        )
 
     async def _call_function(self, step: Step, function: Callable[[], Any]) -> Any:
         token = CURRENT_STEP.set(step)

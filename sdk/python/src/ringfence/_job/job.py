@@ -17,6 +17,7 @@ from .deferral import DeferredBegins
 from .history import History, history_of
 from .lookup import Lookups
 from .records import Begin, End, Entry, Finding, FindingKind, JobRecord, Update, Write, to_json
+from .refused import Refusals
 from .responses import stored_responses
 from .routing import Found, Routing
 from .step_reads import JobReads
@@ -52,6 +53,7 @@ class StrictJob:
         self.entries: dict[str, Entry] = {}
         """The entries as the cluster last returned them, by key."""
         self.reads = JobReads(self)
+        self.refusals = Refusals(self)
         self.calling: list[str] = []
         self.returned: set[str] = set()
         self.replayable: dict[str, tuple[Begin, StepResult]] = {}
@@ -59,7 +61,6 @@ class StrictJob:
         self._path = path
         self._sequence = itertools.count(1)
         self.begins = DeferredBegins(self._sequence)
-        self._has_empty_step = False
         self._missing: dict[str, Entry] = {}
 
     def debug(self, message: str, *args: object) -> None:
@@ -234,16 +235,6 @@ class StrictJob:
                 self.debug("write %d is repeated under its key", entry.number)
                 return entry.key
         return None
-
-    def warn_of_empty_step(self, name: str) -> None:
-        if not self._has_empty_step:
-            self._has_empty_step = True
-            log.warning(
-                "job %r: the step %r is recorded as finished without a write; if it should write, send the "
-                "request with `auth=GuardAuth(lease)` or `auth=GatewayAuth(lease)`, and check its status",
-                self.lease.job,
-                name,
-            )
 
     async def prepare_end(self, session: Session) -> JobRecord:
         """Report any write that a restore has lost, which keeps the cluster from ending the job."""

@@ -20,7 +20,9 @@ async def stored_responses(
     for entry, record, *_ in await routing.find(session, entries, responses=True):
         if record and record.status and record.body is not None:
             headers = [(name, value) for name, value in record.headers or ()]
-            responses[entry.number] = _response(entry, record.status, headers, base64.b64decode(record.body))
+            responses[entry.number] = response_of(
+                entry, record.status, headers, base64.b64decode(record.body)
+            )
 
     for entry in (each for each in entries if each.operation):
         with suppress(NotFound, Gone, Forbidden):
@@ -40,10 +42,10 @@ def _gateway_response(entry: Entry, result: Json) -> httpx.Response | None:
         for value in (values if isinstance(values, list) else [values])
     ]
     body = stored["text"].encode() if "text" in stored else base64.b64decode(stored["base64"])
-    return _response(entry, result["status"], headers, body)
+    return response_of(entry, result["status"], headers, body)
 
 
-def _response(entry: Entry, status: int, headers: list[tuple[str, str]], body: bytes) -> httpx.Response:
+def response_of(entry: Entry, status: int, headers: list[tuple[str, str]], body: bytes) -> httpx.Response:
     # Without a request, `raise_for_status` would fail even for a success.
     method, _, url = str(entry.target).partition(" ")
     request = httpx.Request(method, url)

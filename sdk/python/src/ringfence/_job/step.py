@@ -163,8 +163,7 @@ class Step:
         problem = f"was rejected with the status {status}" if status else "had no effect"
         error = WriteRejected(
             f"the step {self.name!r} is not finished, because {target} {problem}; call the step again, "
-            "or catch WriteRejected around it if the job can do without the write. A retry of the job runs "
-            "the step again, so put any fallback inside the same step",
+            "or catch WriteRejected around it if the job can do without the write",
             problem={"status": status},
         )
         error.response = response

@@ -38,12 +38,13 @@ _CREDENTIAL_NAME = re.compile(
     r"|private|pw|secret|sess|sid|sig|ticket|token|xsrf"
 )
 _TENANT_NAME = re.compile(
-    r"(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization|partition"
-    r"|project|realm|schema|shard|tenant|workspace)([-_]?(id|name))?"
+    r"(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization"
+    r"|project|realm|schema|tenant|workspace)([-_]?(id|name))?"
 )
-_SHARD_NAME = re.compile(r"(x-)?(forwarded-)?(partition|shard)([-_]?(id|name))?")
 # Unlike its tenant, a retry can change these when it fails over.
-_LOCATION_NAME = re.compile(r"(x-)?(forwarded-)?(cell|cluster|host|region|site|zone)([-_]?(id|name))?")
+_LOCATION_NAME = re.compile(
+    r"(x-)?(forwarded-)?(cell|cluster|host|partition|region|shard|site|zone)([-_]?(id|name))?"
+)
 _PLAIN = re.compile(r"[\w.:-]{0,64}", re.ASCII)
 _NAME = re.compile(r"[^\s?=&:,*]+")
 
@@ -66,10 +67,6 @@ class Part(NamedTuple):
     @property
     def is_tenant(self) -> bool:
         return bool(_TENANT_NAME.fullmatch(self.label))
-
-    @property
-    def is_shard(self) -> bool:
-        return bool(_SHARD_NAME.fullmatch(self.label))
 
     @property
     def pair(self) -> str:

@@ -2,10 +2,8 @@
 
 An `auth=` cannot see whether its caller is retrying. A write therefore keeps its key until a response settles
 it, and an equal request continues that write unless it is still in flight. After another write or under
-another lease, an equal request can just as well be a new action, so the caller must choose its key.
-
-An equal request for another shard keeps the key, which suits both of its meanings. In the same database it is
-replayed as a retry, and in another one it is executed as a write of its own.
+another lease, an equal request can just as well be a new action, so the caller must choose its key. That also
+holds for one with another shard or region, which may or may not lead to the same database.
 """
 
 import threading
@@ -14,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
 from .._common import fork
-from .._common.log import warn_once
 from .._transport.session import new_key
 from ..errors import InvalidRequest
 from .route import Parts
@@ -45,10 +42,7 @@ class Identity:
     """The key of the run-once function that sends it, if any."""
     tenant: Parts
     route: Parts
-    """The tenant's headers, and those that a job has declared."""
-    location: Parts = field(compare=False)
-    """All routing headers."""
-    shard: Parts = field(compare=False)
+    """All routing headers, including those of the tenant."""
 
 
 @dataclass(eq=False)
@@ -66,14 +60,6 @@ class Write:
     later_writes: int = 0
     """The number of writes that were sent after its loss, and may have taken effect."""
     is_pending: bool = False
-    has_passed_key_on: bool = False
-    """Whether a request for another shard has taken its key, and may not have settled it."""
-    key_source: object = None
-    """The ID of the write for another shard from which this request has taken the key."""
-
-    def may_be_meant_by(self, identity: Identity) -> bool:
-        is_elsewhere = self.has_passed_key_on and self.identity.shard != identity.shard
-        return self.identity.target == identity.target and self.is_lost() and not is_elsewhere
 
     def retry(self, identity: Identity) -> "Write":
         return Write(identity, self.key, self.id, is_retry=True, context=self.context)
@@ -108,22 +94,15 @@ class WriteKeys:
         """Return the write of a request, and whether that is the immediate retry of a lost one."""
         with self._lock:
             writes = self._unsettled.values()
-            on_any_route = [it for it in writes if it.may_be_meant_by(identity)]
+            on_any_route = [it for it in writes if it.identity.target == identity.target and it.is_lost()]
             lost = [each for each in on_any_route if each.identity.route == identity.route]
             if earlier := next((each for each in lost if each.identity == identity), None):
                 # A run-once function names its write, although each of its attempts has a new lease.
                 has_moved_on = earlier.later_writes or (earlier.context != context and not identity.operation)
                 if has_moved_on and not earlier.is_pending:
                     raise _ambiguous(earlier, identity)
-                if earlier.identity.location != identity.location:
-                    warn_once(
-                        "a write with another region, host or shard header was taken for the retry of an "
-                        "equal one; if they are separate writes, give each its own Idempotency-Key"
-                    )
                 retry = earlier.retry(identity)
                 retry.context = context
-                if earlier.identity.shard != identity.shard and not earlier.is_pending:
-                    retry.key_source = self._leave_behind(earlier, identity).id
                 return self._add(retry), not has_moved_on
 
             # For the same tenant, another route can lead to the same database or to another one.
@@ -133,8 +112,7 @@ class WriteKeys:
 
             write = Write(identity, new_key(), context=context)
             if identity.method != "POST":
-                updates = [each for each in lost if each.identity.method != "POST"]
-                write.overwrites = tuple(each.id for each in updates if each.identity.shard == identity.shard)
+                write.overwrites = tuple(each.id for each in lost if each.identity.method != "POST")
             return self._add(write), False
 
     def overtake(self, own: Write | None = None) -> list[Write]:
@@ -170,18 +148,6 @@ class WriteKeys:
             if outcome is not Outcome.REJECTED:
                 for overwritten in write.overwrites:
                     self._unsettled.pop(overwritten, None)
-
-    def note_replay(self, write: Write) -> None:
-        """A replay shows that the write for another shard went to the same database."""
-        with self._lock:
-            self._unsettled.pop(write.key_source, None)
-
-    def _leave_behind(self, earlier: Write, identity: Identity) -> Write:
-        """Keep a write in doubt on its own shard, where a retry with a new key could repeat it."""
-        for each in list(self._unsettled.values()):
-            if each.key == earlier.key and each.identity.shard == identity.shard:
-                del self._unsettled[each.id]
-        return self._add(replace(earlier, id=object(), later_writes=1, has_passed_key_on=True))
 
     def _add(self, write: Write) -> Write:
         self._unsettled[write.id] = write

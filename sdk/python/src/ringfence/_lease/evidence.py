@@ -1,4 +1,4 @@
-"""Signs that a run-once function has had an effect, although its exception asks for another call."""
+"""Signs that a run-once function has had an effect, although a guard has rejected its write."""
 
 import sys
 from collections import deque

@@ -49,8 +49,6 @@ class RunState:
     def __init__(self, creator: Session, request: Json, *, default_lifetime_ms: int | None = None) -> None:
         self.creator = creator
         self.id = ""
-        self.gateways: set[str] = set()
-        """The origins that were recognized as gateways."""
         self.keys = WriteKeys()
         self.job: StrictJob | None = None
         """Set if the run is an attempt at a job."""

@@ -11,10 +11,11 @@ from .._common.types import Json
 from .._lease.step_context import current_step
 from .._transport.operations import find
 from .._transport.session import Session
-from ..errors import Conflict, Error
+from ..errors import Conflict, Error, Gone, NotFound
 from .callers import has_caller
 from .intent import Intent, derive_key
 from .rejections import has_found_existing_object
+from .upgrade import is_imported, is_imported_call
 
 WITHOUT_EFFECT = ("failed", "canceled")
 
@@ -36,9 +37,12 @@ async def claim(session: Session, intent: Intent, key: str, own_lease: str | Non
         except Conflict as error:
             if error.code != "fingerprint_conflict":
                 raise
-            if not await _make_way(session, intent, error.problem, own_lease):
+            other = await _holder_of_key(session, error)
+            if other and is_imported(other) and is_imported_call(other, intent):
+                return Claim(other, may_execute=False)
+            if not other or is_imported(other) or not await _make_way(session, intent, other, own_lease):
                 raise intent.conflict(error.problem) from None
-            key = derive_key(key, error.problem["operation"])
+            key = derive_key(key, other["id"])
             continue
         if operation["outcome"] == "reused":
             return await follow(session, intent, operation, may_preempt=True)
@@ -51,12 +55,19 @@ async def _post_claim(session: Session, intent: Intent, key: str) -> Json:
     return dict(await session.post("/v1/operations", intent.request, key))
 
 
-async def _make_way(session: Session, intent: Intent, problem: Json, own_lease: str | None) -> bool:
+async def _holder_of_key(session: Session, conflict: Conflict) -> Json | None:
+    """Return the operation that a claim conflicts with, unless it is past its retention."""
+    if "operation" not in conflict.problem:
+        return None
+    try:
+        return dict(await session.get(f"/v1/operations/{conflict.problem['operation']}"))
+    except (Gone, NotFound):
+        return None
+
+
+async def _make_way(session: Session, intent: Intent, operation: Json, own_lease: str | None) -> bool:
     """Cancel the slot's operation if it is queued without a caller. Return whether it has made way."""
-    if problem.get("state") not in ("queued", "canceled", "failed"):
-        return False
-    path = f"/v1/operations/{problem['operation']}"
-    operation = await session.get(path)
+    path = f"/v1/operations/{operation['id']}"
     # With the same command, only the business key differs, and that must not undo a denial.
     if intent.is_command_of(operation):
         return False

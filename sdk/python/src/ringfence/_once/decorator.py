@@ -17,9 +17,6 @@ from .._common.time import Duration, millis, seconds
 from .._common.types import Approval, Json, present
 from .._job.assignment import current_takeover
 from .._lease.step_context import refuse_unnamed, step_of, unnamed
-from .._superseded.store import IntentStore
-from .._transport.config import File
-from .._values.frameworks import asks_for_another_call
 from .._values.hints import is_record
 from .._values.signature import Signature
 from ..errors import InvalidRequest, NoEffect
@@ -27,6 +24,7 @@ from .callers import LOCAL_CALLS
 from .execution import Execution, Owner
 from .instances import bind, note_change
 from .intent import Intent, Options
+from .upgrade import store_removed
 
 F = TypeVar("F", bound=Callable[..., Any])
 Template = str | Callable[..., str | None]
@@ -42,7 +40,6 @@ class RunsOnce(ABC):
         action: str,
         *,
         slot: Template,
-        store: File | IntentStore | None = None,
         command: Callable[..., Any] | None = None,
         expected_version: Template | None = None,
         business_key: Template | None = None,
@@ -55,6 +52,7 @@ class RunsOnce(ABC):
         wait: Duration = 60,
         approval_wait: Duration | None = None,
         on_approval: Callable[[Approval], object] | None = None,
+        store: None = None,
     ) -> Callable[[F], F]:
         """Make a function take effect at most once per `slot`, under a lease and after any required approval.
 
@@ -71,18 +69,11 @@ class RunsOnce(ABC):
         class, the first call still returns it, and later calls raise `Gone`.
 
         For a method, the command also holds a digest of `self`, so that two instances never share a result.
-        That needs a value, such as a dataclass. Other instances are told apart only within one process, and
-        cause a warning. If `resource` or `slot` reads the instance, as `{self.region}` does, that identifies
-        it instead.
+        That needs a value, such as a dataclass. For any other instance, pass `command`, or read the instance
+        in `resource` or `slot`, as `{self.region}` does.
 
-        The default command leaves out these framework arguments:
-
-        - LangGraph and LangChain: `RunnableConfig`, `ToolRuntime`, `InjectedState`, `InjectedStore`,
-          `InjectedToolCallId`, and an `InjectedToolArg` that is a handle rather than data.
-        - pydantic-ai: `RunContext`.
-        - OpenAI Agents SDK: `RunContextWrapper` and `ToolContext`.
-        - MCP servers: `Context`.
-        - Celery: the `self` of a bound task.
+        A function that receives a framework's context, such as `RunContext`, `RunnableConfig` or a bound
+        Celery task, needs `command`. Only you know which parts of it, such as the user, determine the effect.
 
         If a call stops before the function begins, the next call runs it with the same approval. Other
         arguments are rejected while an approval is pending, or while a call waits for its lease. A command
@@ -96,30 +87,26 @@ class RunsOnce(ABC):
             action: The action on the resource.
             slot: A template that names one intended effect of this action, such as an order ID. It must be
                 the same after a restart.
-            store: Superseded: omit it in new code, so that the cluster is the only record. A directory for
-                keys and results, which must survive restarts. Adding or removing it starts every slot afresh.
             command: A function that receives all arguments by name, and returns what identifies the effect
                 and what approvers see. For an approved write, it must equal the target's command.
-                Default: the arguments and a digest of `self`, without framework contexts.
+                Default: the arguments and a digest of `self`.
             expected_version: A template for the version that the write is based on.
-            business_key: A template for an ID that deduplicates across principals, slots and stores.
+            business_key: A template for an ID that deduplicates across principals and slots.
             idempotent: Whether the target deduplicates by the attempt's key, so that an unknown outcome
                 can be retried.
             no_effect: Exceptions that the function raises only before it has had any effect. They leave the
-                slot open, as `NoEffect` always does. Without a `store`, so do LangGraph's interrupts and
-                pydantic-ai's `ModelRetry` and `ApprovalRequired`, with a warning, unless a timeout caused
-                them or the function made a write that an adapter did not see rejected with a 4xx status. To
-                turn that off, pass `()`, or list `NoEffect` or one of those three.
+                slot open, as `NoEffect` always does. Any other makes the outcome unknown, even `ModelRetry`
+                or LangGraph's `GraphInterrupt`.
             accept: In a job, the statuses of a rejected write after which the function may return as usual,
                 such as 412 for an object that exists. After any other, the call raises `WriteRejected`.
             ttl: The lease's time to live. Also the time after which a queued operation that holds
                 `business_key` counts as abandoned.
             max_hold: The longest time for which the lease is renewed. Default: no limit.
             stall: The time without progress after which the lease ends. Default: no limit.
-            wait: The time to wait for the lease or for another executor, and to retry reporting a result
-                that no store holds.
+            wait: The time to wait for the lease or for another executor, and to retry reporting a result.
             approval_wait: The time to wait for a decision. Default: until the approval expires.
             on_approval: A function that receives the pending approval. Default: log a warning.
+            store: Removed. Run `ringfence op import DIR`, and then leave it out.
 
         Raises:
             InvalidRequest: An option or the return annotation is unusable. A call raises it if an argument
@@ -130,11 +117,10 @@ class RunsOnce(ABC):
             Failed: From a call, if the function raised `Failed` in this or an earlier one.
             Gone: From a call, if the effect has happened but its result cannot be replayed.
         """
-        if store == "":
-            raise InvalidRequest("store is empty; pass a directory, or leave the argument out")
+        if store is not None:
+            raise store_removed()
         listed = () if no_effect is None else _exception_classes(no_effect)
         options = Options(
-            store=store if store is None or isinstance(store, IntentStore) else IntentStore(store),
             lease_fields=millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall),
             wait_s=seconds("wait", wait),
             approval_wait=None if approval_wait is None else seconds("approval_wait", approval_wait),
@@ -142,7 +128,6 @@ class RunsOnce(ABC):
             idempotent=idempotent,
             accept=_statuses(accept),
             no_effect=(NoEffect, *listed),
-            infers_no_effect=store is None and (no_effect is None or not _is_complete(listed)),
         )
 
         # A template that reads the instance already tells instances apart.
@@ -153,8 +138,8 @@ class RunsOnce(ABC):
 
             async def call(*args: Any, **kwargs: Any) -> Any:
                 named = signature.arguments(args, kwargs)
-                # The text of a store's slots must not change.
-                if not (name := _fill(slot, named, _stable if options.store else _portable)):
+                template = _called(slot, named)
+                if not (name := _fill(template, named, _portable)):
                     raise InvalidRequest(
                         "slot is empty; name the intended effect, for example by its order ID"
                     )
@@ -166,17 +151,20 @@ class RunsOnce(ABC):
                 )
                 if "resource" not in request:
                     raise InvalidRequest("resource is empty; name the resource that the function changes")
+                stored_slot = _fill(template, named)
+                if not command:
+                    signature.check_no_context(named)
                 if names_instance and not command:
                     named.pop("self", None)
                 request["command"] = signature.command(named, command)
                 work = functools.partial(function, *args, **kwargs)
-                intent = Intent(options, name, request, work, signature.result_hint())
+                intent = Intent(options, name, request, work, signature.result_hint(), stored_slot)
                 owner = _in_takeover(self._owner(), request["resource"])
                 owner = replace(owner, session=replace(owner.session, blocking=not signature.is_async))
                 if command or not (receiver := signature.receiver(named)).objects:
                     return await _execute(owner, intent)
                 try:
-                    return await _execute(owner, await bind(owner.session, intent, receiver))
+                    return await _execute(owner, bind(owner.session, intent, receiver))
                 finally:
                     # Another thread may be changing the instance, which must not hide the result.
                     with suppress(RuntimeError):
@@ -196,11 +184,6 @@ async def _execute(owner: Owner, intent: Intent) -> Any:
         refuse_unnamed(owner.run, unnamed("this run-once function was not called"))
     with LOCAL_CALLS.track(intent), step.run_once_call(intent.name) if step else nullcontext():
         return await Execution(owner, intent).result()
-
-
-def _is_complete(listed: tuple[type[BaseException], ...]) -> bool:
-    """Return whether `no_effect` shows a choice about the frameworks' exceptions."""
-    return not listed or NoEffect in listed or any(map(asks_for_another_call, listed))
 
 
 def _in_takeover(owner: Owner, resource: str) -> Owner:
@@ -264,8 +247,19 @@ def _portable(value: Any) -> Any:
     if isinstance(value, Enum):
         return _portable(value.value)
     if isinstance(value, list | tuple | dict) or is_record(type(value)):
-        raise ValueError(f"the text of a {type(value).__qualname__} can change, so use one of its IDs")
+        raise ValueError(
+            f"the text of a {type(value).__qualname__} can change, so use one of its IDs; to keep the name "
+            "of an imported slot, convert it with `str` in a function"
+        )
     return _stable(value)
+
+
+def _called(template: Template, arguments: Json) -> Template:
+    """Return a template that can be filled in twice without a second call of the program's function."""
+    if isinstance(template, str):
+        return template
+    value = template(**arguments)
+    return functools.wraps(template)(lambda **_: value)
 
 
 def _fill(template: Template | None, arguments: Json, check: Callable[[Any], Any] = _stable) -> str | None:

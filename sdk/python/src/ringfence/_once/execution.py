@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -13,20 +13,19 @@ from .._lease.lease import RETRY_S, LeaseState
 from .._lease.run import RunState
 from .._lease.step_context import current_step
 from .._request.nesting import check_not_nested
-from .._superseded.store_records import History, Records
 from .._transport.api import wait_for_approval
 from .._transport.operations import error_about
 from .._transport.session import Session, new_key
 from .._values.results import Unreadable, failure_of, value_of
-from ..errors import Busy, Conflict, Error, Failed, Gone, OutcomeUnknown, Stale
+from ..errors import Busy, Conflict, Error, Failed, Gone, Stale
 from .claim import WITHOUT_EFFECT, Claim, business_key_holder, claim, continuation, follow
 from .executor import Executor, report, warn_unreported
 from .intent import Intent, derive_key, unknown
 from .rejections import EXISTS, has_found_existing_object, rejection_error, replayed_rejection
+from .upgrade import first_key, is_imported
 
 # A run that the SDK creates must outlast any function. Its lease still expires if the process dies.
 RUN_LIFETIME_MS = 86_400_000
-NOT_STARTED = ("awaiting_approval", "queued", "canceled")
 
 
 @dataclass(frozen=True)
@@ -45,14 +44,13 @@ class _Done:
 
 class Execution:
     _claim: Claim
-    _records: Records | None = None
+    _key: str
     _has_awaited_approval = False
 
     def __init__(self, owner: Owner, intent: Intent) -> None:
         self._owner, self._intent, self._options = owner, intent, intent.options
         self._session = self._session_of(owner.run) if owner.run else owner.session
         self._io = self._session.io
-        self._key = derive_key(intent.request["action"], intent.slot)
         self._deadline = now() + self._options.wait_s
         self._preempt_at = math.inf
 
@@ -64,19 +62,8 @@ class Execution:
         return self._claim.operation
 
     async def result(self) -> Any:
-        if store := self._options.store:
-            cluster = (await self._session.get("/.well-known/jwks.json"))["cluster"]
-            self._records = records = await self._io.disk(Records, store, self._intent, cluster)
-            self._key = records.key
-        try:
-            await self._send_claim()
-        except Error as error:
-            # The store keeps a result for longer than the cluster does.
-            if error.code == "key_retired" and self._records:
-                history = await self._io.disk(self._records.history, None)
-                if history.ending and history.is_bound:
-                    return self._unwrap({"id": f"of slot {self._intent.name!r}"}, history.ending)
-            raise
+        self._key = await first_key(self._session, self._intent)
+        await self._send_claim()
         while not (done := await self._advance()):
             pass
         return done.value
@@ -92,14 +79,16 @@ class Execution:
 
     async def _advance(self) -> _Done | None:
         """Take one step. Unless the call is done, the operation is up to date afterwards."""
-        history = await self._history()
-        state, ending = self._operation["state"], history.ending
+        state = self._operation["state"]
+        ending = self._options.unreported.get(self._operation["id"]) if self._claim.may_execute else None
         if state in WITHOUT_EFFECT and not self._claim.is_own:
             await self._raise_refusal(only_denial=True)
             await self._send_claim()
         elif state in ("succeeded", "failed"):
-            return await self._replay(history)
-        elif state == "canceled" and (key := await self._continuation(history)):
+            return self._replay(ending)
+        elif is_imported(self._operation):
+            raise unknown(self._operation)
+        elif state == "canceled" and (key := await self._continuation()):
             self._key = key
             await self._send_claim()
         elif ending and state not in ("awaiting_approval", "queued"):
@@ -107,7 +96,7 @@ class Execution:
                 warn_unreported(self._operation, ending, error)
             return _Done(self._unwrap(self._operation, ending))
         elif state == "canceled":
-            await self._leave_canceled(history)
+            await self._leave_canceled()
         elif state == "unknown" and not (self._claim.may_execute and self._options.idempotent):
             raise unknown(self._operation)
         elif state == "running" or not self._claim.may_execute:
@@ -118,37 +107,9 @@ class Execution:
             return await self._execute()
         return None
 
-    async def _history(self) -> History:
-        if not self._claim.may_execute:
-            return History()
-        history = History()
-        if self._records:
-            history = await self._io.disk(self._records.history, self._operation["tenant"])
-            is_created = self._operation.get("outcome") == "created"
-            if not history.is_bound and self._operation["state"] in NOT_STARTED:
-                await self._check_unbound(self._records, is_created)
-        if ending := self._options.unreported.get(self._operation["id"]):
-            return History(True, ending)
-        return history
-
-    async def _check_unbound(self, records: Records, is_created: bool) -> None:
-        """Trust a record without a binding only if the cluster knows that its operation has started."""
-        if await self._refresh() not in NOT_STARTED:
-            return
-        if is_created:
-            # Otherwise it would hold the business key.
-            with suppress(Error):
-                await self._session.post(f"/v1/operations/{self._operation['id']}/cancel", {})
-        raise records.unbound()
-
-    async def _replay(self, history: History) -> _Done:
-        operation, ending = self._operation, history.ending
+    def _replay(self, ending: Json | None) -> _Done:
+        operation = self._operation
         self._options.unreported.pop(operation["id"], None)
-        if not ending and history.started and self._records:
-            # The operation was resolved. With its ending, the slot can outlast the retention and be pruned.
-            with suppress(Error):
-                resolved = {"state": operation["state"], "result": operation.get("result")}
-                await self._io.disk(self._records.end, operation, resolved)
         return _Done(
             self._unwrap(operation, ending if ending and ending["state"] == operation["state"] else operation)
         )
@@ -156,29 +117,28 @@ class Execution:
     async def _report(self, ending: Json) -> Error | None:
         return await report(self._intent, self._operation, ending, self._session, self._owner.session)
 
-    async def _continuation(self, history: History) -> str | None:
+    async def _continuation(self) -> str | None:
+        # A restore can cancel an operation whose function this process has run.
+        has_run = self._operation["id"] in self._options.unreported
+
         # A job cannot choose another slot. If the approval expired during this call, report that first.
         job = self._owner.run.job if self._owner.run else None
         has_expired = self._operation.get("cancel_reason") == "approval_expired"
-        if job and has_expired and not (self._has_awaited_approval or history.started):
+        if job and has_expired and not (self._has_awaited_approval or has_run):
             job.debug("the approval of %s has expired, so it is requested again", self._operation["id"])
             return derive_key(self._operation["key"], self._operation["id"])
 
         try:
             return await continuation(self._session, self._intent, self._operation)
         except Conflict:
-            # The store's record of an execution, or a denial, tells the caller more.
-            if history.started:
+            # The function's result, or a denial, tells the caller more.
+            if has_run:
                 return None
             await self._raise_refusal()
             raise
 
-    async def _leave_canceled(self, history: History) -> None:
+    async def _leave_canceled(self) -> None:
         """Follow the operation that took over the business key, or raise why the slot has ended."""
-        if history.started:
-            # A restore cancels operations that were approved at the backup, and may have run since.
-            message = "was canceled, but the store shows that the function ran; check the target"
-            raise error_about(self._operation, OutcomeUnknown, message)
         await self._raise_refusal()
         if not (holder := await business_key_holder(self._session, self._intent)):
             raise error_about(self._operation, Conflict, "was canceled; use a new slot", "canceled")
@@ -246,9 +206,7 @@ class Execution:
     async def _execute(self) -> _Done | None:
         async with self._leased() as lease:
             session = self._session_of(lease.run)
-            executor = Executor(
-                self._intent, self._records, self._operation, lease, session, self._owner.session
-            )
+            executor = Executor(self._intent, self._operation, lease, session, self._owner.session)
             ending = await executor.execute()
         if ending:
             return _Done(executor.value if executor.has_returned else self._unwrap(self._operation, ending))

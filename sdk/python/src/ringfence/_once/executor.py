@@ -18,10 +18,8 @@ from .._lease.view import LeaseView
 from .._request.attempt import CURRENT, Attempt
 from .._request.nesting import enclosing
 from .._request.responses import evidence_in
-from .._superseded.store_records import History, Records
 from .._transport.session import Call, Session, is_transient, new_key
 from .._transport.uninterrupted import uninterrupted
-from .._values.frameworks import asks_for_another_call
 from .._values.results import NOT_STORED, result_of
 from ..errors import Error, Failed, InvalidRequest, NoEffect
 from .callers import LOCAL_CALLS
@@ -38,12 +36,11 @@ class State(Enum):
 
         STARTING   -> NO_EFFECT   The cluster confirms the start.
         NO_EFFECT  -> FIRST_CALL  The function is about to be called.
-        NO_EFFECT  -> RETRY       The same, but the store shows an earlier call without an ending.
         FIRST_CALL -> NO_EFFECT   The function declares no effect, or guards have rejected all of its writes.
         FIRST_CALL -> KEY_SPENT   The same rejection, because a guard has stored a failure under the key.
 
-    Nothing leads out of `RETRY` or `RESUMED`, because a call that has no effect says nothing about the
-    earlier one. Only a result can settle their operation.
+    Nothing leads out of `RESUMED`, because a call that has no effect says nothing about the earlier one. Only
+    a result can settle its operation.
     """
 
     STARTING = auto()
@@ -54,8 +51,6 @@ class State(Enum):
     """No write can succeed under this key. The operation is requeued, and then canceled for a successor."""
     FIRST_CALL = auto()
     """This call, and no other, may have had an effect. The operation is marked unknown."""
-    RETRY = auto()
-    """A call that the cluster does not know of may have had an effect. The operation is marked unknown."""
     RESUMED = auto()
     """An earlier attempt may have had an effect. The operation stays unknown."""
 
@@ -70,13 +65,12 @@ class Executor:
     def __init__(
         self,
         intent: Intent,
-        records: Records | None,
         operation: Json,
         lease: LeaseState,
         session: Session,
         creator: Session,
     ) -> None:
-        self._intent, self._options, self._records = intent, intent.options, records
+        self._intent, self._options = intent, intent.options
         self._operation, self._lease, self._session, self._creator = operation, lease, session, creator
         self._path = f"/v1/operations/{operation['id']}"
         self._key = new_key()
@@ -143,20 +137,9 @@ class Executor:
         return bool(self._operation["state"] == "unknown")
 
     async def _call(self) -> Json:
-        session, lease, history = self._session, self._lease, History()
+        session, lease = self._session, self._lease
         approval = self._operation.get("approval")
         statement = (await session.get(f"/v1/approvals/{approval}")).get("statement") if approval else None
-        if self._records:
-            history = await uninterrupted(session, self._begin)
-            if not (history.is_bound or self._state is State.RESUMED):
-                raise self._records.unbound()
-        if history.ending:
-            return history.ending
-
-        calling = self._state_for_call(history)
-        if calling is not State.FIRST_CALL and not self._options.idempotent:
-            self._state = calling
-            raise unknown(self._operation)
 
         lease.grant()
         lost = lease.hold.lost if session.blocking else AsyncLostEvent(lease.hold)
@@ -167,14 +150,15 @@ class Executor:
         token = CURRENT.set(attempt)
         called_at, evidence = now(), Evidence(lease.run.writes)
         try:
-            self._state = calling
+            if self._state is not State.RESUMED:
+                self._state = State.FIRST_CALL
             with evidence, enclosing(self._operation, lease):
                 value = await session.io.call(self._intent.function)
         except BaseException as error:
             # An interruption can come in the middle of another effect.
             if isinstance(error, Exception):
                 self._accept_rejection(attempt, evidence, error)
-            return self._ending_of(error, called_at, evidence)
+            return self._ending_of(error, called_at)
         finally:
             CURRENT.reset(token)
 
@@ -185,12 +169,6 @@ class Executor:
         if result.get("reference") == NOT_STORED:
             log.warning("the result of %s cannot be replayed: %s", self._operation["id"], result["body"])
         return {"state": "succeeded", "result": result}
-
-    def _state_for_call(self, history: History) -> State:
-        if self._state is State.RESUMED:
-            return State.RESUMED
-        # After a restore, or for another principal, the cluster does not know what the store does.
-        return State.RETRY if history.started else State.FIRST_CALL
 
     def _accept_rejection(self, attempt: Attempt, evidence: Evidence, error: Exception | None) -> bool:
         """Return whether guards have rejected all writes of a job's function, which can then run again."""
@@ -213,50 +191,28 @@ class Executor:
         if self._options.idempotent or not shows_existing_object(response):
             raise rejection_error(self._intent, response, may_run_again=True)
 
-        # The store would bind the slot to these arguments.
-        if self._records:
-            self._records.retract(self._key)
-            self._records = None
         self._existing_object = response
         return {
             "state": "failed",
             "result": result_of(value, self._intent.result_hint)[0] | {"status": EXISTS},
         }
 
-    async def _begin(self, _: Session) -> History:
-        assert self._records
-        return self._records.begin(self._operation, self._key)
-
-    def _ending_of(self, error: BaseException, called_at: float, evidence: Evidence) -> Json:
+    def _ending_of(self, error: BaseException, called_at: float) -> Json:
         """Return the ending that an exception of the function declares, or raise."""
         if isinstance(error, Failed | NoEffect):
             is_nested = (
                 error._seen_at >= called_at if isinstance(error, NoEffect) else "operation" in error.problem
             )
             # A rejected retry says nothing about the first attempt, nor a nested operation about this one.
-            if self._state in (State.RETRY, State.RESUMED) or is_nested:
+            if self._state is State.RESUMED or is_nested:
                 raise unknown(self._operation) from error
             if isinstance(error, Failed):
                 return {"state": "failed", "result": {"body": str(error)}}
             error._seen_at = now()
 
-        had_no_effect = isinstance(error, self._options.no_effect) or self._infers_no_effect(error, evidence)
-        if had_no_effect and self._state is State.FIRST_CALL:
+        if isinstance(error, self._options.no_effect) and self._state is State.FIRST_CALL:
             self._state = State.NO_EFFECT
         raise error
-
-    def _infers_no_effect(self, error: BaseException, evidence: Evidence) -> bool:
-        options, name = self._options, type(error).__name__
-        if not (options.infers_no_effect and asks_for_another_call(type(error))) or evidence.suggests_effect(
-            error
-        ):
-            return False
-        options.warn_once(
-            f"the run-once function for {self._intent.request['action']!r} raised {name}, so the next call "
-            f"runs it again and repeats any effect; add {name} to `no_effect` if it always comes before "
-            "the effect, and otherwise add ringfence.NoEffect"
-        )
-        return True
 
     async def _give_up(self, session: Session, detail: str) -> None:
         """Return the operation to the queue if this attempt had no effect, and otherwise mark it unknown."""
@@ -284,17 +240,8 @@ class Executor:
             if self._state is State.STARTING:
                 return
 
-        # The next executor can start as soon as the operation is queued, so the record goes first.
-        retracted = self._records and self._records.retract(self._key)
-        try:
-            await session.post(f"{self._path}/requeue", {"lease": self._lease.hold.id}, new_key())
-            LOCAL_CALLS.requeued.append(self._operation["id"])
-        except Error as error:
-            # Another executor may have resumed the operation and relied on the record.
-            if self._records and retracted and not error.in_doubt:
-                with suppress(Error):
-                    self._records.begin(self._operation, self._key)
-            raise
+        await session.post(f"{self._path}/requeue", {"lease": self._lease.hold.id}, new_key())
+        LOCAL_CALLS.requeued.append(self._operation["id"])
 
         # The guard has stored a failure under this key. The slot's next operation has another.
         if self._state is State.KEY_SPENT:
@@ -303,25 +250,14 @@ class Executor:
 
     async def _finish(self, ending: Json) -> None:
         operation, deadline = self._operation, now() + self._options.wait_s
-        is_stored = False
+        self._options.unreported[operation["id"]] = ending
 
         async def record(session: Session) -> Error | None:
-            nonlocal is_stored
-            if self._records and not is_stored:
-                try:
-                    self._records.end(operation, ending)
-                    is_stored = True
-                except Error as error:
-                    log.warning(
-                        "the result of %s is recorded only in the cluster: %s", operation["id"], error
-                    )
-            if not is_stored:
-                self._options.unreported[operation["id"]] = ending
             creator = replace(self._creator, blocking=session.blocking)
             return await report(self._intent, operation, ending, session, creator)
 
         while error := await uninterrupted(self._session, record):
-            if is_stored or now() >= deadline or not (error.in_doubt or is_transient(error)):
+            if now() >= deadline or not (error.in_doubt or is_transient(error)):
                 return warn_unreported(operation, ending, error)
             await self._session.io.sleep(RETRY_S)
 

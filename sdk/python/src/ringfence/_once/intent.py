@@ -7,10 +7,8 @@ from typing import Any
 
 import rfc8785
 
-from .._common.log import log
 from .._common.time import Duration
 from .._common.types import Approval, Json
-from .._superseded.store import IntentStore
 from .._transport.operations import error_about
 from ..errors import Conflict, Error, InvalidRequest, OutcomeUnknown
 from ..fingerprint import fingerprint
@@ -20,7 +18,6 @@ from ..fingerprint import fingerprint
 class Options:
     """What all calls of one function share."""
 
-    store: IntentStore | None
     lease_fields: Json
     wait_s: float
     approval_wait: Duration | None
@@ -28,16 +25,8 @@ class Options:
     idempotent: bool
     accept: frozenset[int]
     no_effect: tuple[type[BaseException], ...]
-    infers_no_effect: bool
-    """Whether a framework's request for another call can leave the slot open without being in `no_effect`."""
-    warned: set[str] = field(default_factory=set)
     unreported: dict[str, Json] = field(default_factory=dict)
     """The endings that have not reached the cluster, by operation ID. The next call reports them."""
-
-    def warn_once(self, message: str) -> None:
-        if message not in self.warned:
-            self.warned.add(message)
-            log.warning(message)
 
 
 @dataclass(frozen=True)
@@ -48,6 +37,8 @@ class Intent:
     """The body of the claim."""
     function: Callable[[], Any]
     result_hint: Any
+    stored_slot: str | None = None
+    """The text that an intent store had for the slot."""
 
     def __post_init__(self) -> None:
         try:
@@ -58,7 +49,7 @@ class Intent:
 
     @property
     def name(self) -> str:
-        """The slot's name in a store and in messages."""
+        """The slot's name in messages."""
         return f"{self.request['action']}/{self.slot}"
 
     def fingerprint(self, tenant: str) -> str:
@@ -78,4 +69,8 @@ def derive_key(first: str, second: str) -> str:
 
 
 def unknown(operation: Json) -> Error:
-    return error_about(operation, OutcomeUnknown, "may have taken effect; check the target, then resolve it")
+    message = (
+        "may have taken effect; check the target, then resolve it. If its function has raised an exception "
+        "that always comes before the effect, also list that in `no_effect`"
+    )
+    return error_about(operation, OutcomeUnknown, message)

@@ -65,7 +65,7 @@ class Exchange:
         self._keys, self._context, self._adds_key, self._is_gateway = keys, lease, adds_key, is_gateway
         self._method = request.method
         self._routing_names: RoutingNames | None = None
-        """Set in a job, which records its writes and so needs a key for each shard."""
+        """Set in a job, whose worker can declare further names."""
         self._write: Write | None = None
         self._outcome: Outcome | None = None
         self._overtakes = False
@@ -145,8 +145,6 @@ class Exchange:
 
         if self._write:
             self._report(_outcome(response, self._write.is_retry))
-            if response.headers.get("Idempotency-Replayed") == "true":
-                self._keys.note_replay(self._write)
         if self._outcome is Outcome.RECORDED and hasattr(response, "iter_raw") and not response.is_closed:
             _on_truncation(response, lambda: self._report(Outcome.UNKNOWN))
 
@@ -269,18 +267,8 @@ def identity_of(request: Any, names: RoutingNames | None) -> Identity:
     parts = tuple(
         filter((names or RoutingNames()).counts, headers_of(request, url.netloc.rpartition("@")[2]))
     )
-    shard = () if names else tuple(part for part in parts if part.is_shard)
-    tenant = tuple(part for part in parts if part.is_tenant and part not in shard)
-    return Identity(
-        request.method,
-        target,
-        content,
-        attempt.key if attempt else "",
-        tenant=tenant,
-        route=tuple(part for part in parts if part in tenant or (names and names.is_declared(part))),
-        location=parts,
-        shard=shard,
-    )
+    tenant = tuple(part for part in parts if part.is_tenant)
+    return Identity(request.method, target, content, attempt.key if attempt else "", tenant, route=parts)
 
 
 def _is_rejection(response: Any) -> bool:

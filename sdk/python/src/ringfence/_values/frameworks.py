@@ -27,12 +27,6 @@ _CONTEXTS = {
 }
 # The values of these are plain, and their names may be imported only for type checkers.
 _PLAIN_CONTEXTS = re.compile(r"\b(RunnableConfig|StreamWriter|Injected(State|Store|ToolCallId))\b")
-# pydantic-ai's `CallDeferred` is absent, because a tool raises it after it has started the work.
-_CALL_AGAIN = {
-    "langgraph.GraphInterrupt",
-    "pydantic_ai.ApprovalRequired",
-    "pydantic_ai.ModelRetry",
-}
 
 
 def is_context(value: Any) -> bool:
@@ -58,8 +52,3 @@ def _declared(hint: Any) -> set[str]:
         if get_origin(part) is Annotated:
             kinds += [each if isinstance(each, type) else type(each) for each in get_args(part)[1:]]
     return {name for kind in kinds for name in lineage(kind)}
-
-
-def asks_for_another_call(kind: type[BaseException]) -> bool:
-    """Return whether a framework raises this exception to have the call made again."""
-    return not _CALL_AGAIN.isdisjoint(lineage(kind))

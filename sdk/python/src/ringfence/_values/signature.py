@@ -101,6 +101,27 @@ class Signature:
             advice = "make `command` return JSON" if custom else _ADVICE
             raise InvalidRequest(f"cannot identify this call of {self.name}: {error}; {advice}") from None
 
+    def check_no_context(self, arguments: Json) -> None:
+        """Reject a default command that would leave out a framework's context, and so its user."""
+        for name, value in arguments.items():
+            parameter = self._signature.parameters[name]
+            # The arguments of `*args` and `**kwargs` are left out one by one.
+            items = value.values() if parameter.kind is parameter.VAR_KEYWORD else [value]
+            items = value if parameter.kind is parameter.VAR_POSITIONAL else items
+            hint = self._resolve(parameter.annotation)
+            if declares_context(parameter.annotation, hint) or any(map(is_context, items)):
+                raise self._needs_command(name)
+            if is_injected(hint) and not self._argument(parameter, value):
+                raise self._needs_command(name)
+        if any(map(is_context, self._instances)):
+            raise self._needs_command("self")
+
+    def _needs_command(self, name: str) -> InvalidRequest:
+        return InvalidRequest(
+            f"cannot identify this call of {self.name}: the argument {name} is a framework's context, on "
+            f"which the effect can depend; {_ADVICE}, such as the user"
+        )
+
     def _default_command(self, arguments: Json) -> Json:
         command: Json = {}
         for index, (name, value) in enumerate(arguments.items()):
@@ -113,9 +134,7 @@ class Signature:
         passed = [
             value for index, (name, value) in enumerate(arguments.items()) if _is_instance(index, name, value)
         ]
-        instances = [
-            each for each in (*self._instances, *passed) if not (is_context(each) or self._is_stateless(each))
-        ]
+        instances = [each for each in (*self._instances, *passed) if not self._is_stateless(each)]
         objects, state = [*instances, *self._bound], []
         for index, each in enumerate(objects):
             with suppress(Unencodable):

@@ -9,7 +9,6 @@ _MOVES = (
     ("_common.types", "_types", "Approval Operation Plan Scope"),
     ("_job.history", "_strict.history", "History HistoryWrite"),
     ("_request.attempt", "_attempt", "Attempt"),
-    ("_superseded.store", "_store", "IntentStore"),
     ("_transport.stream", "_stream", "Batch"),
     ("agents._common.calls", "agents._calls", "FailedCall Refused ToolCall UnappliedCall Unfinished"),
     ("guard._common.messages", "guard._messages", "Request Response"),

@@ -211,7 +211,7 @@ class Delivery:
             if isinstance(error, AssignmentError):
                 self._keep_stored_result(error)
             if isinstance(error, AssignmentFinished):
-                self._skip_continuation()
+                self._fail_continuation(error)
             if _is_temporary(error):
                 self._postpone(error)
         if not isinstance(error, AssignmentFinished):
@@ -237,21 +237,18 @@ class Delivery:
         if isinstance(error, AssignmentFinished) and AWAITED_RESULT not in (self.task.request.headers or {}):
             self._postpone("its worker may be about to store the result", **{AWAITED_RESULT: True})
 
-    def _skip_continuation(self) -> None:
-        """End without the tasks that follow this one, which Celery would start after any return."""
-        request = self.task.request
-        if not (request.chain or request.callbacks or request.chord):
-            return
+    def _fail_continuation(self, error: AssignmentFinished) -> None:
+        """Fail a task that others follow, which runs their error handlers.
 
-        log.warning(
-            "assignment %s has already finished, so task %s does not continue its chain, links or chord; "
-            "if the worker that finished it died at that moment, start them yourself",
-            self.assignment,
-            request.id,
-        )
-        if not (self.task.ignore_result or request.ignore_result):
-            self.task.backend.store_result(request.id, None, states.SUCCESS, request=request)
-        raise Ignore
+        Celery starts those tasks before it stores a result. Without one they may or may not have started, so
+        a return could repeat them, and silence could lose them.
+        """
+        request = self.task.request
+        if request.chain or request.callbacks or request.chord:
+            raise AssignmentFinished(
+                f"assignment {self.assignment} has finished, but task {request.id} has no result, so its "
+                "chain, links or chord may not have continued; check them, and start those that are missing"
+            ) from error
 
     def _postpone(self, cause: object, delay_s: float | None = None, /, **headers: int) -> NoReturn:
         """Replace the message with a later one.

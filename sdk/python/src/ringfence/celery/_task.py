@@ -42,7 +42,8 @@ def assigned_task(
 
     A finished job does not run again. Its task keeps its stored result, and returns `None` if it has none.
     Only the delivery that finishes the job continues a chain, calls links or counts towards a chord. If its
-    worker dies just before that, they do not run, and the next delivery logs a warning.
+    worker dies just before that, the next delivery fails with `AssignmentFinished`, which runs the error
+    handlers. Without stored results, a mere copy of the message does so too.
 
     `ApprovalDenied`, `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and
     `WriteLost` fail the task, whatever `autoretry_for` lists. So does an error whose `response` is a

@@ -1,4 +1,4 @@
-/** Gets a tool its own result although the response to its write was lost. */
+/** Finds out whether the write of a tool is done although its response was lost. */
 import { StepError } from "../../common/errors.js";
 import type { StepCall } from "../../job/step.js";
 import { causes } from "../common/calls.js";
@@ -15,16 +15,17 @@ export class ToolRun<T> {
     private readonly work: () => T | Promise<T>,
   ) {}
 
-  async run(step: StepCall, { needsValue = false } = {}): Promise<void> {
+  /** Only a named step runs again for its result, because a whole tool can also send a mail. */
+  async run(step: StepCall, { isNamed = false } = {}): Promise<void> {
     try {
       this.value = await this.work();
     } catch (error) {
       if (isMistake(error) || !(await this.#confirm(step))) throw error;
-      await this.#rerun(step);
-      if (this.isLost && needsValue) throw error;
+      await this.#recover(step, isNamed);
+      if (this.isLost && isNamed) throw error;
       return;
     }
-    if (await this.#confirm(step)) await this.#rerun(step);
+    if (await this.#confirm(step)) await this.#recover(step, isNamed);
   }
 
   async #confirm(step: StepCall): Promise<boolean> {
@@ -33,9 +34,10 @@ export class ToolRun<T> {
     return step.confirmLostWrite().catch(() => false);
   }
 
-  /** Runs the function again, and takes its result if the target has replayed the write. */
-  async #rerun(step: StepCall): Promise<void> {
+  /** Runs a named step's function again, and takes its result if the target has replayed the write. */
+  async #recover(step: StepCall, isNamed: boolean): Promise<void> {
     this.isLost = true;
+    if (!isNamed) return;
     try {
       const value = await this.work();
       if (step.isReplayed) [this.value, this.isLost] = [value, false];

@@ -79,7 +79,7 @@ export class Parts {
     const { call, writing } = this;
     const earlier = writing.advances.length;
     const tool = new ToolRun(writing, work);
-    const run = () => tool.run(stepCalls.getStore()!, { needsValue: true });
+    const run = () => tool.run(stepCalls.getStore()!, { isNamed: true });
     const encode = (_: unknown, isLookedUp: boolean) =>
       JSON.stringify({
         ringfence_excerpt: "",

@@ -60,7 +60,7 @@ class Driver:
                     name, self._function, arguments, undoes=command.get("undoes"), rerunnable=rerunnable
                 )
             case {"do": "once", "resource": resource, "action": action, "slot": slot}:
-                options = _given(command, "accept", "store")
+                options = _given(command, "accept")
                 once = lease.once(resource, action, slot=slot, approval_wait=0, **options)
                 return once(self._function)(command["arguments"])
             case {"do": "send"}:

@@ -43,9 +43,9 @@ const COMMANDS = {
     clientOf(rest).cancelAssignment(assignment, { onlyThisId }),
   step: ({ name, arguments: input, undoes, rerunnable }, { lease }) =>
     lease.step(name, input, runFunction, { undoes, rerunnable }),
-  once: ({ resource, action, slot, arguments: input, accept, store }, { lease }) =>
+  once: ({ resource, action, slot, arguments: input, accept }, { lease }) =>
     lease.once(
-      { resource, action, slot, approvalWaitMs: 0, ...(accept && { accept }), ...(store && { store }) },
+      { resource, action, slot, approvalWaitMs: 0, ...(accept && { accept }) },
       runFunction,
     )(input),
   env: (_, { lease }) => lease.env(),

@@ -5,7 +5,7 @@ const { once } = require("node:events");
 const { createServer } = require("node:http");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Pool } = require("pg");
-const { Client, Conflict, guardFetch, IntentStore, LeaseLost, NoEffect, Unavailable } = require("ringfence");
+const { Client, Conflict, guardFetch, LeaseLost, NoEffect, Unavailable } = require("ringfence");
 const { migrate } = require("ringfence/guard");
 
 const { caFile, certFile, keyFile, database, ...cluster } = JSON.parse(process.env.SCENARIO);
@@ -43,8 +43,7 @@ async function runOnce(client) {
     response.end(JSON.stringify({ signed: "ringfence-grant" in request.headers })),
   );
   await once(server.listen(0, "127.0.0.1"), "listening");
-  const store = new IntentStore(`intents-${randomUUID()}`);
-  const options = { resource: "scenario/once", action: "write", slot: randomUUID(), store };
+  const options = { resource: "scenario/once", action: "write", slot: randomUUID() };
   const input = structuredClone({ at: new Date(0), tags: new Set(["a"]) });
   await assert.rejects(client.once(options, () => Promise.reject(new NoEffect()))(input), NoEffect);
   const write = client.once(options, async ({ at }, attempt) => {

@@ -1,4 +1,4 @@
-"""Gets a tool its own result although the response to its write was lost.
+"""Finds out whether the write of a tool is done although its response was lost.
 
 Neither httpx nor requests tells an `auth=` of a lost response, so this happens after the tool has ended.
 """
@@ -34,19 +34,20 @@ class ToolRun:
         self.is_lost = False
         """Whether the function has not seen its write succeed, so that `value` may report a failure."""
 
-    async def run(self, step: Step, needs_value: bool = False) -> None:
+    async def run(self, step: Step, is_named: bool = False) -> None:
+        """Only a named step runs again for its result, because a whole tool can also send a mail."""
         try:
             self.value = await self._session.io.call(self._function)
         except Exception as error:
             if not (any(map(is_http_error, causes(error))) and await self._confirm(step)):
                 raise
-            await self._rerun(step)
-            if self.is_lost and needs_value:
+            await self._recover(step, is_named)
+            if self.is_lost and is_named:
                 raise
             return
 
         if await self._confirm(step):
-            await self._rerun(step)
+            await self._recover(step, is_named)
         self.is_lost |= step.is_unconfirmed
 
     async def _confirm(self, step: Step) -> bool:
@@ -82,9 +83,14 @@ class ToolRun:
                     raise
         return step.has_written
 
+    async def _recover(self, step: Step, is_named: bool) -> None:
+        self.is_lost = True
+        if is_named:
+            await self._rerun(step)
+        step.has_written = True
+
     async def _rerun(self, step: Step) -> None:
         """Run the function again, and take its result if the target has replayed the write."""
-        self.is_lost = True
         # A route without a guard has no response to replay, and would execute the write again.
         if step.has_written and step.latest and "Ringfence-Outcome" not in step.latest.response.headers:
             return
@@ -100,8 +106,6 @@ class ToolRun:
             # A second write is a mistake in the tool, which the lost response must not hide.
             if replay.is_done and any(isinstance(each, StepError) for each in causes(error)):
                 raise
-        finally:
-            step.has_written = True
 
 
 class _Replay(Observer):

@@ -101,7 +101,7 @@ class Parts:
         async def work() -> Stored:
             step, run = current_step(), ToolRun(session, writing, function)
             assert step
-            await run.run(step, needs_value=True)
+            await run.run(step, is_named=True)
             return Stored("", run.value, writing.advances[earlier:], run.is_lost)
 
         assert call.tool

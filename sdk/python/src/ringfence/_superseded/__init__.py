@@ -1,1 +1,0 @@
-"""The intent stores of `once`. A new reader can skip them."""

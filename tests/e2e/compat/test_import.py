@@ -1,0 +1,108 @@
+"""`ringfence op import` keeps the slots of each release's intent stores from running again."""
+
+import enum
+import hashlib
+import json
+
+import pytest
+import ringfence
+from ringfence.fingerprint import fingerprint
+
+from harness import REPOSITORY, Api
+
+from .releases import PREVIOUS, matrix_since, only
+from .sdks import SDKS, run_agent
+
+
+def run_import(cluster, token, store):
+    """Return the outcome of each slot."""
+    listing = json.loads(cluster.cli("--output", "json", "op", "import", store, token=token).stdout)
+    return {row["slot"]: row["outcome"] for row in listing["items"]}
+
+
+@pytest.fixture
+def token(expected):
+    return expected["tokens"]["default"]["orchestrator"]
+
+
+@matrix_since("0.1.1")
+@pytest.mark.parametrize("sdk", SDKS)
+def test_imported_slots_replay_in_the_current_sdk(sdk, stored, token, release, tmp_path):
+    # The two stores have the same slots, so each needs its own node.
+    cluster, store = stored.start(), release.unpack(f"{sdk}-intents.tar.xz", tmp_path) / "store"
+    first = json.loads((tmp_path / "results.json").read_text())
+    assert first["executed"] == ["größer", "large", "failed", "crashed"]
+
+    for _ in range(2):
+        outcomes = run_import(cluster, token, store)
+        assert [outcomes[f"deploy/{slot}"] for slot in first["executed"]] == [
+            "succeeded",
+            "succeeded",
+            "failed",
+            "unknown",
+        ]
+    replayed = {"größer": first["outcomes"]["größer"], "large": "Gone"}
+    assert run_agent(sdk, REPOSITORY, Api(cluster.urls, token)) == {
+        "outcomes": replayed | {"failed": "Failed", "crashed": "OutcomeUnknown"},
+        "executed": [],
+    }
+
+
+@only(PREVIOUS.version)
+def test_slots_of_another_cluster_become_unknown_and_a_bad_store_is_reported(make_cluster, release, tmp_path):
+    cluster = make_cluster(1)
+    orchestrator = cluster.role("orchestrator")
+    python, typescript = (release.unpack(f"{sdk}-intents.tar.xz", tmp_path / sdk) / "store" for sdk in SDKS)
+
+    def failure(store):
+        result = cluster.cli("op", "import", store, token=orchestrator.token, check=False)
+        assert result.returncode != 0
+        return result.stdout + result.stderr
+
+    corrupt = python / f"{'0' * 64}.ending"
+    corrupt.write_text("{")
+    assert corrupt.name in failure(python) and orchestrator.items("/v1/operations") == []
+    assert "has no slots" in failure(tmp_path / "missing")
+
+    corrupt.unlink()
+    assert set(run_import(cluster, orchestrator.token, python).values()) == {"unknown", "not_started"}
+    called = run_agent("python", REPOSITORY, orchestrator)
+    assert (called["executed"], set(called["outcomes"].values())) == ([], {"OutcomeUnknown"})
+    assert "outside this store" in failure(typescript)
+
+
+class Reason(enum.Enum):
+    LATE = "late"
+
+
+@only(PREVIOUS.version)
+def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(opened, token, release, tmp_path):
+    command = fingerprint("", "app/enum", "refund", {"order": 7, "reason": "late"})
+    cluster = Api(opened.urls, token).call("GET", "/.well-known/jwks.json")["cluster"]
+    record = {
+        "format": 1,
+        "slot": "refund/7-Reason.LATE",
+        "value": {"state": "succeeded", "result": {"body": "stored"}},
+        "binding": {"cluster": cluster, "tenant": "default", "command": command},
+    }
+    name = hashlib.sha256(json.dumps(record["slot"]).encode()).hexdigest()
+    (tmp_path / f"{name}.ending").write_text(json.dumps(record))
+    assert run_import(opened, token, tmp_path) == {record["slot"]: "succeeded"}
+
+    with ringfence.Client(opened.urls, token) as client:
+
+        @client.once("app/enum", "refund", slot="{order}-{reason}")
+        def refund(order: int, reason: Reason) -> str:
+            return "new"
+
+        assert [refund(order, Reason.LATE) for order in (7, 8)] == ["stored", "new"]
+
+
+@matrix_since("0.1.1")
+def test_tasks_of_the_rust_agent_are_listed(opened, token, release, tmp_path):
+    notebook = release.unpack("notebook.tar.xz", tmp_path) / "notebook"
+    outcomes = run_import(opened, token, notebook)
+    assert outcomes["finished"] == "succeeded" and outcomes["queued"] in ("queued", "canceled")
+
+    intents = release.unpack("mcp-gateway-intents.tar.xz", tmp_path) / "intents"
+    assert run_import(opened, token, intents) == {"object": "succeeded", "text": "succeeded"}
