@@ -22,13 +22,15 @@
 --  15. Summaries
 --  16. The content of a summary
 --  17. The rows and values in a seal
---  18. Rules on deletions
+--  18. Rules on the changed rows
 --  19. Protecting a schema
 --  20. Rows without a parent
 --  21. Credentials
 --  22. An agent's statements outside a guarded write
 --  23. A handler's own commits
 --  24. Approvals that fail repeatedly
+--  25. Tables that are not protected
+--  26. The tables of a direct read
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

@@ -164,6 +164,12 @@ BEGIN
                 RETURN rejection;
             END IF;
             verdict := verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', attempt #> '{approval,operation}'));
+        ELSIF ringfence.binds_resources(attempt) THEN
+            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_build_object('needs_approval', true, 'approval', attempt #> '{approval,operation}');
         ELSIF (verdict->>'needs_approval')::boolean THEN
             rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
             -- A write that is already stale must not reach an approver.
@@ -186,6 +192,12 @@ BEGIN
                 THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
             IF protection->>'verdict' = 'refused' THEN
                 RETURN protection;
+            END IF;
+            IF is_external AND attempt @> '{"compare": true, "grant": {"judges_rows": true}}' THEN
+                rejection := ringfence.check_rules_before_effect(attempt, protection);
+                IF rejection IS NOT NULL THEN
+                    RETURN rejection;
+                END IF;
             END IF;
             verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection
                 ELSE protection - '{protected, version, subject, families, sum}'::text[] END;
@@ -503,13 +515,17 @@ BEGIN
         CONTINUE WHEN attempt #>> '{approval,resource}' = resource
             AND (attempt #>> '{approval,action}' = action OR attempt #> '{approval,further_actions}' ? action);
         IF ringfence.deciding_rule(rules, resource, action)->'deny' = 'true' THEN
-            RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
-                format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
-                    'unchanged or ask an administrator to change the rule', resource, action)));
+            RETURN ringfence.denial_of(resource, action);
         END IF;
     END LOOP;
     RETURN NULL;
 END $$;
+
+CREATE FUNCTION ringfence.denial_of(resource text, action text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
+        format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
+            'unchanged or ask an administrator to change the rule', resource, action)))
+$$;
 
 -- Checks the attempt's approval statement. Returns a rejection if the statement is missing, used, withdrawn, for another write or
 -- expired, and null otherwise. `other` names the first part of the write that differs from the statement.

@@ -27,6 +27,7 @@ CREATE UNLOGGED TABLE ringfence.unchecked_changes (
     -- Null if a key column is null, or if the change affects the whole table.
     resource text COLLATE "C",
     -- The trigger's operation, `UNCHANGED` for an update that has changed nothing, or `ALTERED` if the trigger could not read the key.
+    -- `RULES` is from `note_for_rules`.
     operation text NOT NULL,
     -- 1 if the resource has gained the row, and -1 if it has lost it.
     added_rows integer NOT NULL,
@@ -132,12 +133,17 @@ BEGIN
         END IF;
         depth := current_setting('ringfence.depth')::integer + 1;
         state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
-            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions, summary}'::text[]) AS name));
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name));
         writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
     ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
 
+    IF attempt->'check_tables' = 'true' THEN
+        state := state || jsonb_build_object('counters', ringfence.table_counters());
+    END IF;
+
+    ignored := set_config('ringfence.has_rules', CASE WHEN ringfence.row_rules(attempt) IS NULL THEN '' ELSE 'on' END, true) IS NULL;
     ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
@@ -181,8 +187,8 @@ BEGIN
 
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
         -- An agent's statement on a second connection can wait for a row that its own request has locked, and never reach `check_mark`.
-        IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> '' OR starts_with(current_query(), '/*') THEN
-            IF (CASE WHEN current_setting('ringfence.agent', true) = 'on' THEN true
+        IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent') OR starts_with(current_query(), '/*') THEN
+            IF (CASE WHEN starts_with(current_setting('application_name'), 'ringfence:agent') THEN true
                 WHEN current_setting('ringfence.passed', true) = date_part('epoch', statement_timestamp())::text THEN false
                 ELSE left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/' END)
             THEN
@@ -255,7 +261,7 @@ BEGIN
     needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = current_setting('ringfence.subject') THEN
         ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
-        IF current_setting('ringfence.checks_positions', true) IS DISTINCT FROM 'on' THEN
+        IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.has_rules', true)) = '' THEN
             RETURN;
         END IF;
         needs_grant := false;
@@ -378,7 +384,7 @@ $$;
 -- Returns a rejection unless an admitted attempt may also change this resource. Admission has checked the fence of the whole grant.
 -- An approval extends to the resources below its own and to those in `covers`, unless a rule denies them. Admission has checked the
 -- statement only if the attempt itself needs approval. A write with a summary learns of a missing scope or approval at its end.
--- That is then postponed for all of `alike`, the resource's group from `alike_for`.
+-- That is then postponed for all of `alike`, the resource's group from `alike_for`. Without a summary, `check_rules` asks if it can.
 CREATE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text, alike text[] DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := ringfence.expand_grant(attempt->'grant');
@@ -401,6 +407,7 @@ BEGIN
             coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
     ELSIF verdict->'needs_approval' = 'true' AND NOT (CASE
         WHEN attempt->'summary' = 'true' AND ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'approval_required') THEN true
+        WHEN ringfence.can_ask_for_resources(attempt) THEN true
         ELSE (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
             AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}' END)
     THEN
@@ -453,7 +460,8 @@ BEGIN
             AND resource = ANY (resources) AND state IN ('running', 'unknown'));
     END IF;
     RETURN QUERY SELECT ringfence.group_alike(jsonb_build_array(attempt #> '{grant,scopes}', attempt #> '{grant,rules}', attempt->'resource',
-        attempt->'covers', attempt #> '{approval,resource}', attempt #> '{approval,covers}', blocked)::text, resources);
+        attempt #> '{grant,deletions}', attempt #> '{grant,omitted_rules}', attempt->'covers',
+        attempt #> '{approval,resource}', attempt #> '{approval,covers}', blocked)::text, resources);
 END $$;
 
 -- Raises a rejection unless an attempt may change the `existing` resources, and create the others, which need no lease.
@@ -509,6 +517,7 @@ LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan =
 DECLARE
     -- This reads the notes before the loop deletes them. It is raised last, because reading again does not help a write outside its grant.
     conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
+    by_rules jsonb := CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => false) END;
     state jsonb := ringfence.current_write();
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
@@ -541,7 +550,7 @@ BEGIN
         PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
         WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
     END IF;
-    PERFORM ringfence.reject(conflict);
+    PERFORM ringfence.reject_in_order(state, conflict, by_rules);
 
     -- The locks of an external effect ended with its claim, which blocks only its own resource.
     IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN
@@ -559,6 +568,18 @@ BEGIN
     END IF;
 END $$;
 
+-- Raises the rejection of a write's positions or that of its rules. Reading again does not help a denied write, and a stale one must not
+-- reach an approver.
+CREATE FUNCTION ringfence.reject_in_order(state jsonb, conflict jsonb, by_rules jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF by_rules->>'error' = 'approval_required' THEN
+        PERFORM ringfence.reject(conflict);
+        PERFORM ringfence.check_tables(state);
+        PERFORM ringfence.check_version_so_far(state);
+    END IF;
+    PERFORM ringfence.reject(coalesce(by_rules, conflict));
+END $$;
+
 -- Rejects a change that names no resource, and that no grant can therefore cover.
 CREATE FUNCTION ringfence.reject_unnamed(table_number integer, operation text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -570,7 +591,7 @@ BEGIN
     PERFORM ringfence.reject(ringfence.refusal('out_of_scope', jsonb_build_object('detail',
         format(CASE operation WHEN 'TRUNCATE' THEN 'the write truncates %s, which no grant covers; do that outside a guarded route'
             ELSE 'the write changes a row with a null key in %s, which no grant covers on this route; ask the service''s owner to '
-                'declare the route with `positions`' END, name))));
+                'make that change on a protected route that checks `positions`' END, name))));
 END $$;
 
 -- Checks the changes that no call has checked: those of a deferred trigger, and those of a guard that knows nothing of protected tables.
@@ -630,6 +651,7 @@ BEGIN
     IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN
         RAISE 'the write with the key % is not the current one; end nested writes first', attempt->>'key' USING ERRCODE = 'RF500';
     END IF;
+    ignored := ringfence.check_tables(state) IS NULL;
 
     IF state #> '{attempt,compare}' = 'true' THEN
         IF state #> '{attempt,expected_versions}' = '[]' THEN
@@ -794,5 +816,5 @@ BEGIN
         PERFORM ringfence.check_changes();
     END IF;
     PERFORM set_config('ringfence.' || name, '', true)
-    FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions, summary}'::text[]) AS name;
+    FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name;
 END $$;

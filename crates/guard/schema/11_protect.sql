@@ -79,6 +79,7 @@ BEGIN
         txid_current()
     FROM ringfence.history;
     UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
+    DELETE FROM ringfence.excluded_tables WHERE table_name = relation::text;
     PERFORM ringfence.ensure_seal_key();
     PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
     WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
@@ -292,6 +293,9 @@ DECLARE
         FROM (SELECT DISTINCT unnest(ignore) COLLATE "C") AS listed (name));
     hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
         FROM (SELECT DISTINCT unnest(independent) COLLATE "C") AS listed (name));
+    -- The rules also apply to an update of only ignored columns, so this compares the row before they are hidden.
+    compare_whole text := CASE WHEN hide_ignored IS NOT NULL
+        THEN 'IF current_setting(''ringfence.has_rules'', true) = ''on'' THEN has_changed := NEW *<> OLD; END IF; ' END;
     -- A person's update needs only the first comparison, and so skips this copy of the row.
     classify text := $classify$
                 IF operation = 'UPDATE' THEN
@@ -317,12 +321,13 @@ DECLARE
             independent text;
             old_resource text;
             new_resource text;
+            has_changed boolean;
             ignored boolean;
         BEGIN
             IF operation = 'UPDATE' THEN
                 %5$s
                 IF NEW *= OLD THEN
-                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true)) = '' THEN
+                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true), has_changed) = '' THEN
                         RETURN NULL;
                     END IF;
                     operation := 'UNCHANGED';
@@ -337,7 +342,13 @@ DECLARE
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
                 %6$s
                 ignored := ringfence.append_change(new_resource%7$s) IS NULL;
-            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
+                RETURN NULL;
+            END IF;
+
+            IF has_changed AND operation = 'UNCHANGED' THEN
+                PERFORM ringfence.note_for_rules(%1$s, coalesce(new_resource, replace(%2$L, '{}', '~null.row')), 0);
+            END IF;
+            IF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSIF current_setting('ringfence.summary', true) <> '' THEN
                 DECLARE
@@ -356,7 +367,7 @@ DECLARE
                 %11$s
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
+        END $body$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
         ringfence.recording_source(relation, table_number, family, columns), generated);
@@ -532,9 +543,10 @@ BEGIN
         SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
         WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
     SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
-    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype));
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype))
+        AND ringfence.name_of(member) NOT IN (SELECT table_name FROM ringfence.excluded_tables);
     IF names IS NOT NULL THEN
-        RAISE WARNING 'changes to % cascade to %, where an agent can remove rows that it has not seen; protect those tables too', relation, names;
+        RAISE WARNING 'changes to % cascade to %, so the guard rejects them for agents; protect or exclude those tables', relation, names;
     END IF;
 
     -- A child table is not searched once its parent is protected.

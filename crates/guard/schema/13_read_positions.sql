@@ -308,7 +308,7 @@ BEGIN
                 ELSE false END,
             bool_or(sets_independent))::ringfence.written_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
-        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL GROUP BY resource, family);
+        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation <> 'RULES' GROUP BY resource, family);
     PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
     FROM unnest(written) WHERE is_new HAVING count(*) > 0;
 

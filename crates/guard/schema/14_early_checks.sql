@@ -22,8 +22,13 @@ CREATE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET jit =
 DECLARE
     state jsonb;
     noted ringfence.noted_resource[];
+    conflict jsonb;
     checks integer := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0')::integer + 1;
 BEGIN
+    IF current_setting('ringfence.open_key', true) <> '' THEN
+        PERFORM ringfence.check_tables(ringfence.current_write());
+    END IF;
+
     -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard must leave the
     -- outcome of such a write unknown, which it decides at the end.
     IF coalesce(current_setting('ringfence.open_key', true), '') = ''
@@ -38,13 +43,15 @@ BEGIN
     PERFORM ringfence.check_grant_so_far(state, noted);
     IF ringfence.checks_positions(state->'attempt') THEN
         PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));
-        PERFORM ringfence.reject(ringfence.check_written(state,
-            ARRAY(SELECT (resource, family, is_new, sets_independent)::ringfence.written_resource FROM unnest(noted))));
+        conflict := ringfence.check_written(state,
+            ARRAY(SELECT (resource, family, is_new, sets_independent)::ringfence.written_resource FROM unnest(noted)));
     END IF;
+    PERFORM ringfence.reject_in_order(state, conflict,
+        CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => true) END);
     PERFORM ringfence.check_version_so_far(state);
 
     PERFORM set_config('ringfence.early_checks', checks::text, true),
-        set_config('ringfence.write', jsonb_set(state, '{early_checks}', to_jsonb(checks))::text, true);
+        set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{early_checks}', to_jsonb(checks))::text, true);
 END $$;
 
 -- Returns the resources that the current write has changed after so many checks. One counts as new unless it certainly is not.
@@ -66,7 +73,7 @@ BEGIN
                 ELSE NOT ringfence.has_old_rows(resource, array_agg(table_number) FILTER (WHERE removes_old_row)) END,
             bool_or(sets_independent))::ringfence.noted_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
-        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
+        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL AND operation <> 'RULES'
         GROUP BY resource, family ORDER BY resource);
 END $$;
 

@@ -53,7 +53,8 @@ CREATE UNLOGGED TABLE ringfence.row_notes (
 );
 CREATE INDEX row_notes_place ON ringfence.row_notes (transaction_id, old_place);
 
--- The rejections that `lack_of_cover` has left to the end of a write: `out_of_scope` or `approval_required`. No row is ever committed.
+-- The rejections that `lack_of_cover` has left to the end of a write: `out_of_scope` or `approval_required`. `lack_of_rules`
+-- adds the changes that a rule holds, as `create`, `edit`, `delete` or `own_action`. No row is ever committed.
 CREATE UNLOGGED TABLE ringfence.postponed_checks (
     transaction_id bigint NOT NULL,
     depth integer NOT NULL,
@@ -462,29 +463,27 @@ DECLARE
     uncovered text[] := ringfence.postponed('approval_required', covered);
     is_clear boolean := unleased = '{}' AND uncovered = '{}'
         AND CASE WHEN attempt->>'approval' IS NULL THEN NOT needs_approval ELSE attempt #>> '{approval,summary}' IS NULL END;
-    may_hide_deletion boolean := ringfence.may_hide_deletion(attempt);
-    deleted text[] := '{}';
+    held_as text[] := ARRAY(SELECT DISTINCT error FROM ringfence.postponed_checks
+        WHERE transaction_id = txid_current() AND depth = current_setting('ringfence.depth')::integer AND error IN ('create', 'edit', 'delete', 'own_action'));
     changes ringfence.row_change[];
     written ringfence.written_resource[];
 BEGIN
-    IF is_clear AND NOT may_hide_deletion THEN
+    IF is_clear AND held_as = '{}' THEN
         RETURN NULL;
+    END IF;
+    IF held_as <> '{}' THEN
+        uncovered := ARRAY(SELECT unnest(uncovered) COLLATE "C" UNION
+            SELECT unnest(ringfence.postponed(error, CASE error WHEN 'own_action' THEN covered ELSE '[]' END)) FROM unnest(held_as) AS error ORDER BY 1);
     END IF;
     changes := ringfence.row_changes((state #>> '{summary,earlier_rows}')::bigint);
-    IF may_hide_deletion THEN
-        deleted := ringfence.held_deletions(attempt, changes);
-    END IF;
-    IF is_clear AND deleted = '{}' THEN
-        RETURN NULL;
-    END IF;
     written := ringfence.resources_of(state, changes);
 
     IF unleased <> '{}' THEN
         RETURN ringfence.lack_of_scopes(unleased, written);
     ELSIF attempt->>'approval' IS NULL THEN
-        RETURN ringfence.request_approval(state, changes, written, uncovered, deleted);
+        RETURN ringfence.request_approval(state, changes, written, uncovered, array_remove(held_as, 'own_action'));
     END IF;
-    RETURN ringfence.exceeds_approval(state, changes, written, uncovered, deleted);
+    RETURN ringfence.exceeds_approval(state, changes, written, uncovered);
 END $$;
 
 -- Builds the rejection for a write that has changed resources outside its grant. It names all of them, so that one more lease is enough.
@@ -509,17 +508,15 @@ RETURNS TABLE (table_number integer, table_name text, change text, code text, ro
     JOIN ringfence.protected_tables ON number = table_number
 $$;
 
--- Builds the rejection that ends a dry run. `deleted` are the resources whose deletion needs approval.
+-- Builds the rejection that ends a dry run. `row_actions` are those of section 18 for which a rule holds the write.
 CREATE FUNCTION ringfence.request_approval(
-    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], row_actions text[]
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     attempt jsonb := state->'attempt';
     overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
-    covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
     actions text[] := (ringfence.actions_of(attempt))[2:];
     rejection jsonb;
-    summary jsonb;
 BEGIN
     -- The approved write would be rejected for this change, so nobody is asked.
     IF overtaken <> '{}' THEN
@@ -532,15 +529,26 @@ BEGIN
         RETURN rejection;
     END IF;
 
-    IF deleted <> '{}' THEN
+    -- A cluster below level 17 also expects a deletion among the further actions.
+    IF 'delete' = ANY (row_actions) AND attempt #> '{grant,judges_rows}' IS NULL THEN
         actions := actions || 'delete'::text;
-        uncovered := ARRAY(SELECT DISTINCT unnest(uncovered || deleted) COLLATE "C");
     END IF;
-    covers := ARRAY(SELECT DISTINCT scope COLLATE "C"
-        FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
-            AS scope ORDER BY 1);
-    summary := ringfence.sealed_summary(state, changes, deletes => deleted <> '{}');
+    RETURN ringfence.approval_request(ringfence.sealed_summary(state, changes, row_actions), ringfence.covers_for(attempt, uncovered, written), actions);
+END $$;
 
+-- Returns the scopes that a request for approval must cover: those of its route, and these resources.
+CREATE FUNCTION ringfence.covers_for(attempt jsonb, resources text[], written ringfence.written_resource[]) RETURNS text[] LANGUAGE plpgsql AS $$
+DECLARE
+    covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
+BEGIN
+    RETURN ARRAY(SELECT DISTINCT scope COLLATE "C"
+        FROM unnest(covers || ringfence.scopes_for(resources, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+            AS scope ORDER BY 1);
+END $$;
+
+-- Builds the rejection that asks for approval. A null summary was too large.
+CREATE FUNCTION ringfence.approval_request(summary jsonb, covers text[], actions text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
     IF cardinality(covers) > 64 OR summary IS NULL THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
             'the write changes too many tables or collections for one approval; split it into smaller writes'));
@@ -553,14 +561,14 @@ END $$;
 
 -- Returns the summary with its seal, and with its rows if the cluster accepts that size. Returns null if even the counts are too large.
 -- A seal has at most 2 KiB, as `covers` has, so that the statement with both stays below the 8 KiB that a proxy allows for a header.
-CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], deletes boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], row_actions text[]) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     unprotected oid[] := ringfence.unprotected_tables();
     free text[] := ringfence.free_columns(changes);
     salt text := left(ringfence.digest_of(gen_random_uuid()::text), 16);
     limits text := format('%s;%s;%s%s;salt=%s;free=%s;values=%s', state #>> '{summary,position}',
         (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ','),
-        CASE WHEN deletes THEN ';deletes=1' END, salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
+        ringfence.action_fields(row_actions), salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
     hints text := (SELECT 'hints=' || string_agg(hint, ',' ORDER BY hint) FROM ringfence.value_hints(changes, free, salt));
     lists_rows boolean;
     summary jsonb;
@@ -587,7 +595,7 @@ END $$;
 
 -- Returns a rejection if an approved write has done anything that its approver did not see. Admission has verified the seal, if there is one.
 CREATE FUNCTION ringfence.exceeds_approval(
-    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[]
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     limits text[] := string_to_array(state #>> '{attempt,approval,summary,seal}', ';');
@@ -606,8 +614,7 @@ BEGIN
         problem := ringfence.excess_over(limits, changes);
     END IF;
 
-    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover',
-        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover');
+    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover');
     IF problem IS NULL AND limits IS NOT NULL THEN
         SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
     END IF;

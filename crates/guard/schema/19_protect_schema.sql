@@ -4,7 +4,8 @@
 -- SQLAlchemy's `protect_models`. Its arguments name a column as `table.column`, without quotes.
 
 -- Protects every table of a schema as `PREFIX/TABLE/{KEY}`, and returns the templates. `parts` names the foreign keys whose rows belong to
--- the resource that they refer to. `protect` locks a table and outdates every read of it, so this calls it only for those that have changed.
+-- the resource that they refer to. The tables in `exclude` are passed to the function of that name.
+-- `protect` locks a table and outdates every read of it, so this calls it only for those that have changed.
 CREATE FUNCTION ringfence.protect_schema(
     prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
     show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
@@ -21,6 +22,8 @@ BEGIN
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     tables := ringfence.tables_in(schema, exclude);
     PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
+    PERFORM ringfence.exclude(oid) FROM pg_class
+    WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = schema) AND relname = ANY (exclude) AND relkind IN ('r', 'p');
 
     -- The entry of a dropped table would fail every write to the resources of which it was a part. A table that has left its name to
     -- another one leaves its resources too.

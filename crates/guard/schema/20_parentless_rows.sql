@@ -5,9 +5,9 @@
 -- is that of the primary key, which may be a secret. If that key is missing or unfit for a template, the table's rows share one resource.
 --
 -- No route names such a resource, so it has no ETag, and only read positions can show that an agent has seen it:
---   Editing or deleting the row      Needs a grant and a position. Other routes reject it in `reject_unnamed`.
---   Giving it a parent               Needs only the parent's grant. If the write has a position, that is checked for the row too.
---   Inserting or detaching the row   Needs nothing more, because it takes nothing from anyone.
+--   Editing or deleting the row      Needs a grant and a position. A route that checks none rejects it in `reject_unnamed`.
+--   Giving it a parent               Needs only the parent's grant. The position is checked for the row too.
+--   Inserting or detaching the row   Needs no lease and no position, because it takes nothing from anyone.
 
 -- Returns whether a resource is a row without a parent.
 CREATE FUNCTION ringfence.is_parentless(resource text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -106,7 +106,9 @@ BEGIN
         PERFORM ringfence.record_change(table_number, operation, new_name, 1, is_only_noted => true);
     ELSIF needs_check AND NOT is_edit THEN
         PERFORM ringfence.record_change(table_number, operation, old_name || CASE WHEN sets_only_keys THEN '.detached' ELSE '' END, 0,
-            independent, is_only_noted => true)
-        WHERE ringfence.current_write() #>> '{attempt,positions}' <> '';
+            independent, is_only_noted => true);
+    END IF;
+    IF is_guarded AND operation = 'INSERT' THEN
+        PERFORM ringfence.note_for_rules(table_number, new_name, 1);
     END IF;
 END $$;

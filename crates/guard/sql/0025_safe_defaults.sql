@@ -43,6 +43,11 @@ CREATE TABLE ringfence.failed_approvals (
 );
 DO $$ BEGIN PERFORM ringfence.copy_privileges('ringfence.operations', 'ringfence.failed_approvals'); END $$;
 
+-- Rules judge each changed resource, and a table that is not protected must be excluded.
+CREATE TYPE ringfence.resource_change AS (resource text COLLATE "C", family text COLLATE "C", table_number integer, action text, is_ignored boolean);
+CREATE TABLE ringfence.excluded_tables (table_name text COLLATE "C" PRIMARY KEY);
+DO $$ BEGIN PERFORM ringfence.copy_privileges('ringfence.protected_tables', 'ringfence.excluded_tables'); END $$;
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
@@ -52,15 +57,21 @@ DROP FUNCTION ringfence.protect;
 DROP FUNCTION ringfence.check_protectable;
 DROP FUNCTION ringfence.installed_recorders;
 DROP FUNCTION ringfence.create_recorder;
+DROP FUNCTION ringfence.request_approval;
 DROP FUNCTION ringfence.sealed_summary;
+DROP FUNCTION ringfence.exceeds_approval;
 DROP FUNCTION ringfence.is_time;
 DROP FUNCTION ringfence.is_generated;
 DROP FUNCTION ringfence.refers_to_new_row;
 DROP FUNCTION ringfence.mark_unbound;
 DROP FUNCTION ringfence.difference_from;
+DROP FUNCTION ringfence.shrunk_resources;
+DROP FUNCTION ringfence.held_deletions;
+DROP FUNCTION ringfence.may_hide_deletion;
 DROP FUNCTION ringfence.protect_schema;
 DROP FUNCTION ringfence.is_protected_as;
 DROP FUNCTION ringfence.table_digests;
+DROP FUNCTION ringfence.unapproved_deletion;
 DROP FUNCTION ringfence.bound_rows;
 DROP FUNCTION ringfence.seal_rows;
 
@@ -188,6 +199,12 @@ BEGIN
                 RETURN rejection;
             END IF;
             verdict := verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', attempt #> '{approval,operation}'));
+        ELSIF ringfence.binds_resources(attempt) THEN
+            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_build_object('needs_approval', true, 'approval', attempt #> '{approval,operation}');
         ELSIF (verdict->>'needs_approval')::boolean THEN
             rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
             IF rejection->>'error' = 'approval_required' AND past.has_protected_tables AND attempt->'compare' = 'true' THEN
@@ -207,6 +224,12 @@ BEGIN
                 THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
             IF protection->>'verdict' = 'refused' THEN
                 RETURN protection;
+            END IF;
+            IF is_external AND attempt @> '{"compare": true, "grant": {"judges_rows": true}}' THEN
+                rejection := ringfence.check_rules_before_effect(attempt, protection);
+                IF rejection IS NOT NULL THEN
+                    RETURN rejection;
+                END IF;
             END IF;
             verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection
                 ELSE protection - '{protected, version, subject, families, sum}'::text[] END;
@@ -231,6 +254,24 @@ BEGIN
             RETURN verdict;
         END IF;
     END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.denial(attempt jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    rules jsonb := attempt #> '{grant,rules}';
+    action text;
+BEGIN
+    IF rules IS NULL OR NOT rules @> '[{"deny": true}]' THEN
+        RETURN NULL;
+    END IF;
+    FOREACH action IN ARRAY ringfence.actions_of(attempt) LOOP
+        CONTINUE WHEN attempt #>> '{approval,resource}' = resource
+            AND (attempt #>> '{approval,action}' = action OR attempt #> '{approval,further_actions}' ? action);
+        IF ringfence.deciding_rule(rules, resource, action)->'deny' = 'true' THEN
+            RETURN ringfence.denial_of(resource, action);
+        END IF;
+    END LOOP;
+    RETURN NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.finish(
@@ -427,7 +468,7 @@ DECLARE
     own_id bigint := txid_current();
     ignored boolean;
 BEGIN
-    IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> ''
+    IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
         OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
     THEN
         ignored := ringfence.check_mark(of_resource) IS NULL;
@@ -438,6 +479,45 @@ BEGIN
         END IF;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
+    depth integer := 0;
+    writer text := verdict->>'writer';
+    lock_timeout_ms text := set_config('ringfence.lock_timeout', ringfence.yield_timeout_ms(), true);
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
+        IF current_setting('ringfence.summary', true) = 'on' AND attempt->'summary' IS DISTINCT FROM 'true' THEN
+            PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+                'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
+                'ask the service''s owner to declare both alike', attempt->>'resource'))));
+        END IF;
+        depth := current_setting('ringfence.depth')::integer + 1;
+        state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name));
+        writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
+    ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+
+    IF attempt->'check_tables' = 'true' THEN
+        state := state || jsonb_build_object('counters', ringfence.table_counters());
+    END IF;
+
+    ignored := set_config('ringfence.has_rules', CASE WHEN ringfence.row_rules(attempt) IS NULL THEN '' ELSE 'on' END, true) IS NULL;
+    ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
+        set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
+        set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
+        set_config('ringfence.open_key', attempt->>'key', true), set_config('ringfence.writer', coalesce(writer, ''), true),
+        set_config('ringfence.summary', '', true), set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
+
+    IF verdict->'protected' = 'true' OR ringfence.checks_positions(attempt) THEN
+        ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
+    END IF;
+    RETURN true;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -455,8 +535,8 @@ BEGIN
     END IF;
 
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
-        IF concat(current_setting('ringfence.agent', true), current_setting('ringfence.passed', true)) <> '' OR starts_with(current_query(), '/*') THEN
-            IF (CASE WHEN current_setting('ringfence.agent', true) = 'on' THEN true
+        IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent') OR starts_with(current_query(), '/*') THEN
+            IF (CASE WHEN starts_with(current_setting('application_name'), 'ringfence:agent') THEN true
                 WHEN current_setting('ringfence.passed', true) = date_part('epoch', statement_timestamp())::text THEN false
                 ELSE left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/' END)
             THEN
@@ -485,6 +565,200 @@ BEGIN
     RETURN NULL;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.record_change(
+    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    writer uuid;
+    needs_grant boolean;
+    is_first boolean;
+    removes_old_row boolean;
+    depth integer;
+    earlier_checks integer;
+    ignored boolean;
+BEGIN
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        IF resource IS NOT NULL THEN
+            ignored := ringfence.append_change(resource) IS NULL;
+        END IF;
+        RETURN;
+    END IF;
+
+    writer := nullif(current_setting('ringfence.writer', true), '');
+    needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
+    IF needs_grant AND resource = current_setting('ringfence.subject') THEN
+        ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
+        IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.has_rules', true)) = '' THEN
+            RETURN;
+        END IF;
+        needs_grant := false;
+    ELSIF needs_grant AND resource IS NOT NULL THEN
+        ignored := ringfence.append_change(resource, nullif(independent = 'only', false), writer) IS NULL;
+    END IF;
+
+    IF resource IS NULL AND operation = 'INSERT' THEN
+        PERFORM ringfence.reject_virtual_key(protected) FROM ringfence.protected_tables AS protected
+        WHERE number = table_number AND current_setting('server_version_num')::integer >= 180000;
+        RETURN;
+    END IF;
+
+    is_first := current_setting('ringfence.has_unchecked', true) IS DISTINCT FROM 'on';
+    IF is_first THEN
+        SET CONSTRAINTS ringfence.covered DEFERRED;
+        ignored := set_config('ringfence.has_unchecked', 'on', true) IS NULL;
+    END IF;
+    IF added_rows > 0 THEN
+        ignored := set_config('ringfence.has_added', 'on', true) IS NULL;
+    END IF;
+    removes_old_row := added_rows < 0 AND pg_trigger_depth() = 1
+        AND (current_setting('ringfence.has_added', true) IS DISTINCT FROM 'on' OR NOT ringfence.has_added_row(resource, ARRAY[table_number]));
+    depth := current_setting('ringfence.depth');
+    earlier_checks := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0');
+    INSERT INTO ringfence.unchecked_changes
+    VALUES (txid_current(), depth, table_number, resource, operation, added_rows, is_first, removes_old_row, needs_grant, independent IS NOT NULL,
+        earlier_checks);
+
+    IF needs_grant AND operation <> 'INSERT' AND current_setting('ringfence.summary', true) IS DISTINCT FROM 'on' THEN
+        ignored := ringfence.check_row(table_number, operation, resource) IS NULL;
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text, alike text[] DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := ringfence.expand_grant(attempt->'grant');
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource, 'covers', NULL));
+    denial jsonb := ringfence.denial(attempt, of_resource);
+    blocker ringfence.operations;
+    problem text;
+BEGIN
+    IF denial IS NOT NULL THEN
+        RETURN denial;
+    ELSIF verdict->>'error' = 'out_of_scope' THEN
+        IF ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'out_of_scope') THEN
+            RETURN NULL;
+        END IF;
+        problem := 'which no scope of the grant covers; acquire a lease that includes it';
+    ELSIF verdict->>'verdict' = 'refused' THEN
+        problem := format('on which the grant does not allow %s; check its mode and actions',
+            coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
+    ELSIF verdict->'needs_approval' = 'true' AND NOT (CASE
+        WHEN attempt->'summary' = 'true' AND ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'approval_required') THEN true
+        WHEN ringfence.can_ask_for_resources(attempt) THEN true
+        ELSE (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
+            AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}' END)
+    THEN
+        verdict := ringfence.refusal('approval_required');
+        problem := 'which needs its own approval; change it in a separate write, or ' || CASE WHEN ringfence.is_covered(attempt, of_resource)
+            THEN 'upgrade the cluster and renew the lease, because `covers` needs a grant that marks denials'
+            ELSE 'ask the service''s owner to add it to the route''s `covers`' END;
+    ELSIF EXISTS (SELECT FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+    THEN
+        SELECT * INTO blocker FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown')
+            AND without_answer IS NULL;
+        IF NOT FOUND THEN
+            RETURN NULL;
+        END IF;
+        verdict := ringfence.unresolved(blocker, ringfence.now_of('{}'));
+        problem := 'on which another operation has no outcome yet; wait for it or resolve it';
+    ELSE
+        RETURN NULL;
+    END IF;
+    RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.alike_for(attempt jsonb, resources text[]) RETURNS SETOF text[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    blocked text[];
+BEGIN
+    IF cardinality(resources) > 1 THEN
+        blocked := ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}'
+            AND resource = ANY (resources) AND state IN ('running', 'unknown'));
+    END IF;
+    RETURN QUERY SELECT ringfence.group_alike(jsonb_build_array(attempt #> '{grant,scopes}', attempt #> '{grant,rules}', attempt->'resource',
+        attempt #> '{grant,deletions}', attempt #> '{grant,omitted_rules}', attempt->'covers',
+        attempt #> '{approval,resource}', attempt #> '{approval,covers}', blocked)::text, resources);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_changes() RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
+    by_rules jsonb := CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => false) END;
+    state jsonb := ringfence.current_write();
+    attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
+    of_depth integer := current_setting('ringfence.depth');
+    own_id bigint := txid_current();
+    may_create boolean := ringfence.is_create_route(state) AND current_setting('ringfence.has_added', true) = 'on';
+    created_earlier jsonb := coalesce(state->'created', '{}');
+    existing text[];
+    created text[];
+    unnamed text[];
+    superseded_by jsonb;
+BEGIN
+    WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
+    changed AS MATERIALIZED (
+        SELECT resource, CASE WHEN may_create AND bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource,
+                array_agg(table_number) FILTER (WHERE may_create), array_agg(added_rows) FILTER (WHERE may_create),
+                array_agg(removes_old_row) FILTER (WHERE may_create)) END AS is_new
+        FROM taken WHERE needs_grant AND NOT created_earlier ? resource GROUP BY resource)
+    SELECT array_agg(resource) FILTER (WHERE is_new IS NOT TRUE) AS existing, array_agg(resource) FILTER (WHERE is_new) AS created,
+        (SELECT ARRAY[table_number::text, operation] FROM taken WHERE needs_grant AND resource IS NULL LIMIT 1) AS unnamed
+    INTO existing, created, unnamed FROM changed;
+
+    IF unnamed IS NOT NULL THEN
+        PERFORM ringfence.reject_unnamed(unnamed[1]::integer, unnamed[2]);
+    END IF;
+    IF coalesce(existing, created) IS NOT NULL THEN
+        PERFORM ringfence.check_cover(attempt, existing, created);
+    END IF;
+    IF created IS NOT NULL AND attempt->'summary' = 'true' THEN
+        PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
+        WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
+    END IF;
+    PERFORM ringfence.reject_in_order(state, conflict, by_rules);
+
+    IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN
+        superseded_by := ringfence.see(attempt->'grant');
+        PERFORM ringfence.reject(ringfence.refusal('stale_fence', jsonb_build_object('fence', attempt #> '{grant,fence}',
+            'newer', superseded_by, 'detail', 'the lease was lost during the write; acquire a new lease and reread the resources')))
+        WHERE superseded_by IS NOT NULL;
+    END IF;
+
+    IF created IS NOT NULL THEN
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{created}', created_earlier || jsonb_object(created, created))::text, true);
+    END IF;
+    IF of_depth = 0 THEN
+        PERFORM set_config('ringfence.has_unchecked', '', true);
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.reject_in_order(state jsonb, conflict jsonb, by_rules jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF by_rules->>'error' = 'approval_required' THEN
+        PERFORM ringfence.reject(conflict);
+        PERFORM ringfence.check_tables(state);
+        PERFORM ringfence.check_version_so_far(state);
+    END IF;
+    PERFORM ringfence.reject(coalesce(by_rules, conflict));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.reject_unnamed(table_number integer, operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    name text := (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number);
+BEGIN
+    IF operation = 'ALTERED' THEN
+        PERFORM ringfence.reject_altered(name);
+    END IF;
+    PERFORM ringfence.reject(ringfence.refusal('out_of_scope', jsonb_build_object('detail',
+        format(CASE operation WHEN 'TRUNCATE' THEN 'the write truncates %s, which no grant covers; do that outside a guarded route'
+            ELSE 'the write changes a row with a null key in %s, which no grant covers on this route; ask the service''s owner to '
+                'make that change on a protected route that checks `positions`' END, name))));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -511,6 +785,7 @@ BEGIN
     IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN
         RAISE 'the write with the key % is not the current one; end nested writes first', attempt->>'key' USING ERRCODE = 'RF500';
     END IF;
+    ignored := ringfence.check_tables(state) IS NULL;
 
     IF state #> '{attempt,compare}' = 'true' THEN
         IF state #> '{attempt,expected_versions}' = '[]' THEN
@@ -626,6 +901,15 @@ BEGIN
     RETURN result || jsonb_build_object('finished', is_finished);
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.leave() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    PERFORM set_config('ringfence.' || name, '', true)
+    FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name;
+END $$;
+
 CREATE FUNCTION ringfence.protect(
     relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
     generated text[] DEFAULT '{}'
@@ -692,6 +976,7 @@ BEGIN
         txid_current()
     FROM ringfence.history;
     UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
+    DELETE FROM ringfence.excluded_tables WHERE table_name = relation::text;
     PERFORM ringfence.ensure_seal_key();
     PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
     WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
@@ -742,6 +1027,8 @@ DECLARE
         FROM (SELECT DISTINCT unnest(ignore) COLLATE "C") AS listed (name));
     hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ' ORDER BY name)
         FROM (SELECT DISTINCT unnest(independent) COLLATE "C") AS listed (name));
+    compare_whole text := CASE WHEN hide_ignored IS NOT NULL
+        THEN 'IF current_setting(''ringfence.has_rules'', true) = ''on'' THEN has_changed := NEW *<> OLD; END IF; ' END;
     classify text := $classify$
                 IF operation = 'UPDATE' THEN
                     DECLARE
@@ -765,12 +1052,13 @@ DECLARE
             independent text;
             old_resource text;
             new_resource text;
+            has_changed boolean;
             ignored boolean;
         BEGIN
             IF operation = 'UPDATE' THEN
                 %5$s
                 IF NEW *= OLD THEN
-                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true)) = '' THEN
+                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true), has_changed) = '' THEN
                         RETURN NULL;
                     END IF;
                     operation := 'UNCHANGED';
@@ -785,7 +1073,13 @@ DECLARE
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
                 %6$s
                 ignored := ringfence.append_change(new_resource%7$s) IS NULL;
-            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
+                RETURN NULL;
+            END IF;
+
+            IF has_changed AND operation = 'UNCHANGED' THEN
+                PERFORM ringfence.note_for_rules(%1$s, coalesce(new_resource, replace(%2$L, '{}', '~null.row')), 0);
+            END IF;
+            IF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSIF current_setting('ringfence.summary', true) <> '' THEN
                 DECLARE
@@ -804,7 +1098,7 @@ DECLARE
                 %11$s
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, key.old_name, key.new_name, hide_ignored, hide_independent,
+        END $body$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
         ringfence.recording_source(relation, table_number, family, columns), generated);
@@ -927,9 +1221,10 @@ BEGIN
         SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
         WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
     SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
-    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype));
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype))
+        AND ringfence.name_of(member) NOT IN (SELECT table_name FROM ringfence.excluded_tables);
     IF names IS NOT NULL THEN
-        RAISE WARNING 'changes to % cascade to %, where an agent can remove rows that it has not seen; protect those tables too', relation, names;
+        RAISE WARNING 'changes to % cascade to %, so the guard rejects them for agents; protect or exclude those tables', relation, names;
     END IF;
 
     IF NOT EXISTS (SELECT FROM ringfence.key_indexes(relation, columns) WHERE indpred IS NULL)
@@ -1119,6 +1414,31 @@ BEGIN
             subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.check_positions() RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    inserted jsonb := coalesce(state->'inserted', '{}');
+    has_added boolean := current_setting('ringfence.has_added', true) = 'on';
+    written ringfence.written_resource[];
+BEGIN
+    written := ARRAY(
+        SELECT (resource, family, CASE
+                WHEN inserted ? resource THEN true
+                WHEN bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource, array_agg(table_number) FILTER (WHERE has_added),
+                    array_agg(added_rows) FILTER (WHERE has_added), array_agg(removes_old_row) FILTER (WHERE has_added))
+                ELSE false END,
+            bool_or(sets_independent))::ringfence.written_resource
+        FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
+        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation <> 'RULES' GROUP BY resource, family);
+    PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
+    FROM unnest(written) WHERE is_new HAVING count(*) > 0;
+
+    PERFORM ringfence.lock_resources(written);
+    RETURN ringfence.check_written(state, written);
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.describe_change(header text, resources text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     sent record := ringfence.parse_positions(header);
@@ -1173,6 +1493,60 @@ BEGIN
         WHEN writer = of_writer OR (is_independent AND disregards_independent) THEN false
         WHEN transaction_id = own_id OR transaction_id = ANY (ringfence.earlier_ids()) THEN newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0
         ELSE txid_visible_in_snapshot(transaction_id, present) END);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    state jsonb;
+    noted ringfence.noted_resource[];
+    conflict jsonb;
+    checks integer := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0')::integer + 1;
+BEGIN
+    IF current_setting('ringfence.open_key', true) <> '' THEN
+        PERFORM ringfence.check_tables(ringfence.current_write());
+    END IF;
+
+    IF coalesce(current_setting('ringfence.open_key', true), '') = ''
+        OR concat(current_setting('ringfence.subject_state', true), current_setting('ringfence.has_unchecked', true)) = ''
+    THEN
+        RETURN;
+    END IF;
+    state := ringfence.current_write();
+    noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
+
+    PERFORM ringfence.check_grant_so_far(state, noted);
+    IF ringfence.checks_positions(state->'attempt') THEN
+        PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));
+        conflict := ringfence.check_written(state,
+            ARRAY(SELECT (resource, family, is_new, sets_independent)::ringfence.written_resource FROM unnest(noted)));
+    END IF;
+    PERFORM ringfence.reject_in_order(state, conflict,
+        CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => true) END);
+    PERFORM ringfence.check_version_so_far(state);
+
+    PERFORM set_config('ringfence.early_checks', checks::text, true),
+        set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{early_checks}', to_jsonb(checks))::text, true);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.noted_since(checks integer) RETURNS ringfence.noted_resource[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    state jsonb := ringfence.current_write();
+    known_new jsonb := coalesce(state->'created', '{}') || coalesce(state->'inserted', '{}');
+BEGIN
+    RETURN ARRAY(
+        SELECT (resource, family, bool_or(needs_grant), CASE
+                WHEN known_new ? resource THEN true
+                WHEN ringfence.is_parentless(resource) THEN bool_or(added_rows > 0) AND NOT bool_or(removes_old_row)
+                WHEN bool_or(is_parent AND removes_old_row) THEN false
+                WHEN bool_or(is_parent AND added_rows = 0) AND NOT ringfence.has_added_row(resource, array_agg(table_number)) THEN false
+                ELSE NOT ringfence.has_old_rows(resource, array_agg(table_number) FILTER (WHERE removes_old_row)) END,
+            bool_or(sets_independent))::ringfence.noted_resource
+        FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
+        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL AND operation <> 'RULES'
+        GROUP BY resource, family ORDER BY resource);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$
@@ -1318,41 +1692,37 @@ DECLARE
     uncovered text[] := ringfence.postponed('approval_required', covered);
     is_clear boolean := unleased = '{}' AND uncovered = '{}'
         AND CASE WHEN attempt->>'approval' IS NULL THEN NOT needs_approval ELSE attempt #>> '{approval,summary}' IS NULL END;
-    may_hide_deletion boolean := ringfence.may_hide_deletion(attempt);
-    deleted text[] := '{}';
+    held_as text[] := ARRAY(SELECT DISTINCT error FROM ringfence.postponed_checks
+        WHERE transaction_id = txid_current() AND depth = current_setting('ringfence.depth')::integer AND error IN ('create', 'edit', 'delete', 'own_action'));
     changes ringfence.row_change[];
     written ringfence.written_resource[];
 BEGIN
-    IF is_clear AND NOT may_hide_deletion THEN
+    IF is_clear AND held_as = '{}' THEN
         RETURN NULL;
+    END IF;
+    IF held_as <> '{}' THEN
+        uncovered := ARRAY(SELECT unnest(uncovered) COLLATE "C" UNION
+            SELECT unnest(ringfence.postponed(error, CASE error WHEN 'own_action' THEN covered ELSE '[]' END)) FROM unnest(held_as) AS error ORDER BY 1);
     END IF;
     changes := ringfence.row_changes((state #>> '{summary,earlier_rows}')::bigint);
-    IF may_hide_deletion THEN
-        deleted := ringfence.held_deletions(attempt, changes);
-    END IF;
-    IF is_clear AND deleted = '{}' THEN
-        RETURN NULL;
-    END IF;
     written := ringfence.resources_of(state, changes);
 
     IF unleased <> '{}' THEN
         RETURN ringfence.lack_of_scopes(unleased, written);
     ELSIF attempt->>'approval' IS NULL THEN
-        RETURN ringfence.request_approval(state, changes, written, uncovered, deleted);
+        RETURN ringfence.request_approval(state, changes, written, uncovered, array_remove(held_as, 'own_action'));
     END IF;
-    RETURN ringfence.exceeds_approval(state, changes, written, uncovered, deleted);
+    RETURN ringfence.exceeds_approval(state, changes, written, uncovered);
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.request_approval(
-    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+CREATE FUNCTION ringfence.request_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], row_actions text[]
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     attempt jsonb := state->'attempt';
     overtaken text[] := ringfence.changed_after(attempt, state #>> '{summary,position}', written);
-    covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
     actions text[] := (ringfence.actions_of(attempt))[2:];
     rejection jsonb;
-    summary jsonb;
 BEGIN
     IF overtaken <> '{}' THEN
         RETURN ringfence.refusal('busy', jsonb_build_object('resource', overtaken[1],
@@ -1364,15 +1734,23 @@ BEGIN
         RETURN rejection;
     END IF;
 
-    IF deleted <> '{}' THEN
+    IF 'delete' = ANY (row_actions) AND attempt #> '{grant,judges_rows}' IS NULL THEN
         actions := actions || 'delete'::text;
-        uncovered := ARRAY(SELECT DISTINCT unnest(uncovered || deleted) COLLATE "C");
     END IF;
-    covers := ARRAY(SELECT DISTINCT scope COLLATE "C"
-        FROM unnest(covers || ringfence.scopes_for(uncovered, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
-            AS scope ORDER BY 1);
-    summary := ringfence.sealed_summary(state, changes, deletes => deleted <> '{}');
+    RETURN ringfence.approval_request(ringfence.sealed_summary(state, changes, row_actions), ringfence.covers_for(attempt, uncovered, written), actions);
+END $$;
 
+CREATE FUNCTION ringfence.covers_for(attempt jsonb, resources text[], written ringfence.written_resource[]) RETURNS text[] LANGUAGE plpgsql AS $$
+DECLARE
+    covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
+BEGIN
+    RETURN ARRAY(SELECT DISTINCT scope COLLATE "C"
+        FROM unnest(covers || ringfence.scopes_for(resources, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+            AS scope ORDER BY 1);
+END $$;
+
+CREATE FUNCTION ringfence.approval_request(summary jsonb, covers text[], actions text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
     IF cardinality(covers) > 64 OR summary IS NULL THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
             'the write changes too many tables or collections for one approval; split it into smaller writes'));
@@ -1383,14 +1761,14 @@ BEGIN
         || jsonb_strip_nulls(jsonb_build_object('covers', nullif(covers, '{}'), 'further_actions', nullif(actions, '{}')));
 END $$;
 
-CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], deletes boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], row_actions text[]) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     unprotected oid[] := ringfence.unprotected_tables();
     free text[] := ringfence.free_columns(changes);
     salt text := left(ringfence.digest_of(gen_random_uuid()::text), 16);
     limits text := format('%s;%s;%s%s;salt=%s;free=%s;values=%s', state #>> '{summary,position}',
         (SELECT string_agg(code || ':' || row_count, ',' ORDER BY code) FROM ringfence.count_changes(changes)), array_to_string(unprotected, ','),
-        CASE WHEN deletes THEN ';deletes=1' END, salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
+        ringfence.action_fields(row_actions), salt, array_to_string(free, ','), ringfence.values_digest(changes, free, salt));
     hints text := (SELECT 'hints=' || string_agg(hint, ',' ORDER BY hint) FROM ringfence.value_hints(changes, free, salt));
     lists_rows boolean;
     summary jsonb;
@@ -1415,8 +1793,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.exceeds_approval(
-    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[], deleted text[]
+CREATE FUNCTION ringfence.exceeds_approval(
+    state jsonb, changes ringfence.row_change[], written ringfence.written_resource[], uncovered text[]
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     limits text[] := string_to_array(state #>> '{attempt,approval,summary,seal}', ';');
@@ -1435,8 +1813,7 @@ BEGIN
         problem := ringfence.excess_over(limits, changes);
     END IF;
 
-    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover',
-        'the write deletes ' || ringfence.unapproved_deletion(state #> '{attempt,approval}', deleted) || ', which its approval does not cover');
+    problem := coalesce(problem, 'the write changes ' || uncovered[1] || ', which its approval does not cover');
     IF problem IS NULL AND limits IS NOT NULL THEN
         SELECT difference.* INTO problem, advice FROM ringfence.difference_from(limits, changes) AS difference;
     END IF;
@@ -1538,6 +1915,288 @@ BEGIN
         'in each run as `generated`';
 END $$;
 
+CREATE FUNCTION ringfence.row_rules(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF attempt #> '{grant,judges_rows}' = 'true' THEN
+        RETURN coalesce(attempt #> '{grant,rules}', '[]');
+    ELSIF attempt->'summary' = 'true' THEN
+        RETURN (SELECT jsonb_agg(rule || '{"a": ["delete"]}' ORDER BY place)
+            FROM jsonb_array_elements(attempt #> '{grant,deletions}') WITH ORDINALITY AS listed (rule, place));
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.note_for_rules(table_number integer, resource text, added_rows integer) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('ringfence.has_rules', true) = 'on' THEN
+        PERFORM ringfence.record_change(table_number, 'RULES', resource, added_rows, is_only_noted => true);
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.resource_changes(state jsonb, checks integer) RETURNS ringfence.resource_change[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    subject text := current_setting('ringfence.subject');
+    known_new jsonb := coalesce(state->'created', '{}') || coalesce(state->'inserted', '{}');
+BEGIN
+    RETURN ARRAY(
+        WITH tables AS MATERIALIZED (
+            SELECT number, family, is_parent, count(*) FILTER (WHERE is_parent) OVER (PARTITION BY family) AS parents
+            FROM ringfence.protected_tables WHERE number > 0),
+        noted AS (
+            SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE is_parent), min(number)) AS table_number,
+                coalesce(sum(added_rows) FILTER (WHERE decides), 0) AS added, bool_or(decides AND added_rows > 0) AS has_added,
+                bool_and(parents = 1) OR ringfence.is_parentless(resource) AS has_one_row, bool_and(operation = 'RULES') AS is_ignored
+            FROM ringfence.unchecked_changes JOIN tables ON number = table_number,
+                LATERAL (SELECT is_parent OR parents = 0 OR ringfence.is_parentless(resource)) AS role (decides)
+            WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
+                AND (needs_grant OR operation = 'RULES' OR (resource = subject AND operation <> 'UNCHANGED'))
+            GROUP BY resource),
+        judged AS MATERIALIZED (
+            SELECT *, CASE
+                WHEN added > 0 THEN CASE WHEN has_one_row THEN 'create' WHEN (ringfence.find_rows(resource)).row_count <= added THEN 'create' ELSE 'edit' END
+                WHEN added < 0 THEN CASE WHEN has_one_row THEN 'delete' WHEN (ringfence.find_rows(resource, false)).row_count = 0 THEN 'delete' ELSE 'edit' END
+                WHEN NOT has_added OR ringfence.is_parentless(resource) THEN 'edit'
+                WHEN (ringfence.find_rows(resource, false)).stored_name IS NOT NULL THEN 'edit' END AS action
+            FROM noted)
+        SELECT (resource, family, table_number, action, is_ignored AND action = 'edit')::ringfence.resource_change FROM judged
+        WHERE action = 'create' OR (action IS NOT NULL AND NOT known_new ? resource) ORDER BY resource);
+END $$;
+
+CREATE FUNCTION ringfence.held_changes(attempt jsonb, changes ringfence.resource_change[])
+RETURNS TABLE (resources text[], action text, is_ignored boolean, held_action text, rule jsonb) LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    rules jsonb := ringfence.row_rules(attempt);
+    own_actions text[] := ringfence.actions_of(attempt);
+    own_rules jsonb[];
+BEGIN
+    FOR resources, action, is_ignored IN
+        SELECT alike, kinds.action, kinds.is_ignored
+        FROM (SELECT item.action, item.is_ignored, array_agg(item.resource) AS listed FROM unnest(changes) AS item GROUP BY 1, 2) AS kinds,
+            ringfence.alike_for(attempt, listed) AS alike
+    LOOP
+        IF attempt #> '{grant,omitted_rules}' ?| ARRAY['*', split_part(resources[1], '/', 1)]
+            AND ringfence.cover(attempt || jsonb_build_object('resource', resources[1], 'covers', NULL))->>'error' = 'out_of_scope'
+        THEN
+            SELECT action, NULL INTO held_action, rule;
+            RETURN NEXT;
+            CONTINUE;
+        END IF;
+
+        own_rules := '{}';
+        FOREACH held_action IN ARRAY own_actions LOOP
+            rule := ringfence.deciding_rule(rules, resources[1], held_action);
+            own_rules := own_rules || rule;
+            IF rule->'apr' = 'true' AND resources[1] <> attempt->>'resource' AND attempt #> '{grant,judges_rows}' = 'true' THEN
+                RETURN NEXT;
+            END IF;
+        END LOOP;
+
+        held_action := action;
+        rule := ringfence.deciding_rule(rules, resources[1], action);
+        CONTINUE WHEN rule->'apr' IS DISTINCT FROM 'true' OR rule = ANY (own_rules);
+        CONTINUE WHEN rule->'a' IS NULL AND action <> 'delete' AND lower(own_actions[1] COLLATE "C") NOT IN ('create', 'edit', 'delete');
+        RETURN NEXT;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.binds_resources(attempt jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(strpos(attempt #>> '{approval,summary,seal}', ';resources=') > 0, false)
+$$;
+
+CREATE FUNCTION ringfence.approves_group(attempt jsonb, resource text, needs_lease boolean, held_action text, rule jsonb) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    statement jsonb := nullif(attempt->'approval', 'null');
+    is_in_reach boolean := starts_with(resource || '/', (attempt->>'resource') || '/') OR ringfence.is_covered(statement, resource);
+BEGIN
+    IF statement IS NULL THEN
+        RETURN false;
+    ELSIF statement ? 'summary' AND attempt->>'deadline_ms' IS NULL THEN
+        RETURN coalesce(attempt->'summary' = 'true', false);
+    ELSIF attempt->'summary' = 'true' AND held_action = 'delete' AND held_action <> ALL (ringfence.actions_of(attempt)) THEN
+        RETURN is_in_reach AND coalesce(statement->'further_actions' ? 'delete', false);
+    ELSIF statement->'by_allowance' = 'true' THEN
+        RETURN EXISTS (SELECT FROM unnest(ringfence.actions_of(attempt)) AS own WHERE ringfence.matches_action(rule, own)
+            AND (is_in_reach OR (NOT needs_lease AND rule = ringfence.deciding_rule(ringfence.row_rules(attempt), attempt->>'resource', own))));
+    END IF;
+    RETURN is_in_reach OR NOT needs_lease;
+END $$;
+
+CREATE FUNCTION ringfence.lack_of_rules(state jsonb, changes ringfence.resource_change[], is_stopped boolean, is_trial boolean DEFAULT false)
+RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
+    is_open boolean := current_setting('ringfence.open_key', true) = attempt->>'key';
+    can_wait boolean := is_stopped AND (attempt @> '{"summary": true}' OR attempt @> '{"atomic": true}');
+    item record;
+    unleased text[] := '{}';
+    held text[] := '{}';
+    row_actions text[] := '{}';
+    uses_statement boolean := false;
+    rejection jsonb;
+BEGIN
+    FOR item IN SELECT * FROM ringfence.held_changes(attempt, changes) ORDER BY resources[1] COLLATE "C" LOOP
+        IF item.rule IS NULL THEN
+            unleased := unleased || item.resources;
+        ELSIF item.rule->'deny' = 'true' THEN
+            RETURN ringfence.denial_of(item.resources[1], item.held_action);
+        ELSIF can_wait THEN
+            CONTINUE;
+        ELSIF ringfence.approves_group(attempt, item.resources[1], item.action <> 'create' AND NOT item.is_ignored, item.held_action, item.rule) THEN
+            uses_statement := true;
+        ELSIF is_open AND attempt->'summary' = 'true' THEN
+            INSERT INTO ringfence.postponed_checks VALUES (txid_current(), current_setting('ringfence.depth')::integer,
+                CASE WHEN item.held_action = ANY (ringfence.actions_of(attempt)) THEN 'own_action' ELSE item.held_action END, item.resources);
+        ELSE
+            held := held || item.resources;
+            row_actions := row_actions || ARRAY(SELECT item.held_action WHERE item.held_action <> ALL (ringfence.actions_of(attempt) || row_actions));
+        END IF;
+    END LOOP;
+
+    IF unleased <> '{}' THEN
+        RETURN ringfence.lack_of_scopes(unleased, ringfence.as_written(attempt, changes));
+    END IF;
+    IF (uses_statement OR (held <> '{}' AND ringfence.binds_resources(attempt))) AND NOT state ? 'approved' AND NOT attempt @> '{"summary": true}' THEN
+        rejection := ringfence.lack_of_sealed_approval(attempt,
+            coalesce((attempt->>'now_unix_ms')::bigint, (1000 * date_part('epoch', transaction_timestamp()))::bigint));
+    END IF;
+    IF rejection IS NOT NULL OR held = '{}' THEN
+        RETURN rejection;
+    END IF;
+    RETURN ringfence.lack_of_resource_approval(state, changes, held, row_actions, is_stopped, is_trial);
+END $$;
+
+CREATE FUNCTION ringfence.lack_of_resource_approval(
+    state jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean, is_trial boolean
+) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    attempt jsonb := state->'attempt';
+    seal text[] := string_to_array(attempt #>> '{approval,summary,seal}', ';');
+    is_held jsonb := jsonb_object(held, held);
+    approved jsonb := coalesce(state->'approved', '{}');
+    first ringfence.resource_change;
+BEGIN
+    SELECT * INTO first FROM unnest(changes) WHERE is_held ? resource
+        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)] LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF is_trial THEN
+        RETURN '{}';
+    END IF;
+
+    IF state ? 'approved' OR NOT (ringfence.can_ask_for_resources(attempt) OR (state ? 'is_before_effect' AND attempt->>'approval' IS NULL)) THEN
+        RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('resource', first.resource, 'detail', format(
+            'the write would %s %s, which needs an approval that this route cannot ask for; make that change in a separate write, or ask '
+            'the service''s owner to %s', first.action, first.resource, CASE
+                WHEN state ? 'approved' THEN 'make all changes in one commit, or to declare the route `atomic`'
+                WHEN attempt->>'approval' IS NOT NULL THEN 'add it to the route''s `covers`, or to give the route `summary`'
+                ELSE 'make it in the handler of a route without an external effect' END)));
+    ELSIF seal IS NULL THEN
+        RETURN ringfence.request_for_resources(attempt, changes, held, row_actions, is_stopped);
+    ELSIF ringfence.seal_field(seal, 'resources') <> ringfence.resources_digest(attempt, changes) THEN
+        RETURN ringfence.outdated_approval(ARRAY(SELECT resource FROM unnest(changes) WHERE action <> 'create' LIMIT 64),
+            'the write changes other resources than its approval names');
+    END IF;
+
+    SELECT jsonb_object_agg(action || ' ' || name, true) INTO approved
+    FROM unnest(changes), LATERAL (VALUES (resource), (CASE WHEN is_held ? resource AND resource <> attempt->>'resource'
+        AND ringfence.seal_field(seal, 'open') IS NOT NULL THEN ringfence.collection_of(resource, family) END)) AS names (name)
+    WHERE name IS NOT NULL;
+    PERFORM set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{approved}', approved)::text, true);
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.check_rules(is_stopped boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    checks integer := coalesce((state->>'early_checks')::integer, 0);
+BEGIN
+    IF is_stopped AND checks > 0 THEN
+        IF ringfence.lack_of_rules(state, ringfence.resource_changes(state, checks), is_stopped, is_trial => true) IS NULL THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+    RETURN ringfence.lack_of_rules(state, ringfence.resource_changes(state, 0), is_stopped);
+END $$;
+
+CREATE FUNCTION ringfence.check_rules_before_effect(attempt jsonb, protection jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ringfence.lack_of_rules(jsonb_build_object('attempt', attempt, 'is_before_effect', true), ARRAY(
+        SELECT (protection->>'subject', family, number, CASE WHEN protection->>'version' IS NULL THEN 'create' ELSE 'edit' END, false)::ringfence.resource_change
+        FROM ringfence.protected_tables WHERE protection->'families' ? family ORDER BY is_parent DESC, number LIMIT 1), is_stopped => false);
+END $$;
+
+CREATE FUNCTION ringfence.as_written(attempt jsonb, changes ringfence.resource_change[]) RETURNS ringfence.written_resource[] LANGUAGE sql IMMUTABLE AS $$
+    SELECT ARRAY(SELECT (resource, family, action = 'create' AND resource <> attempt->>'resource', false)::ringfence.written_resource FROM unnest(changes))
+$$;
+
+CREATE FUNCTION ringfence.action_fields(row_actions text[]) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(string_agg(';' || action || 's=1', '' ORDER BY action), '') FROM unnest(row_actions) AS action
+$$;
+
+CREATE FUNCTION ringfence.resources_title(attempt jsonb, changes ringfence.resource_change[], is_open boolean) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    caveat text := CASE WHEN is_open THEN ', and possibly more of the same kind' ELSE '' END;
+    title text;
+BEGIN
+    WITH groups AS (
+        SELECT action, family, CASE
+            WHEN count(*) <= 3 AND (action <> 'create' OR bool_and(resource = attempt->>'resource')) THEN string_agg(resource, ', ' ORDER BY resource)
+            ELSE concat(ringfence.count_of(count(*), 'resource'), ' in ' || nullif(rtrim(substring(family FROM '^(.*)[{]'), '/'), '')) END AS names
+        FROM unnest(changes) GROUP BY action, family),
+    clauses AS (SELECT action, action || ' ' || ringfence.list_of(array_agg(names ORDER BY family), ' and ') AS clause FROM groups GROUP BY action)
+    SELECT ringfence.list_of(array_agg(clause ORDER BY array_position('{delete, edit, create}', action)), ', and ') INTO title FROM clauses;
+
+    IF length(ringfence.with_action(attempt->>'action', title) || caveat) > 256 THEN
+        SELECT string_agg(action || ' ' || ringfence.count_of(total, 'resource'), ', ' ORDER BY array_position('{delete, edit, create}', action))
+        INTO title FROM (SELECT action, count(*) AS total FROM unnest(changes) GROUP BY action) AS counted;
+    END IF;
+    title := ringfence.with_action(attempt->>'action', replace(title, '{}', '*'));
+    RETURN upper(left(title, 1) COLLATE "C") || substr(title, 2) || caveat;
+END $$;
+
+CREATE FUNCTION ringfence.request_for_resources(
+    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean
+) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    change_names constant jsonb := '{"create": "inserted", "edit": "updated", "delete": "deleted"}';
+    is_held jsonb := jsonb_object(held, held);
+    is_open boolean := is_stopped AND attempt->>'resource' <> ANY (held);
+    covers text[];
+    summary jsonb;
+    entries jsonb;
+    unbound text;
+BEGIN
+    covers := ringfence.covers_for(attempt, ARRAY(
+        SELECT DISTINCT coalesce(CASE WHEN is_open AND resource <> attempt->>'resource' THEN ringfence.collection_of(resource, family) END, resource)
+        FROM unnest(changes) WHERE is_held ? resource), ringfence.as_written(attempt, changes));
+    summary := jsonb_strip_nulls(jsonb_build_object(
+        'title', ringfence.resources_title(attempt, changes, is_open), 'account', nullif(left(attempt->>'account', 256), ''),
+        'tables', (SELECT jsonb_agg('{"inserted": 0, "updated": 0, "deleted": 0}' || counts || jsonb_build_object('table', table_name) ORDER BY table_name COLLATE "C")
+            FROM (SELECT table_number, jsonb_object_agg(change_names->>action, total) AS counts
+                FROM (SELECT table_number, action, count(*) AS total FROM unnest(changes) GROUP BY 1, 2) AS counted GROUP BY 1) AS by_table
+            JOIN ringfence.protected_tables ON number = table_number)));
+
+    IF cardinality(changes) <= 50 THEN
+        SELECT jsonb_agg(jsonb_build_object('table', table_name, 'resource', resource, 'change', change_names->>action, 'columns', '[]'::jsonb) ORDER BY ordinality),
+            string_agg((ordinality - 1) || ':r', ',' ORDER BY ordinality) FILTER (WHERE action = 'create' AND resource <> attempt->>'resource')
+        INTO entries, unbound FROM unnest(changes) WITH ORDINALITY JOIN ringfence.protected_tables ON number = table_number;
+    END IF;
+    IF octet_length((summary || jsonb_build_object('rows', entries))::text) <= 16384 AND entries IS NOT NULL THEN
+        summary := summary || jsonb_build_object('rows', entries);
+    ELSE
+        unbound := NULL;
+    END IF;
+
+    RETURN ringfence.approval_request(CASE WHEN octet_length(summary::text) <= 16384 THEN summary || jsonb_build_object('seal',
+        ringfence.seal(attempt, ringfence.digest_of(ringfence.canonical_json(summary)), concat(';;', ringfence.action_fields(row_actions),
+            ';resources=', ringfence.resources_digest(attempt, changes), CASE WHEN is_open THEN ';open=1' END, ';unbound=' || unbound))) END,
+        covers, (ringfence.actions_of(attempt))[2:]);
+END $$;
+
 CREATE FUNCTION ringfence.protect_schema(
     prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
     show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
@@ -1554,6 +2213,8 @@ BEGIN
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     tables := ringfence.tables_in(schema, exclude);
     PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
+    PERFORM ringfence.exclude(oid) FROM pg_class
+    WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = schema) AND relname = ANY (exclude) AND relkind IN ('r', 'p');
 
     scripts := ARRAY(SELECT format('SELECT ringfence.unprotect(%L)', known.table_name)
         FROM ringfence.protected_tables AS known LEFT JOIN ringfence.installed_recorders() AS recorder USING (number)
@@ -1653,6 +2314,45 @@ BEGIN
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.record_parentless(
+    table_number integer, operation text, old_resource text, new_resource text, independent text, old_name text, new_name text,
+    is_single boolean, sets_only_keys boolean
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_guarded boolean := coalesce(current_setting('ringfence.depth', true), '') <> '';
+    is_checked boolean := is_guarded AND coalesce(current_setting('ringfence.checks_positions', true), '') = 'on';
+    writer uuid := CASE WHEN is_guarded THEN nullif(current_setting('ringfence.writer', true), '') END;
+    is_moved boolean := old_name IS DISTINCT FROM new_name;
+    needs_check boolean := is_checked AND old_name IS NOT NULL AND NOT (is_single AND ringfence.has_added_row(old_name, ARRAY[table_number]));
+    is_edit boolean := needs_check AND new_resource IS NULL AND operation <> 'UNCHANGED';
+BEGIN
+    IF NOT is_checked OR operation = 'INSERT' OR coalesce(old_resource, new_resource) IS NOT NULL THEN
+        PERFORM ringfence.record_row(table_number, operation, old_resource, new_resource, independent);
+    END IF;
+
+    IF is_edit THEN
+        PERFORM ringfence.record_change(table_number, operation, old_name, -is_moved::integer, independent);
+    ELSIF old_name IS NOT NULL AND operation <> 'UNCHANGED' THEN
+        PERFORM ringfence.append_change(old_name, nullif(independent = 'only', false), writer);
+    END IF;
+    IF is_moved AND new_name IS NOT NULL THEN
+        PERFORM ringfence.append_change(new_name, NULL, writer);
+    END IF;
+    IF old_resource IS NOT NULL THEN
+        PERFORM ringfence.append_change(new_name || '.detached', NULL, writer);
+    END IF;
+
+    IF is_checked AND is_single AND operation = 'INSERT' THEN
+        PERFORM ringfence.record_change(table_number, operation, new_name, 1, is_only_noted => true);
+    ELSIF needs_check AND NOT is_edit THEN
+        PERFORM ringfence.record_change(table_number, operation, old_name || CASE WHEN sets_only_keys THEN '.detached' ELSE '' END, 0,
+            independent, is_only_noted => true);
+    END IF;
+    IF is_guarded AND operation = 'INSERT' THEN
+        PERFORM ringfence.note_for_rules(table_number, new_name, 1);
+    END IF;
+END $$;
+
 CREATE FUNCTION ringfence.command_key() RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     key bytea := (SELECT secret FROM ringfence.seal_key WHERE is_only_row);
@@ -1665,7 +2365,7 @@ END $$;
 
 CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
-        ~ '^token$|(password|passwd|passphrase|secret|(api|private|secret|secretaccess|session)key|(access|api|auth|bearer|refresh|session)token)$'
+        ~ '^token$|(password|passwd|passphrase|secret|(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$'
 $$;
 
 CREATE FUNCTION ringfence.reject_secret_key(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
@@ -1704,7 +2404,7 @@ BEGIN
     IF current_setting('ringfence.passed', true) = started THEN
         RETURN;
     END IF;
-    IF current_setting('ringfence.depth', true) <> '' OR (current_setting('ringfence.agent', true) = 'on'
+    IF current_setting('ringfence.depth', true) <> '' OR (starts_with(current_setting('application_name'), 'ringfence:agent')
         OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
     THEN
         ignored := set_config('ringfence.passed', started, true) IS NULL;
@@ -1936,6 +2636,90 @@ BEGIN
         ringfence.list_of(array_replace(names, '*', 'a value'), ' and '))));
 END $$;
 
+CREATE FUNCTION ringfence.exclude(relation regclass) RETURNS void LANGUAGE plpgsql STRICT AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = relation AND relkind IN ('r', 'p')) THEN
+        RAISE 'cannot exclude %: this is not a table; name the table that stores the rows', relation USING ERRCODE = 'RF400';
+    END IF;
+    INSERT INTO ringfence.excluded_tables VALUES (ringfence.name_of(relation)) ON CONFLICT DO NOTHING;
+END $$;
+
+CREATE FUNCTION ringfence.replaced_rows(relation oid) RETURNS bigint LANGUAGE sql AS $$
+    SELECT pg_stat_get_xact_tuples_updated(relation) + pg_stat_get_xact_tuples_deleted(relation)
+$$;
+
+CREATE FUNCTION ringfence.table_counters() RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
+BEGIN
+    RETURN (SELECT coalesce(jsonb_object_agg(oid, ringfence.replaced_rows(oid)), '{}') FROM pg_class
+        WHERE oid >= 16384 AND CASE WHEN relkind = 'r' THEN ringfence.replaced_rows(oid) > 0 END);
+END $$;
+
+CREATE FUNCTION ringfence.is_truncated(class pg_class) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF class.relfilenode = class.oid OR class.relpages > 0 THEN
+        RETURN false;
+    END IF;
+    RETURN EXISTS (SELECT FROM pg_class WHERE oid = class.oid AND age(xmin) <= 0) AND EXISTS (SELECT FROM pg_locks
+        WHERE locktype = 'relation' AND relation = class.oid AND pid = pg_backend_pid() AND mode = 'AccessExclusiveLock');
+END $$;
+
+CREATE FUNCTION ringfence.check_tables(state jsonb) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    counts_rows boolean := current_setting('track_counts');
+    written pg_class;
+    name text;
+BEGIN
+    IF NOT state ? 'counters' THEN
+        RETURN;
+    END IF;
+
+    FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
+        CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
+        CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0)
+            AND NOT ringfence.is_truncated(written);
+        CONTINUE WHEN EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
+            WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables)
+                OR EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
+
+        name := ringfence.name_of(coalesce(pg_partition_root(written.oid), written.oid));
+        IF NOT counts_rows THEN
+            RAISE 'the guard cannot tell how the write changes %, which is not protected; turn track_counts on, or protect or exclude that table',
+                name USING ERRCODE = 'RF500';
+        END IF;
+        PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+            'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
+            'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.resource_tables(resource text DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    families text[] := ARRAY(SELECT family FROM ringfence.protected_tables WHERE resource IS NULL OR resource ~ pattern GROUP BY family HAVING count(*) > 1);
+BEGIN
+    IF families = '{}' THEN
+        RETURN '[]';
+    END IF;
+
+    RETURN (
+        WITH RECURSIVE readers (number, relation) AS (
+            SELECT number, tgrelid FROM ringfence.protected_tables JOIN pg_trigger ON tgfoid = to_regproc('ringfence.record_' || number)
+            WHERE family = ANY (families)
+            UNION
+            SELECT number, ev_class FROM readers
+            JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = relation AND classid = 'pg_rewrite'::regclass
+            JOIN pg_rewrite ON pg_rewrite.oid = objid JOIN pg_class ON pg_class.oid = ev_class AND relkind = 'v'),
+        named AS (SELECT number, jsonb_agg(DISTINCT relname) AS names FROM readers JOIN pg_class ON oid = relation GROUP BY number)
+        SELECT coalesce(jsonb_agg(jsonb_build_object('pattern', pattern, 'tables', tables) ORDER BY segments DESC), '[]') FROM (
+            SELECT min(pattern) AS pattern, jsonb_object_agg(table_name, names) AS tables, cardinality(string_to_array(family, '/')) AS segments
+            FROM ringfence.protected_tables JOIN named USING (number) GROUP BY family) AS described);
+END $$;
+
+CREATE FUNCTION ringfence.denial_of(resource text, action text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
+        format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
+            'unchanged or ask an administrator to change the rule', resource, action)))
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
 $$;
@@ -1997,6 +2781,18 @@ CREATE FUNCTION ringfence.seal_marks(changes ringfence.row_change[]) RETURNS tex
                 string_agg((ordinality - 1)::text, '.' ORDER BY ordinality))
             FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY WHERE value->>'name' = ANY ((item).unbound)) AS marked (marks)
     WHERE marks <> ''
+$$;
+
+CREATE FUNCTION ringfence.can_ask_for_resources(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT coalesce(attempt #> '{grant,judges_rows}' = 'true' AND attempt->'summary' IS DISTINCT FROM 'true' AND attempt->>'deadline_ms' IS NULL
+        AND (attempt->>'approval' IS NULL OR ringfence.binds_resources(attempt))
+        AND current_setting('ringfence.open_key', true) = attempt->>'key' AND current_setting('ringfence.depth', true) = '0', false)
+$$;
+
+CREATE FUNCTION ringfence.resources_digest(attempt jsonb, changes ringfence.resource_change[]) RETURNS text LANGUAGE sql SET jit = off AS $$
+    SELECT ringfence.short_digest(jsonb_build_array(
+        ARRAY(SELECT concat_ws(' ', action, CASE WHEN action = 'create' THEN table_number::text ELSE resource END) COLLATE "C" FROM unnest(changes) ORDER BY 1),
+        ringfence.scopes_for(ARRAY(SELECT resource FROM unnest(changes) WHERE action = 'create'), ringfence.as_written(attempt, changes), 64))::text, 22)
 $$;
 
 CREATE FUNCTION ringfence.earlier_weight() RETURNS integer LANGUAGE sql STABLE AS $$
