@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock};
 const ROUTES: &str = r#"
 listen = "127.0.0.1:0"
 [upstreams.api]
+mode = "explicit"
 url = "http://127.0.0.1:1"
 query = ["*"]
 headers = ["x-declared", "x-amz-meta-*"]

@@ -16,6 +16,7 @@ def configure(gateway: Gateway, shop: Shop, sshd: Sshd, stack: ExitStack) -> Non
     proxy = route_hosts(gateway, {"shop.test:80": shop.port, "web.test:22": sshd.port}, stack)
     gateway.configure(f"""{proxy}{shop.config.replace(shop.url, "http://shop.test")}
         [upstreams.web]
+        mode = "explicit"
         url = "ssh://deploy@web.test"
         auth = {{ type = "ssh_key", secret_file = "web.key" }}
         host_key = "{sshd.host_keys[0].public}"

@@ -44,6 +44,7 @@ def tracker_config(url: str, options: str = "", create: str = "", top: str = "",
     return f"""
         {top}
         [upstreams.tracker]
+        mode = "explicit"
         url = "{url}"
         auth = {auth}
         {options}

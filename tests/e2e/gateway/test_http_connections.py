@@ -76,7 +76,7 @@ class ClosingServer:
 
 def config_of(server, options=TRANSPARENT, rule=""):
     route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
-    return f'[upstreams.api]\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
+    return f'[upstreams.api]\nmode = "explicit"\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ def service(make_service, cluster, tenant):
 @pytest.fixture
 def connect(make_gateway, tenant):
     def start(url, options=""):
-        config = f'[upstreams.api]\nurl = "{url}"\nguarded = true\n{options}'
+        config = f'[upstreams.api]\nmode = "explicit"\nurl = "{url}"\nguarded = true\n{options}'
         for method, action in (("GET", "read"), ("PUT", "update"), ("DELETE", "delete")):
             config += f"""
                 [[upstreams.api.routes]]

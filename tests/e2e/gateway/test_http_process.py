@@ -130,6 +130,7 @@ def test_a_missing_secret_costs_nothing(make_agent, upstream):
 def test_a_dropped_header_is_logged_once_for_each_upstream(make_agent, upstream):
     second = f"""
         [upstreams.wiki]
+        mode = "explicit"
         url = "{upstream.url}"
         routes = [{{ method = "GET", path = "/pages", resource = "wiki/pages" }}]"""
     agent, headers = make_agent(top=second), {"X-Zone": "private-value"}

@@ -37,7 +37,7 @@ function application(guard, pool) {
 }
 
 async function startGateway(cluster, upstream) {
-  const section = `[upstreams.gateway]\nurl = "${upstream}"\nroutes = ${GATEWAY_ROUTES}`;
+  const section = `[upstreams.gateway]\nmode = "explicit"\nurl = "${upstream}"\nroutes = ${GATEWAY_ROUTES}`;
   const file = join(cluster.directory, "shop.toml");
   writeFileSync(file, ['listen = "127.0.0.1:0"', "limits.wait_ms = 100", section].join("\n"));
   const env = { RINGFENCE_URL: cluster.urls.join(), RINGFENCE_TOKEN: await cluster.token("gateway", "shop") };

@@ -76,6 +76,7 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
       listen = "127.0.0.1:0"
       limits.wait_ms = 100
       [upstreams.api]
+      mode = "explicit"
       url = "${upstream.url}"
       routes = [
         { method = "GET", path = "/group/{id}", resource = "group/{id}" },

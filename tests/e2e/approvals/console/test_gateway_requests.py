@@ -57,6 +57,7 @@ def request_ssh(make_gateway, tenant):
     """Request a command on a host that is never contacted, because the command awaits approval."""
     config = f"""
         [upstreams.web1]
+        mode = "explicit"
         url = "ssh://agent@127.0.0.1:{reserve_port()}"
         auth = {{ type = "ssh_key", secret_file = "key" }}
         host_key = "{KeyPair().public}"

@@ -7,6 +7,7 @@ from . import runs
 SCRIPTS = ["quickstart.py", "with_asyncio.py", "migrate.py", "staging.py"]
 GATEWAY = """
 [upstreams.billing]
+mode = "explicit"
 url = "http://127.0.0.1:3000"
 approval = "writes"
 routes = [{ method = "POST", path = "/orders/{id}/refunds", resource = "orders/{id}", action = "refund" }]

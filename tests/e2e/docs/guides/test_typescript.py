@@ -10,6 +10,7 @@ SCRIPTS = ["quickstart.ts", "migrate.ts"]
 WRITERS = ["create-alert.ts", "retrying.ts"]
 GATEWAY = """
 [upstreams.billing]
+mode = "explicit"
 url = "http://127.0.0.1:3000"
 approval = "writes"
 routes = [{ method = "POST", path = "/orders/{id}/refunds", resource = "orders/{id}", action = "refund" }]

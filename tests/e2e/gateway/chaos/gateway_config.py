@@ -12,6 +12,7 @@ def gateway_config(ledger_url: str, ssh_address: str, host_key: str, command_por
         limits.wait_ms = 200
 
         [upstreams.api]
+        mode = "explicit"
         url = "{ledger_url}"
         timeout_ms = {TIMEOUT_MS}
 
@@ -51,6 +52,7 @@ def gateway_config(ledger_url: str, ssh_address: str, host_key: str, command_por
         version = {{ source = "header", unique = true, required = true }}
 
         [upstreams.host]
+        mode = "explicit"
         url = "ssh://agent@{ssh_address}"
         auth = {{ type = "ssh_key", secret_file = "host.key" }}
         host_key = "{host_key}"

@@ -12,6 +12,7 @@ EXISTING = """# Reviewed by Zoë
 listen = "127.0.0.1:0"
 
 [upstreams.old]
+mode = "explicit"
 url = "http://old.test"
 routes = [{ method = "GET", path = "/a", resource = "old/a" }]  # Read-only
 """

@@ -329,7 +329,7 @@ def test_hosts_default_to_the_upstream_s_address(make_gateway, tenant, upstream)
         "local": upstream_table(upstream.url, name="local"),
         "remote": upstream_table(f"{URL}:8443/v2", name="remote"),
         "named": upstream_table("https://inner.test", 'hosts = ["outer.test"]', "named"),
-        "explicit": '[upstreams.explicit]\nurl = "http://127.0.0.1:1"\n',
+        "explicit": '[upstreams.explicit]\nmode = "explicit"\nurl = "http://127.0.0.1:1"\n',
     }
     gateway = make_gateway(
         "".join(table + route("GET", "/a", upstream=name) for name, table in tables.items()), FILES

@@ -199,6 +199,7 @@ def connect_kubectl(apiserver, make_gateway, tenant, namespace, tmp_path):
         config = f"""
             tls = {{ cert_file = "{cert}", key_file = "{tls_key}" }}
             [upstreams.kubernetes]
+            mode = "explicit"
             url = "{apiserver.base_url}"
             ca_file = "{apiserver.ca_file}"
             auth = {{ type = "bearer", secret_file = "token" }}

@@ -34,6 +34,7 @@ def config(sshd, address=None, timeout_ms=30_000, pinned=0):
     return f"""
         limits = {{ response_bytes = 65536, wait_ms = 0 }}
         [upstreams.web]
+        mode = "explicit"
         url = "ssh://agent@{address or f"127.0.0.1:{sshd.port}"}"
         auth = {{ type = "ssh_key", secret_file = "web.key" }}
         host_key = "{sshd.host_keys[pinned].public}"

@@ -21,6 +21,7 @@ def sshd(tmp_path):
 def config(sshd, user="deploy", target="releases/{release}"):
     return f"""
         [upstreams.web1]
+        mode = "explicit"
         url = "ssh://agent@127.0.0.1:{sshd.port}"
         auth = {{ type = "ssh_key", secret_file = "key" }}
         host_key = "{sshd.host_keys[0].public}"

@@ -29,6 +29,7 @@ def apply(make_gateway, upstream, tenant, tmp_path):
     upstream.default = store
     config = f"""
         [upstreams.states]
+        mode = "explicit"
         url = "{upstream.url}"
         auth = {{ type = "basic", username = "tofu", secret_file = "password" }}
         headers = ["Content-MD5"]

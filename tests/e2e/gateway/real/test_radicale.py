@@ -87,6 +87,7 @@ def make_event(radicale, make_gateway, tenant):
     def make(password=PASSWORD):
         config = f"""
             [upstreams.dav]
+            mode = "explicit"
             url = "{radicale.base_url}"
             auth = {{ type = "basic", username = "team", secret_file = "password" }}
             version.source = "header"

@@ -74,6 +74,7 @@ def connect(moto, make_gateway, tenant, tmp_path):
     def start(*headers):
         config = f"""
             [upstreams.s3]
+            mode = "explicit"
             url = "{moto.base_url}"
             auth = {aws_auth()}
             version.source = "header"

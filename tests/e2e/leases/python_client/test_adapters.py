@@ -36,6 +36,7 @@ def other():
 def make_gateway(cluster, tenant, upstream, cleanup, tmp_path):
     config = f"""
         [upstreams.api]
+        mode = "explicit"
         url = "{upstream.url}"
         routes = [
             {{ method = "POST", path = "/members", resource = "{SCOPE}", action = "add" }},

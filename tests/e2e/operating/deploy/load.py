@@ -21,6 +21,7 @@ GATEWAY_CONFIG = """
 listen = "0.0.0.0:7300"
 insecure_plaintext = true
 [upstreams.billing]
+mode = "explicit"
 url = "http://workstation:8080"
 routes = [{ method = "POST", path = "/refunds", resource = "orders/1", action = "refund" }]
 """

@@ -16,7 +16,7 @@ EXAMPLES = REPOSITORY / "cluster/helm/examples"
 PAGE = "operating/kubernetes.md"
 GATEWAY = {
     "enabled": True,
-    "config": '[upstreams.billing]\nurl = "https://billing.example.com"\n',
+    "config": '[upstreams.billing]\nmode = "explicit"\nurl = "https://billing.example.com"\n',
     "tokenSecret": "gateway-token",
     "tlsSecret": "gateway-tls",
 }

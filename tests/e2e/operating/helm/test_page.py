@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.long, NEEDS_ROOT]
 
 GATEWAY_CONFIG = """
 [upstreams.billing]
+mode = "explicit"
 url = "http://{}:{}"
 auth = {{ type = "bearer", secret_file = "billing.token" }}
 routes = [{{ method = "POST", path = "/refunds", resource = "orders/1", action = "refund" }}]

@@ -169,7 +169,7 @@ def test_excluded_and_loopback_hosts_are_called_directly(
     proxy, hosts = make_proxy(upstream.port), [*INTERNAL, ADDRESS, "localhost", "127.0.0.1"]
     route = '{ method = "GET", path = "/item", resource = "items/all/one" }'
     tables = (
-        f'[upstreams.u{n}]\nurl = "{remote(upstream.url, host)}"\nroutes = [{route}]\n'
+        f'[upstreams.u{n}]\nmode = "explicit"\nurl = "{remote(upstream.url, host)}"\nroutes = [{route}]\n'
         for n, host in enumerate(hosts)
     )
     gateway = make_gateway(section(proxy.settings(exclude=exclude)) + "".join(tables), env=proxy.client_env)
@@ -211,6 +211,7 @@ def test_ssh_uses_a_tunnel(make_gateway, make_proxy, tenant, tmp_path, cleanup, 
     proxy = make_proxy(sshd.port if allowed else reserve_port())
     config = f"""{section(proxy.settings())}
         [upstreams.web]
+        mode = "explicit"
         url = "ssh://agent@{REMOTE}:{sshd.port}"
         auth = {{ type = "ssh_key", secret_file = "web.key" }}
         host_key = "{sshd.host_keys[0].public}"

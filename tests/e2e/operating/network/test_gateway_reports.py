@@ -154,6 +154,7 @@ def test_upstreams_are_described_and_follow_a_reload(
         url = "{upstream.url}/state"
         preset = "terraform"
         [upstreams.web]
+        mode = "explicit"
         url = "ssh://agent@127.0.0.1:{reserve_port()}"
         auth = {{ type = "ssh_key", secret_file = "web.key" }}
         host_key = "{KeyPair().public}"

@@ -104,6 +104,7 @@ async fn start_gateway(
         r#"listen = "127.0.0.1:0"
 
 [upstreams.payments]
+mode = "explicit"
 url = "{api}"
 auth = {{ type = "bearer", secret_file = "{SECRET_FILE}" }}
 approval = "writes"
