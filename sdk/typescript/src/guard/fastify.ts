@@ -2,7 +2,8 @@
 import type { FastifyInstance, FastifyReply, FastifyRequest, RouteShorthandOptions } from "fastify";
 import type { BodyOptions } from "./route/body.js";
 import type { Claim } from "./write/claim.js";
-import { SECRET_NAME } from "./route/command.js";
+import { isCredentialHeader } from "./common/credentials.js";
+import { mayVary } from "./route/header-reads.js";
 import { LookupRouter } from "./fastify/lookups.js";
 import { carryPositions, runOrdinary, tagReads } from "./fastify/protected.js";
 import { HeldReply, send } from "./fastify/reply.js";
@@ -189,7 +190,7 @@ class FastifyRoutes {
     if (!headers && !options.commandHeaders) {
       throw new TypeError("the guard cannot read this `headers` schema; list its inputs in `commandHeaders`");
     }
-    const inputs = headers?.filter((name) => !PROTOCOL_HEADER.test(name) && !SECRET_NAME.test(name));
+    const inputs = headers?.filter((name) => !PROTOCOL_HEADER.test(name) && !identifiesCaller(name));
     // A value of the wrong type is passed on, so that the table rejects it.
     const extend = (listed: string[] = [], declared: string[] = []) =>
       Array.isArray(listed)
@@ -223,7 +224,7 @@ class FastifyRoutes {
   ): void {
     checkParameterNames(joinPaths(this.app.prefix, path));
     const secrets = (this.#propertiesOf(route.schema?.headers) ?? []).filter((name) =>
-      SECRET_NAME.test(name),
+      identifiesCaller(name),
     );
     const wildcard = wildcardOf(path);
     const bodyOptions = { ...options, maxBodyBytes: options.maxBodyBytes ?? route.bodyLimit };
@@ -295,4 +296,9 @@ function holding(options: object, handler: unknown) {
             )
           : (handler as FastifyHandler<Write | Claim, unknown>)(permit, command, request, reply),
       );
+}
+
+/** Such a header of a schema is part of the command, but is not published as one for a gateway to forward. */
+function identifiesCaller(name: string): boolean {
+  return isCredentialHeader(name) && mayVary(name.toLowerCase());
 }

@@ -9,6 +9,7 @@ import { PASSED_ON, addedHeaders, merge } from "./common/held.js";
 import { tagReads } from "./hono/etags.js";
 import { answerLookups, hasLookups, routeLookups } from "./hono/lookups.js";
 import { carryPositions } from "./hono/positions.js";
+import { watchHeaders } from "./hono/headers.js";
 import { checkUndeclared, isServed } from "./hono/undeclared.js";
 import type { Lookups } from "./route/lookup.js";
 import type { ReadOptions } from "./route/position-options.js";
@@ -210,6 +211,7 @@ function describe(c: Context, options: BodyOptions, wildcard: string | undefined
     headers: c.req.header(),
     params,
     hasLookups: hasLookups(c),
+    watchHeaders: (names, note) => watchHeaders(c, names, note),
     body: () => receive(c, options),
     declared: {
       headers: valid("header"),

@@ -8,6 +8,7 @@ import { performEffect } from "./write/effect.js";
 import { checkNotInner } from "./write/inner-routes.js";
 import { matchReads, readEtag } from "./protection/etags.js";
 import { furtherOf } from "./route/further.js";
+import { HeaderReads } from "./route/header-reads.js";
 import type { Guard } from "./guard.js";
 import type { RequestHeaders } from "./common/headers.js";
 import { HeldResponse } from "./common/held.js";
@@ -19,7 +20,7 @@ import { arrivalOf } from "./write/recent.js";
 import { installRedirection } from "./superseded/redirect.js";
 import type { Rejection } from "./common/rejection.js";
 import { namingResource, rejectionResponse } from "./route/responses.js";
-import { routeId } from "./common/replays.js";
+import { routeId, routeName } from "./common/replays.js";
 import type { GuardRequest } from "./route/request.js";
 import { type GuardResponse, type HandlerResult, type WriteResult, asResult } from "./common/response.js";
 import {
@@ -37,6 +38,7 @@ import {
   resourceOf,
   templateOf,
   validResourceOf,
+  wrongSpelling,
 } from "./route/route.js";
 import { isSchema } from "./route/schema.js";
 import { SharedApprovals } from "./route/shared-approvals.js";
@@ -44,6 +46,9 @@ import type { Write } from "./write/write.js";
 
 /** The path at which a service publishes {@link RouteTable.discovery}. */
 export const DISCOVERY_PATH = "/.well-known/ringfence-guard";
+
+/** An application can declare the routes of one guard in several tables. */
+const approvalsByGuard = new WeakMap<Guard, SharedApprovals>();
 
 /** Performs an admitted write. It returns its response, which the guard sends after the commit. */
 export type WriteHandler<Command, Context> = (
@@ -96,7 +101,8 @@ export class RouteTable<Context = void> {
     if (!guard?.engine)
       throw new TypeError("the guard is missing; pass the result of `await Guard.connect(…)`");
     this.guard = guard;
-    this.#approvals = new SharedApprovals(guard.engine.report);
+    this.#approvals = approvalsByGuard.get(guard) ?? new SharedApprovals();
+    approvalsByGuard.set(guard, this.#approvals);
   }
 
   /** Declares a route that writes to the guard's database. `path` has segments such as `:id` and a final `*name`. */
@@ -292,11 +298,16 @@ export class RouteTable<Context = void> {
     const protection = isProtected(options) ? options : undefined;
     if (protection && this.guard.engine.settings.redirect) installRedirection(this.guard.engine.pool);
     this.#published.push(route);
-    this.#approvals.add(route, options);
+    this.#approvals.add(route);
     const hasShortForms = typeof options.command === "function" && !isSchema(options.command);
     const endpoint: Endpoint<Context> = async (request, context) => {
       const held = request.response && new HeldResponse(request.response);
-      const respond: Respond = async (run) => (held ? held.run(run) : asResult(await run()));
+      const headerReads = new HeaderReads(request, options);
+      const respond: Respond = (run) =>
+        headerReads.forbid(
+          async () => (held ? held.run(run) : asResult(await run())),
+          pipeline.change.effect !== undefined,
+        );
       const added: GuardResponse["headers"] = [["ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`]];
       const validResource = () => validResourceOf(request.params, options);
       let response;
@@ -306,8 +317,7 @@ export class RouteTable<Context = void> {
         if (options.positions) this.positions.checkArrivals();
         const account = this.guard.accounts.ofWrite(context);
         if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
-        if (credentials.approval) this.#approvals.check(route);
-        const { command, identity, shortForm } = await readCommand(request, context, options);
+        const { command, identity } = await headerReads.account(() => readCommand(request, context, options));
         const derived =
           options.addActions || options.covers
             ? await furtherOf(options, request, command, this.guard.engine.report)
@@ -328,9 +338,9 @@ export class RouteTable<Context = void> {
           further: derived?.further,
           checkPositions: pipeline.change.checkPositions,
           disregardsIndependent: independence?.disregardsIndependent,
-          failure: derived?.failure ?? independence?.failure,
-          command: identity,
-          shortForm,
+          failure: wrongSpelling(request.params, options) ?? derived?.failure ?? independence?.failure,
+          identity,
+          isShared: this.#approvals.has(route),
           hasShortForms,
           businessKey: options.businessKey?.(command, context),
           ...originOf(request, route.method),
@@ -358,9 +368,9 @@ export class RouteTable<Context = void> {
 function originOf(
   request: GuardRequest,
   method: string,
-): Pick<Change, "method" | "route" | "routeId" | "arrivedAt"> {
+): Pick<Change, "method" | "route" | "routeId" | "routeName" | "arrivedAt"> {
   const { url, params = {}, hiddenParams = [], response } = request;
   const path = url.replace(/[?#].*/s, "");
   const values = [...Object.entries(params), ...hiddenParams].flatMap(([, value]) => value ?? []).map(String);
-  return { method, route: path, routeId: routeId(method, path, values), arrivedAt: arrivalOf(response) };
+  return { method, route: path, routeId: routeId(method, path, values), routeName: routeName(method, path, values), arrivedAt: arrivalOf(response) };
 }

@@ -2,7 +2,7 @@
 
 import asyncio
 import functools
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -45,6 +45,7 @@ from ._django.views import (
 from ._guard import Guard
 from ._protection.etags import TaggedRead
 from ._protection.positions import require_arrival
+from ._route import siblings
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, wants_position
 from ._web.discovery import discovery_document
@@ -133,6 +134,7 @@ def guarded(
             db, request = Django(using), read_request(native, params, route.form)
             request.account = account
             if native.resolver_match:  # A test can call the view without any middleware.
+                request.declared.is_shared = _is_shared(native, route)
                 require_screened(guard, request, screening_of(native))
                 require_arrival(route, request.headers, environment_of(native))
             return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
@@ -396,6 +398,15 @@ def _require_async_support(callback: Any) -> None:
 def problem_response(rejection: Rejection) -> HttpResponse:
     """Return the response for a rejection outside a guarded view."""
     return to_native(messages.problem_response(rejection))
+
+
+def _is_shared(request: HttpRequest, route: Route) -> bool | None:
+    resolver = get_resolver(getattr(request, "urlconf", None))
+
+    def served() -> Iterator[siblings.Served]:
+        return ((method, path, endpoint.route) for method, path, endpoint, _ in endpoints(resolver, "/"))
+
+    return siblings.is_shared(resolver, len(resolver.url_patterns), served, route)
 
 
 def _discovery_view(request: HttpRequest) -> HttpResponse:

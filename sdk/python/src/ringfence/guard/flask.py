@@ -32,6 +32,8 @@ from ._flask.restful import represent
 from ._guard import Guard
 from ._protection.etags import etag, read_of
 from ._protection.positions import ARRIVAL, arrive, require_arrival
+from ._route import siblings
+from ._route.headers import watching
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, handlers_own, is_read, wants_position
 from ._web.discovery import ReadRoute, discovery_document
@@ -92,6 +94,8 @@ def guarded(
                 return _from_native(represent(args[0], result) if route.protected and args else result)
 
             request = _read_request(route.form, account)
+            request.declared.is_shared = _is_shared(route)
+            request.declared.watch_headers = functools.partial(watching, native, "environ")
             require_screened(guard, request, native.environ.get(SCREENING))
             require_arrival(route, request.headers, native.environ)
             try:
@@ -363,6 +367,16 @@ def _to_native(response: Response) -> flask.Response:
     for name, value in response.headers.items():
         native.headers.setdefault(name, value)
     return native
+
+
+def _is_shared(route: Route) -> bool | None:
+    app = flask.current_app
+
+    def served() -> Iterator[siblings.Served]:
+        return ((method, _template(rule), endpoint.route) for method, rule, endpoint in _endpoints(app))
+
+    # Flask accepts no new route after its first request.
+    return siblings.is_shared(app.url_map, 0, served, route)
 
 
 def _endpoints(app: flask.Flask) -> Iterator[tuple[str, Rule, Endpoint]]:

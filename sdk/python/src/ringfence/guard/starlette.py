@@ -72,6 +72,7 @@ def guarded(
 
             request = await asgi.read_request(args[-1], route.form)
             request.account = account
+            request.declared.is_shared = asgi.is_shared(args[-1].scope, list, declared)
             require_screened(guard, request, args[-1].scope.get(SCREENING))
             require_arrival(route, request.headers, args[-1].scope)
             if inspect.iscoroutinefunction(handler):

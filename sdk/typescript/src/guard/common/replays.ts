@@ -6,7 +6,7 @@ import { hasCredential } from "./credentials.js";
 import { POSITION_HEADER } from "./headers.js";
 import type { GuardResponse } from "./response.js";
 
-/** Stored among the headers, but never sent. The fingerprint omits the route, so that approvers can compute it. */
+/** Stored among the headers, but never sent. The fingerprint usually omits the route, so that clients can compute it. */
 export const ROUTE_HEADER = "ringfence-route";
 
 /** The fingerprint of the command's full form. It is stored in the same way, on routes that have short forms. */
@@ -31,18 +31,19 @@ export const STORED_HEADERS = [
   "ringfence-version",
 ];
 
-/** Identifies a route by its method and literal segments. A retry may move to another version of the API. */
-export function routeId(method: string, path: string, params: string[]): string {
+export function routeId(...route: Parameters<typeof routeName>): string {
+  return createHash("sha256").update(routeName(...route)).digest("hex").slice(0, 16);
+}
+
+/** Names a route by its method and literal segments. A retry may move to another version of the API. */
+export function routeName(method: string, path: string, params: string[]): string {
   const segments = segmentsOf(unescape(path.replace(/^\w+:\/\/[^/]*/, ""))).filter(
     (segment) => !/^(api|v\d+)?$/.test(segment),
   );
   for (const value of params.flatMap(segmentsOf)) {
     if (segments.includes(value)) segments.splice(segments.indexOf(value), 1);
   }
-  return createHash("sha256")
-    .update(`${method} ${segments.join("/")}`)
-    .digest("hex")
-    .slice(0, 16);
+  return `${method} ${segments.join("/")}`;
 }
 
 function segmentsOf(text: string): string[] {

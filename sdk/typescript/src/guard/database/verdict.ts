@@ -46,6 +46,7 @@ export interface Refusal {
   what?: string;
   withdrawn?: boolean;
   failover?: boolean;
+  policy?: boolean;
   other_cluster?: string;
   other_account?: true;
   /** The next four members come from the checks of protected tables. */
@@ -60,6 +61,8 @@ export interface Refusal {
   covers?: string[];
   further_actions?: string[];
   scopes?: string[];
+  /** The columns in which an approved write differs from its summary. */
+  columns?: string[];
   /** Set by the guard itself, for an attempt's `failure`. */
   rejection?: Rejection;
 }
@@ -118,7 +121,13 @@ export function isAboutPositions({ members }: Rejection): boolean {
 export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (refusal.rejection) return refusal.rejection;
   if (refusal.failover) {
-    return new Rejection("busy", "the database has failed over; retry with the grant of the next renewal");
+    const detail = "the database has failed over; retry with the grant of the next renewal";
+    return new Rejection("busy", detail, { field: "grant" });
+  }
+  if (refusal.policy) {
+    const detail =
+      "the policies have changed since this grant was signed; renew the lease, and retry with the new grant";
+    return new Rejection("busy", detail, { field: "grant" });
   }
   const { error, state, lease, fence, newer } = refusal;
   const members: Record<string, unknown> = { state, lease, fence, current_fence: newer?.fence };
@@ -136,6 +145,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
     members.command = attempt.command ?? null;
     Object.assign(members, claimMembers(attempt), summaryMembers(refusal));
   }
+  if (refusal.columns) members.columns = refusal.columns;
   if (refusal.scopes) members.scopes = refusal.scopes;
   if (error === "outcome_unknown") members.state = "unknown";
   if (error === "operation_in_progress") {

@@ -31,6 +31,9 @@ export function describeRequest(
   secretHeaders: string[],
 ): GuardRequest {
   const { headers, body } = request;
+  // After a validator has replaced headers, Fastify returns a new object each time, whose reads the guard would miss.
+  if (headers !== request.raw.headers)
+    Object.defineProperty(request, "headers", { value: headers, writable: true, configurable: true });
   let params = request.params as NonNullable<GuardRequest["params"]>;
   if (wildcard) {
     const { "*": rest, ...others } = params;

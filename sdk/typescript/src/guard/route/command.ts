@@ -1,9 +1,11 @@
 /** The command of a request. Every input that can change the effect is part of it, or is rejected. */
 import { sha256 } from "../../common/hash.js";
+import { Secret, isCredentialHeader } from "../common/credentials.js";
 import { header } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
-import type { ShortForm } from "../upgrade/short-form.js";
+import { digested } from "../upgrade/digests.js";
 import { snapshot } from "../write/attempt.js";
+import type { Identity } from "../write/identity.js";
 import { declaresBody, readBody } from "./body.js";
 import { parseFields } from "./form.js";
 import { type Parameter, ParameterCheck, copyMembers } from "./parameters.js";
@@ -12,19 +14,34 @@ import type { GuardRequest } from "./request.js";
 import { type CommonRouteOptions, PROTOCOL_HEADER, parameters } from "./route.js";
 import { applySchema, asInvalidField, isSchema } from "./schema.js";
 
-/** A preview shows the command, and an approver reads it. */
-export const SECRET_NAME = /authorization|cookie|api[-_]?key|token|secret|password/i;
 /** The JSON form of the usual secret types. It would give all secrets the same fingerprint. */
 const REDACTED = /^(\*+|[<[](redacted|secret|hidden)[>\]]|redacted)$/i;
 
 export interface Inputs<Command> {
   /** The handler's argument. */
   command: Command;
-  /** The value to fingerprint: the command, together with the inputs that it does not account for. */
-  identity: unknown;
-  /** Set if it differs from `identity`. */
-  shortForm?: ShortForm;
+  identity: Identity;
 }
+
+/** Returns the form of an input that the guard adds to the command. */
+interface Marks {
+  /** For a header of `commandHeaders`. */
+  listed: (value: unknown, name: string) => unknown;
+  declared: (value: unknown, name: string) => unknown;
+  parameter: (value: unknown, name: string) => unknown;
+  secret: (value: unknown) => unknown;
+}
+
+const plain = (value: unknown) => value;
+const markHeader = (value: unknown, name: string) =>
+  value && isCredentialHeader(name) ? new Secret(snapshot(value)) : value;
+const CURRENT: Marks = {
+  listed: markHeader,
+  declared: markHeader,
+  parameter: plain,
+  secret: (value) => new Secret(snapshot(value)),
+};
+const EARLIER: Marks = { listed: plain, declared: digested, parameter: digested, secret: digested };
 
 export async function readCommand<Command, Context>(
   request: GuardRequest,
@@ -55,18 +72,33 @@ export async function readCommand<Command, Context>(
     .filter((member) => !isIgnored(member))
     .filter(({ path }) => admitUnlisted(options, "field", path.join(".")));
 
-  const added = {
-    headers: objectOf(commandHeaders(request, options)),
-    cookies: objectOf(
-      declared(request.declared?.cookies, options).map(([name, value]) => [name, digest(value)]),
-    ),
-    unread: members.length > 0 ? digest(members.map((member) => JSON.stringify(member)).sort()) : undefined,
+  const { listed, validated } = commandHeaders(request, options);
+  const cookies = declared(request.declared?.cookies, options);
+  const unreadMembers = members.map((member) => JSON.stringify(member)).sort();
+  const formOf = (marks: Marks, extra: Parameter[], route?: string) => {
+    const added = {
+      headers: objectOf([
+        ...validated.map(([name, value]) => [name, marks.declared(value, name)] as const),
+        ...listed.map(([name, value]) => [name, marks.listed(value, name)] as const),
+      ]),
+      cookies: objectOf(cookies.map(([name, value]) => [name, marks.secret(value)])),
+      unread: members.length > 0 ? marks.secret(unreadMembers) : undefined,
+      route,
+    };
+    return extend(json, added, extra, marks);
   };
-  const identity = extend(json, added, [...missing, ...unstated]);
+
+  const all = [...missing, ...unstated];
+  const identity: Identity = {
+    current: (route) => formOf(CURRENT, all, route),
+    // Fastify's schemas now list some headers that were declared before.
+    earlier: () => [formOf(EARLIER, all), formOf({ ...EARLIER, listed: digested }, all)],
+  };
   if (!check || unstated.length === 0) return { command, identity };
   const unused = discarded.filter(isIgnored).map(({ value }) => value);
   const isApprovable = () => unstated.every((parameter) => check.isShown(parameter, unused));
-  return { command, identity, shortForm: { command: extend(json, added, missing), isApprovable } };
+  identity.shortForm = { command: formOf(EARLIER, missing), isApprovable };
+  return { command, identity };
 }
 
 function hasParameters({ url, params, hiddenParams = [] }: GuardRequest, resource: string): boolean {
@@ -127,13 +159,13 @@ function classify<Command, Context>(
   return { missing, unstated };
 }
 
-function extend(command: unknown, inputs: object, extra: Parameter[]): unknown {
+function extend(command: unknown, inputs: object, extra: Parameter[], { parameter }: Marks): unknown {
   const query = extra.filter(({ source }) => source === "query");
   const params = extra.filter(({ source }) => source !== "query");
   const added = {
     ...inputs,
-    query: objectOf(query.map(({ name, values }) => [name, values.map((value) => conceal(name, value))])),
-    params: objectOf(params.map(({ name, values }) => [name, conceal(name, values[0])])),
+    query: objectOf(query.map(({ name, values }) => [name, values.map((value) => parameter(value, name))])),
+    params: objectOf(params.map(({ name, values }) => [name, parameter(values[0], name)])),
   };
   return Object.values(added).some(Boolean) ? { body: command, ...added } : command;
 }
@@ -200,16 +232,14 @@ function admitUnlisted(options: { unlisted?: string }, kind: string, field: stri
 function commandHeaders(
   request: GuardRequest,
   options: { commandHeaders?: string[]; ignore?: string[] },
-): [string, unknown][] {
+): Record<"listed" | "validated", [string, unknown][]> {
   const listed = (options.commandHeaders ?? []).map((name): [string, unknown] => {
     // Node decodes headers as Latin-1; the other guards hash them as UTF-8.
     const value = header(request.headers, name);
     return [name.toLowerCase(), value === undefined ? null : decodeHeader(name, String(value))];
   });
-  const validated = declared(request.declared?.headers, options)
-    .filter(([name]) => !PROTOCOL_HEADER.test(name))
-    .map(([name, value]): [string, unknown] => [name, conceal(name, value)]);
-  return [...validated, ...listed];
+  const validated = declared(request.declared?.headers, options).filter(([name]) => !PROTOCOL_HEADER.test(name));
+  return { listed, validated };
 }
 
 function decodeHeader(field: string, value: string): string {
@@ -238,12 +268,4 @@ function hasPath(json: unknown, [name, ...rest]: string[]): boolean {
 
 function objectOf(entries: (readonly [string, unknown])[]): object | undefined {
   return entries.length > 0 ? Object.fromEntries(entries) : undefined;
-}
-
-function conceal(name: string, value: unknown): unknown {
-  return value !== null && SECRET_NAME.test(name) ? digest(value) : value;
-}
-
-function digest(value: unknown): string {
-  return `sha256:${sha256(typeof value === "string" ? value : JSON.stringify(snapshot(value)))}`;
 }

@@ -7,6 +7,7 @@ import { Rejection } from "../common/rejection.js";
 import type { HandlerResult } from "../common/response.js";
 import type { HeaderRules } from "../write/attempt.js";
 import type { Claim } from "../write/claim.js";
+import { isUnusual } from "../write/spellings.js";
 import type { BodyOptions } from "./body.js";
 import { ACTION, PARAMETER, publishFurther, wrongFurther } from "./further.js";
 import { type PositionOptions, wrongPositions } from "./position-options.js";
@@ -49,11 +50,11 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
    * library such as Zod, whose issues give `400 invalid_field`. Default: the body.
    */
   command?: ((body: unknown, req: Context) => Command | Promise<Command>) | StandardSchema<Command>;
-  /** Headers that change the effect, and so are part of the fingerprint. */
+  /** Headers that change the effect, and so are part of the fingerprint. The write fails if it reads another that may. */
   commandHeaders?: string[];
   /** Query parameters that the route accepts. Those that are sent are part of the fingerprint. */
   query?: string[];
-  /** Inputs that never change the effect: parameters, declared headers and cookies, and members that `command` skips. */
+  /** Inputs that never change the effect: parameters, headers, declared cookies, and members that `command` skips. */
   ignore?: string[];
   /**
    * The handling of a query parameter or body member that the command does not account for: `reject` the
@@ -63,6 +64,11 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   unlisted?: "reject" | "include";
   /** Converts the resource's name with `resourceId`, for names such as file paths. Default: true on a protected route. */
   escape?: boolean;
+  /**
+   * Declares that keys such as `07` and `7` name different rows. Otherwise a route that is not protected accepts only
+   * the usual spelling of a number or UUID. Default: false.
+   */
+  textKeys?: boolean;
   /** Returns an external ID. A later write with the same one gets the first response. */
   businessKey?: (command: Command, req: Context) => string | string[] | undefined;
   /** The party that resolves a conflict. Default: `human`. */
@@ -167,6 +173,7 @@ const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
   ignore: "array of strings",
   unlisted: "string",
   escape: "boolean",
+  textKeys: "boolean",
   businessKey: "function",
   conflicts: "string",
   retryForMs: "number",
@@ -335,6 +342,23 @@ export function resourceOf(
   } catch (error) {
     throw new Rejection("invalid_resource", (error as RangeError).message);
   }
+}
+
+/** Rejects a key such as `07`, which could reach the row of `7` past that row's leases and rules. */
+export function wrongSpelling(
+  params: GuardRequest["params"],
+  options: { resource: string; textKeys?: boolean },
+): Rejection | undefined {
+  // The database names the rows of a protected route.
+  if (options.textKeys || isProtected(options)) return undefined;
+  const keys = parameters(options.resource).flatMap((name) => params?.[name] ?? []);
+  const key = keys.map(String).find(isUnusual);
+  if (key === undefined) return undefined;
+  return new Rejection(
+    "invalid_resource",
+    `the key \`${key}\` is an unusual spelling of a number or UUID; use the usual one. If the keys are text, the ` +
+      "service's owner must declare the route with `textKeys: true`",
+  );
 }
 
 /** Returns `undefined` if the parameters give no valid resource ID. */

@@ -1,44 +1,36 @@
-/** The warning for routes that an approval cannot tell apart, because it names only resource, action and command. */
-import type { Report } from "../cluster/background.js";
-import { routeId } from "../common/replays.js";
+/** The routes that an approval could not tell apart by its resource and action. */
+import { routeName } from "../common/replays.js";
 import type { PublishedRoute } from "./route.js";
 
 const PARAMETER = /\{.*?\}/g;
 
-interface Signature {
-  id: string;
-  subject: string;
-  command: unknown;
+export class SharedApprovals {
+  readonly #routes = new Map<string | undefined, PublishedRoute[]>();
+  readonly #shared = new Set<PublishedRoute>();
+
+  add(route: PublishedRoute): void {
+    const earlier = this.#routes.get(route.action) ?? [];
+    for (const other of earlier) {
+      if (nameOf(other) !== nameOf(route) && overlap(other.resource, route.resource))
+        this.#shared.add(route).add(other);
+    }
+    this.#routes.set(route.action, [...earlier, route]);
+  }
+
+  /** Returns whether another route can write this one's resource with its action. */
+  has(route: PublishedRoute): boolean {
+    return this.#shared.has(route);
+  }
 }
 
-export class SharedApprovals {
-  readonly #signatures = new Map<PublishedRoute, Signature>();
-  readonly #checked = new Set<PublishedRoute>();
+function nameOf({ method, path }: PublishedRoute): string {
+  return routeName(method, path.replace(PARAMETER, ""), []);
+}
 
-  constructor(private readonly report: Report) {}
-
-  add(route: PublishedRoute, { action, command }: { action: string; command?: unknown }): void {
-    const { method, path, resource, command_headers: headers } = route;
-    // Routes with different methods usually take different bodies.
-    const subject = [
-      method,
-      resource.replace(PARAMETER, "{}"),
-      action,
-      path.match(PARAMETER)?.length,
-      headers,
-    ].join();
-    this.#signatures.set(route, { id: routeId(method, path.replace(PARAMETER, ""), []), subject, command });
-  }
-
-  /** Call it when a request has an approval, so that a service that uses none gets no warning. */
-  check(route: PublishedRoute): void {
-    if (this.#checked.has(route)) return;
-    this.#checked.add(route);
-    const own = this.#signatures.get(route)!;
-    for (const [other, { id, subject, command }] of this.#signatures) {
-      if (id === own.id || subject !== own.subject || command !== own.command) continue;
-      const problem = `an approval for ${route.method} ${route.path} also fits ${other.method} ${other.path}`;
-      return this.report(`${problem}; give each route its own \`action\``, undefined);
-    }
-  }
+function overlap(one: string, another: string): boolean {
+  const [ones, others] = [one.split("/"), another.split("/")];
+  return (
+    ones.length === others.length &&
+    ones.every((own, index) => own === others[index] || `${own}${others[index]}`.includes("{"))
+  );
 }

@@ -28,7 +28,7 @@ export async function enterEitherForm(
   enter: () => Promise<Verdict>,
   warn: (message: string) => void,
 ): Promise<Verdict> {
-  const { forms, shortForm, approval } = attempt;
+  const { forms, identity, approval, isShared } = attempt;
   if (!forms) return enter();
 
   // The application's transaction function may retry an attempt that has switched to the short form.
@@ -36,7 +36,8 @@ export async function enterEitherForm(
   const verdict = await enter();
   if (verdict.verdict !== "refused" || verdict.other_account) return verdict;
 
-  const isApproved = approval?.fingerprint === forms.short.fingerprint && shortForm?.isApprovable();
+  const isApproved =
+    approval?.fingerprint === forms.short.fingerprint && !isShared && identity.shortForm?.isApprovable();
   // An unknown effect may run again, so its approval must be as good as that of a new one.
   const mayBeStored =
     verdict.error === "fingerprint_conflict" && (verdict.state !== "unknown" || !approval || isApproved);
@@ -45,7 +46,7 @@ export async function enterEitherForm(
   // The first call has locked the key, so the second finds the same record.
   Object.assign(attempt, forms.short);
   const second = await enter();
-  if (isForOtherCommand(second, forms.full.fingerprint)) {
+  if (isForOtherCommand(second, [forms.full.fingerprint, ...(attempt.otherFingerprints ?? [])])) {
     Object.assign(attempt, forms.full);
     return verdict;
   }
@@ -59,10 +60,10 @@ export async function enterEitherForm(
 }
 
 /** A request without the parameters has the short form as its full one, so a stored response names its own. */
-function isForOtherCommand(verdict: Verdict, fingerprint: string): boolean {
+function isForOtherCommand(verdict: Verdict, fingerprints: string[]): boolean {
   if (verdict.verdict === "refused") return verdict.error === "fingerprint_conflict";
   return (
     verdict.verdict === "done" &&
-    verdict.headers.some(([name, value]) => name === COMMAND_HEADER && value !== fingerprint)
+    verdict.headers.some(([name, value]) => name === COMMAND_HEADER && !fingerprints.includes(value))
   );
 }

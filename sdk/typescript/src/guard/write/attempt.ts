@@ -1,5 +1,5 @@
 /** Validation of a request before it reaches the database. */
-import { CommandError, canonicalJson, fingerprint } from "../../common/fingerprint.js";
+import { CommandError, canonicalJson } from "../../common/fingerprint.js";
 import { isResourceId } from "../../common/names.js";
 import type { ApprovalClaims, GrantClaims, Verifier } from "../cluster/verifier.js";
 import {
@@ -14,7 +14,7 @@ import { type Expected, hasPrecondition, MissingVersion, parseExpected } from ".
 import { Rejection } from "../common/rejection.js";
 import type { Further } from "../route/further.js";
 import type { PositionOptions } from "../route/position-options.js";
-import type { ShortForm } from "../upgrade/short-form.js";
+import { type Identity, identify } from "./identity.js";
 
 const MAX_BUSINESS_KEY_BYTES = 255;
 
@@ -50,13 +50,14 @@ type Form = Pick<Attempt, "command" | "fingerprint">;
 export interface Change {
   resource: string;
   action: string;
-  command: unknown;
+  identity: Identity;
+  /** Whether another route has the same resource and action, so that an approved command must name its own. */
+  isShared?: boolean;
   checkPositions?: true | "direct";
   further?: Further;
   disregardsIndependent?: boolean;
-  /** The reason why the last two are not known. It must not keep a finished write from being replayed. */
+  /** The reason why the last two are not known, or why the key is not accepted. It must not keep a finished write from being replayed. */
   failure?: Rejection;
-  shortForm?: ShortForm;
   /** Whether any request of the route can have a short form. */
   hasShortForms?: boolean;
   businessKey?: string | string[];
@@ -73,6 +74,7 @@ export interface Change {
   method?: string;
   route?: string;
   routeId?: string;
+  routeName?: string;
   /** On the clock of `performance.now()`. */
   arrivedAt?: number;
   /** Set if the effect is outside the database. */
@@ -81,7 +83,14 @@ export interface Change {
 
 export interface Attempt extends Credentials, Change {
   businessKey?: string;
+  /** The command as an approver sees it. */
+  command: unknown;
   fingerprint: string;
+  /** The other fingerprints that the key's record can have. They are computed after a conflict. */
+  otherFingerprints?: string[];
+  /** The database's key for the credentials in a command. It is read only if there are any. */
+  commandKey?: Buffer;
+  lacksKey?: boolean;
   /** The alternatives for `command` and `fingerprint`, if there is a short form. */
   forms?: { full: Form; short: Form };
 }
@@ -158,19 +167,22 @@ export function buildAttempt(credentials: Credentials, change: Change): Attempt 
       "a resource ID has 1 to 16 segments, each with 1 to 128 characters from `A-Z a-z 0-9 . _ ~ : @ + -`",
     );
   }
-  const { resource, action, shortForm } = change;
-  const formOf = (command: unknown): Form => ({
-    command,
-    fingerprint: exactly(() => fingerprint({ tenant: credentials.grant.tenant, resource, action, command })),
-  });
-  const full = formOf(change.command);
   // V8 is several times slower at adding members after a spread.
-  return Object.assign({}, credentials, change, {
+  const attempt = Object.assign({}, credentials, change, {
     businessKey:
       change.businessKey === undefined ? undefined : encodeBusinessKey([change.businessKey].flat()),
-    fingerprint: full.fingerprint,
-    forms: shortForm && { full, short: formOf(shortForm.command) },
+    isShared: change.isShared && hasRules(credentials.grant),
+    command: undefined,
+    fingerprint: "",
   });
+  exactly(() => identify(attempt));
+  return attempt;
+}
+
+/** Returns whether any write under a grant can need approval. */
+function hasRules(grant: GrantClaims): boolean {
+  const { scopes, groups = [] } = grant as Partial<Record<"scopes" | "groups", { apr?: string[] }[]>>;
+  return [...(scopes ?? []), ...groups].some(({ apr }) => apr?.length);
 }
 
 /** Returns a copy as JSON, so that a preview reports the fingerprinted command even if the handler modifies it. */
@@ -178,7 +190,7 @@ export function snapshot(command: unknown): unknown {
   return JSON.parse(exactly(() => canonicalJson(command)));
 }
 
-function exactly(serialize: () => string): string {
+function exactly<Result>(serialize: () => Result): Result {
   try {
     return serialize();
   } catch (error) {

@@ -32,6 +32,7 @@ import {
 import { enterEitherForm } from "../upgrade/short-form.js";
 import type { Attempt } from "./attempt.js";
 import { type HandlerServices, runHandler } from "./handler.js";
+import { identify, storedFingerprints } from "./identity.js";
 import type { RecentWrites } from "./recent.js";
 import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
 import { Write } from "./write.js";
@@ -140,7 +141,19 @@ export class Execution {
     }
   }
 
+  /** The handler runs in a savepoint, so that a failed write still records its fence. */
+  async #enter(): Promise<Verdict> {
+    const enter = () => this.#record.enter(["SAVEPOINT ringfence_write"]);
+    const verdict = await enter();
+    const isConflict = verdict.verdict === "refused" && verdict.error === "fingerprint_conflict";
+    if (!isConflict || this.attempt.otherFingerprints) return verdict;
+    this.attempt.otherFingerprints = storedFingerprints(this.attempt);
+    return enter();
+  }
+
   async #judge(): Promise<Verdict> {
+    if (this.attempt.lacksKey)
+      identify(this.attempt, Buffer.from(await evaluate<string>(this.db, "ringfence.command_key()"), "hex"));
     const { failure } = this.attempt;
     const failed: Refusal | undefined = failure && {
       verdict: "refused",
@@ -150,10 +163,9 @@ export class Execution {
     // Memory comes first, because an event leaves it only after the database has it.
     const refusal = failed ?? this.services.pending.refusalOf(this.attempt);
     if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
-    // The handler runs in a savepoint, so that a failed write still records its fence.
     const verdict = await enterEitherForm(
       this.attempt,
-      () => this.#record.enter(["SAVEPOINT ringfence_write"]),
+      () => this.#enter(),
       (message) => this.services.warnOnce(message),
     );
     checkSummarySupport(verdict, this.attempt);
@@ -319,6 +331,7 @@ export class Execution {
 
   async #reject(error: unknown): Promise<Outcome> {
     const rejection = asRejection(error, this.attempt);
+    if (rejection?.members.columns) await this.#record.noteFailedApproval(rejection.members.columns);
     await this.#receipt(rejected(rejection));
     return { error: rejection ? await this.#describe(rejection) : error };
   }

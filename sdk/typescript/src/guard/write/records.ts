@@ -192,6 +192,11 @@ export class OperationRecord {
     return evaluate(this.db, "ringfence.record_unknown($1)", [this.#argument()]);
   }
 
+  /** Counts an approval whose write has differed from its summary in these columns. */
+  noteFailedApproval(columns: unknown): Promise<boolean> {
+    return evaluate(this.db, "ringfence.note_failed_approval($1, $2)", [this.#argument(), JSON.stringify(columns)]);
+  }
+
   free(): Promise<boolean> {
     if (this.isDeferred) return evaluate(this.db, "ringfence.abandon()");
     return evaluate(this.db, "ringfence.free($1, $2)", [this.#argument(), this.permit?.begun]);
@@ -244,6 +249,7 @@ export class OperationRecord {
       approval,
       key,
       fingerprint,
+      other_fingerprints: this.attempt.otherFingerprints,
       resource,
       action,
       further_actions: this.attempt.further?.further_actions,
@@ -252,7 +258,7 @@ export class OperationRecord {
       alone,
       summary,
       // The seal of a summary binds it, so that another route with the same command cannot use the approval.
-      route: summary ? this.attempt.routeId : undefined,
+      route: this.attempt.routeId,
       denied: summary ? this.attempt.denied : undefined,
       business_key: this.attempt.businessKey,
       account: this.attempt.account,

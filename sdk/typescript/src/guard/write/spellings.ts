@@ -19,3 +19,13 @@ function foldSegment(segment: string): string {
   if (Number.isFinite(Number(text))) return String(Number(text));
   return text.replace(/(?<!\d)\+?0*(?=\d)/g, "");
 }
+
+const USUAL = /^(0|-?[1-9]\d*|[\da-f]{32}|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})$/;
+const INTEGER = /^[+-]?(\d[\d_]*(\.0*)?|[\d.]+e[+-]?\d+|0x0*[\da-f]{1,16}|0o[0-7]+|0b[01]+)$/i;
+
+/** Returns whether a key is an integer or UUID that a typed parameter would have spelled differently. */
+export function isUnusual(key: string): boolean {
+  const text = key.trim();
+  const digits = text.replace(/^(urn:)?(uuid:)?|[-{}]/gi, "");
+  return !USUAL.test(key) && (INTEGER.test(text) || /^[\da-f]{32}$/i.test(digits));
+}

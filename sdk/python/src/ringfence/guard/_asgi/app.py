@@ -36,6 +36,8 @@ from .._database.drivers import outage_response
 from .._database.request_state import tracking_request
 from .._guard import Guard
 from .._protection.etags import read_of
+from .._route import siblings
+from .._route.headers import watching
 from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
 from .._route.sharing import READ_METHODS, account_from, is_read
 from .._web.discovery import ReadRoute, discovery_document
@@ -56,6 +58,7 @@ async def read_request(request: requests.Request, form: bool) -> Request:
         request.method, request.scope["path"], headers, request.path_params, b"", request.query_params
     )
     result.native = request
+    result.declared.watch_headers = functools.partial(watching, request, None)
     result.received_at = request.scope.get(RECEIVED_AT, result.received_at)
     if form and is_form(headers):
         result.form = form_of(
@@ -143,6 +146,18 @@ def endpoints(routes: Any, flatten: Flatten) -> Iterator[tuple[str, str, Endpoin
         for method in sorted(getattr(route, "methods", None) or WRITE_METHODS):
             if endpoint := endpoint_of(getattr(view, method.lower(), view)):
                 yield method, template, endpoint, route
+
+
+def is_shared(scope: Scope, flatten: Flatten, endpoint: Endpoint) -> bool | None:
+    """Return whether another route of the application has the resource and action of an endpoint."""
+    routes = getattr(router := scope.get("router"), "routes", None)
+    if routes is None:
+        return None
+
+    def served() -> Iterator[siblings.Served]:
+        return ((method, path, each.route) for method, path, each, _ in endpoints(routes, flatten))
+
+    return siblings.is_shared(router, len(routes), served, endpoint.route)
 
 
 def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:

@@ -6,22 +6,25 @@ import re
 # Unlike these, a name such as `next_page_token` or `idempotency_key` is not that of a secret.
 NAMES = ("token",)
 ENDINGS = (
+    "accesskey",
     "accesstoken",
     "apikey",
     "apitoken",
     "authtoken",
     "bearertoken",
+    "invitetoken",
     "passphrase",
     "passwd",
     "password",
     "privatekey",
     "refreshtoken",
+    "resettoken",
     "secret",
-    "secretaccesskey",
     "secretkey",
     "sessionkey",
     "sessiontoken",
 )
+HEADER_WORDS = ("auth", "authorization", "cookie", "key", "password", "secret", "signature", "token")
 
 
 def has_credential(body: bytes) -> bool:
@@ -36,12 +39,20 @@ def has_credential(body: bytes) -> bool:
         json.loads(body, object_pairs_hook=collect)
     except (ValueError, RecursionError):
         return False
-    return any(_is_credential(name, value) for name, value in members)
+    return any(is_credential(name, value) for name, value in members)
 
 
-def _is_credential(name: str, value: object) -> bool:
+def is_credential(name: str, value: object) -> bool:
     # A member such as `"has_password": true` reveals nothing.
-    if value is None or isinstance(value, bool) or value == "":
-        return False
+    return not (value is None or isinstance(value, bool) or value == "") and is_credential_name(name)
+
+
+def is_credential_name(name: str) -> bool:
     folded = re.sub("[^A-Za-z0-9]", "", name).lower()
     return folded in NAMES or folded.endswith(ENDINGS)
+
+
+def is_credential_header(name: str) -> bool:
+    return is_credential_name(name) or any(
+        word.endswith(HEADER_WORDS) for word in re.split("[-_]", name.lower())
+    )

@@ -5,7 +5,8 @@ import json
 import math
 import re
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import IO, Any, NoReturn
 from urllib.parse import parse_qsl
@@ -41,6 +42,12 @@ class Declared:
     """Members of the body that `validated` lacks, but that the handler can read from the request."""
     caller: set[str] = field(default_factory=set)
     """The names of headers and cookies that describe the caller, such as credentials."""
+    read_headers: set[str] = field(default_factory=set)
+    """The members of `headers` that a dependency has read from the request, without declaring them."""
+    watch_headers: Callable[[Callable[[str], None]], AbstractContextManager[object]] | None = None
+    """Calls its argument with the name of each header that is read from the framework's request."""
+    is_shared: bool | None = None
+    """Whether another route has the same resource and action. `None` if the routes are not known."""
 
 
 @dataclass

@@ -45,7 +45,17 @@ CODES = {
     "outcome_uncertain": (503, "unavailable", "wait"),
 }
 
-_VERDICT_MEMBERS = ("fence", "lease", "state", "resources", "scopes", "covers", "further_actions", "summary")
+_VERDICT_MEMBERS = (
+    "columns",
+    "fence",
+    "lease",
+    "state",
+    "resources",
+    "scopes",
+    "covers",
+    "further_actions",
+    "summary",
+)
 _VERDICT_DETAILS = {
     "action_not_permitted": "the grant does not allow this action; check its mode, actions and authority",
     "answer_too_large": "the write has ended, but its response was too large or secret; read the resource",
@@ -105,7 +115,11 @@ def is_about_positions(rejection: Rejection) -> bool:
 def from_verdict(verdict: Json) -> Rejection:
     """Describe a refusal by `ringfence.judge`."""
     if verdict.get("failover"):
-        return Rejection("busy", "the database has failed over; retry with the grant of the next renewal")
+        detail = "the database has failed over; retry with the grant of the next renewal"
+        return Rejection("busy", detail, field="grant")
+    if verdict.get("policy"):
+        detail = "the policies have changed since this grant was signed; renew the lease, and retry with the new grant"
+        return Rejection("busy", detail, field="grant")
     code = verdict["error"]
     if other := verdict.get("other_cluster"):
         advice = "the service's owner must adopt or discard its records"

@@ -7,7 +7,10 @@ import re
 from decimal import Context, Decimal
 
 _UUID = re.compile(r"(?:urn:)?(?:uuid:)?(?<![0-9a-f])((?:[0-9a-f]-?){31}[0-9a-f])(?![0-9a-f])", re.IGNORECASE)
-_USUAL_UUID = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")
+_USUAL = re.compile(r"0|-?[1-9][0-9]*|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_INTEGER = re.compile(
+    r"[+-]?([0-9][0-9_]*(\.0*)?|[0-9.]+e[+-]?[0-9]+|0x0*[0-9a-f]{1,16}|0o[0-7]+|0b[01]+)", re.IGNORECASE
+)
 # Escaped white space and braces, which PostgreSQL ignores around a number or a UUID.
 _PADDING = re.compile(r"~(20|0[9a-d]|7[bd])")
 _LEADING_ZEROS = re.compile(r"(?<![0-9])\+?0*(?=[0-9])")
@@ -32,8 +35,10 @@ def _fold_segment(segment: str) -> str:
     return _LEADING_ZEROS.sub("", text)
 
 
-def is_unusual(segment: str) -> bool:
+def is_unusual(key: str) -> bool:
     """Whether this is an integer or UUID that a typed parameter would have spelled differently."""
-    if _UUID.fullmatch(segment):
-        return not _USUAL_UUID.fullmatch(segment)
-    return bool(re.fullmatch(r"[+0][0-9]+", segment))
+    text = key.strip(" \t\n\v\f\r")
+    digits = re.sub("[-{}]", "", text.lower().removeprefix("urn:").removeprefix("uuid:"))
+    return not _USUAL.fullmatch(key) and bool(
+        _INTEGER.fullmatch(text) or re.fullmatch("[0-9a-f]{32}", digits)
+    )

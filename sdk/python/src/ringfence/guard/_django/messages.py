@@ -1,5 +1,6 @@
 """Converts the requests and responses of Django and Django REST framework."""
 
+import functools
 import json
 import time
 from collections.abc import Iterator
@@ -27,6 +28,7 @@ from .._common.messages import (
     split_status,
 )
 from .._common.rejection import Json
+from .._route.headers import watching
 from .._web.startup import Endpoint
 
 _IMPORTED_AT = time.monotonic()
@@ -68,6 +70,8 @@ def hide_version(native: Any, endpoint: Endpoint | None) -> None:
 def read_request(native: Any, params: Json, form: bool) -> Request:
     request = Request(native.method or "", native.path, native.headers, params, b"", native.GET)
     request.native = native
+    plain = native._request if _is_rest_framework(native) else native
+    request.declared.watch_headers = functools.partial(watching, plain, "META")
     # Django imports the views, and so this module, only after its first requests have arrived.
     earliest = _IMPORTED_AT if native.resolver_match else request.received_at
     request.received_at = getattr(native, "scope", native.META).get(RECEIVED_AT, earliest)

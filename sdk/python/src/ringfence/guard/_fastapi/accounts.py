@@ -12,19 +12,29 @@ from starlette.types import Scope
 
 from .._asgi import app as asgi
 from .._asgi import screening as asgi_screening
+from .._route.headers import stop_watching
 from .._route.sharing import account_from
 from .._web.screening import Screening
 from .._web.startup import Endpoint
 from . import patches as fastapi_patches
 
 
+async def _end_of_inputs(request: fastapi.Request) -> None:
+    stop_watching(request.headers)
+
+
+_AfterInputs = Annotated[None, fastapi.Depends(_end_of_inputs)]
+
+
 def account_dependency(endpoint: Endpoint, agent: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `agent` in a function of this package, whose inputs are left out of the command."""
 
-    async def from_request(request: fastapi.Request) -> str | None:
+    async def from_request(_: _AfterInputs, request: fastapi.Request) -> str | None:
         return await asgi.account_of(endpoint, request)
 
-    async def from_dependency(result: Annotated[object, fastapi.Depends(agent)]) -> str | None:
+    async def from_dependency(
+        _: _AfterInputs, result: Annotated[object, fastapi.Depends(agent)]
+    ) -> str | None:
         return account_from(result)
 
     # FastAPI would fill in the parameter of `lambda request: …` from the query string.

@@ -15,6 +15,7 @@ from fastapi.utils import is_body_allowed_for_status_code
 from .._asgi import app as asgi
 from .._common.messages import RECEIVED_AT, Response
 from .._database.database import run_blocking
+from .._route.headers import watch
 from .._route.sharing import READ_METHODS
 from .routing import route_of
 
@@ -30,6 +31,10 @@ class Exchange:
         self.injected = response
         self.route = route_of(request.scope)
         self._earlier_headers: list[tuple[bytes, bytes]] = []
+        self.read_headers: set[str] = set()
+        """The headers that the dependencies of an agent's write have looked up in the request."""
+        if "ringfence-grant" in request.headers:
+            watch(request.headers, self.read_headers.add)
 
     async def call_in_thread(self, handler: Callable[[], Any]) -> Any:
         def call() -> Any:

@@ -19,6 +19,7 @@ from pydantic import BaseModel, RootModel
 from .._asgi import app as asgi
 from .._common.messages import Declared, Request
 from .._common.rejection import Json
+from .._route.headers import may_vary
 from .caller import describes_caller
 from .pydantic import explicit_nulls, is_secret, models_in, names_of, secret_names, to_command
 
@@ -27,7 +28,6 @@ _TRANSPORT_HEADERS = re.compile(
     r"(want-)?ringfence-.*|idempotency-key|if-match|if-none-match|(proxy-)?authorization|x-request-id"
     r"|trace(parent|state)|content-length|connection|accept-encoding"
 )
-_CREDENTIAL_HEADERS = re.compile(r"auth|cookie|key|password|secret|signature|token")
 
 
 def signature_of(handler: Callable[..., Any]) -> inspect.Signature:
@@ -80,7 +80,7 @@ class Inputs:
 async def read_request(native: fastapi.Request, inputs: Inputs, arguments: Json, form: bool) -> Request:
     request, tree, root = await asgi.read_request(native, form), inputs.tree, inputs.tree[0]
     if inputs.has_named:
-        request.declared = _declared(native, tree)
+        _declare(request.declared, native, tree)
     request.declared.secrets |= inputs.body_secrets
     request.params = _typed_params(native, tree, arguments)
     # If a dependency reads a part of the body, only the body as sent covers all of it.
@@ -117,17 +117,25 @@ def _typed_params(native: fastapi.Request, tree: list[Any], arguments: Json) -> 
     return native.path_params | typed
 
 
-def _declared(native: fastapi.Request, tree: list[Any]) -> Declared:
-    declared = Declared()
+def _declare(declared: Declared, native: fastapi.Request, tree: list[Any]) -> None:
     for each in tree:
         declared.query |= _names(each.query_params, native.query_params, declared.secrets)
         declared.headers |= _names(each.header_params, native.headers, declared.secrets, is_header=True)
         cookies = _names(each.cookie_params, native.cookies, declared.secrets)
         declared.cookies |= {name: value for name, value in native.cookies.items() if name in cookies}
     declared.headers = {name for name in declared.headers if not _TRANSPORT_HEADERS.fullmatch(name)}
-    declared.secrets |= set(filter(_CREDENTIAL_HEADERS.search, declared.headers))
     declared.caller = {*declared.headers, *declared.cookies} - set(_effective_names(native, tree[0]))
-    return declared
+
+
+def add_read_headers(declared: Declared, inputs: Inputs, names: set[str]) -> None:
+    """Add the headers that dependencies have read from the request, as if they had declared them."""
+    if undeclared := {name for name in names - declared.headers if not may_vary(name)}:
+        schemes = (each.call.model for each in inputs.tree if isinstance(each.call, SecurityBase))
+        credentials = {str(getattr(scheme, "name", "")).lower() for scheme in schemes}
+        declared.read_headers = {
+            name for name in undeclared - credentials if not describes_caller(name, False)
+        }
+        declared.headers |= declared.read_headers
 
 
 def _effective_names(native: fastapi.Request, root: Any) -> Iterator[str]:

@@ -9,18 +9,21 @@ import fastapi
 from anyio import from_thread
 from fastapi.concurrency import run_in_threadpool
 
+from .._asgi import app as asgi
 from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Json, Rejection
 from .._database.database import resolved, run_blocking
 from .._database.drivers import discarding_later_work, is_scoped_session
 from .._protection.positions import require_arrival
+from .._route.headers import stop_watching
 from .._route.route import Route
 from .._web.screening import SCREENING, require_screened
 from .._web.startup import Endpoint
 from .._write.write import Write
 from .database import is_async_database
 from .exchange import Exchange
-from .inputs import Inputs, read_request
+from .inputs import Inputs, add_read_headers, read_request
+from .routing import flatten
 
 Handler = Callable[..., Any]
 
@@ -84,8 +87,11 @@ class Operation:
     async def _read(self, call: Call) -> tuple[Route, Request]:
         native, inputs = call.exchange.request, self._inputs_of(call.exchange.route.dependant)
         route = self._form_route if inputs.takes_form else self.declared.route
+        stop_watching(native.headers)
         request = await read_request(native, inputs, call.arguments, route.form)
         request.account = call.account
+        request.declared.is_shared = asgi.is_shared(native.scope, flatten, self.declared)
+        add_read_headers(request.declared, inputs, call.exchange.read_headers)
         call.exchange.begin()
         require_screened(self.declared.guard, request, native.scope.get(SCREENING))
         require_arrival(route, request.headers, native.scope)

@@ -3,14 +3,17 @@
 import hashlib
 import json
 import re
+import string
 import uuid
 from collections.abc import Callable, Collection
 from typing import Any
 
 from ..._common.log import guard_log as log
 from ...names import is_resource_id, resource_id
+from .._common.credentials import has_credential, is_credential, is_credential_header
 from .._common.messages import POSITION_HEADER, Request, is_form, parse_form
 from .._common.rejection import Json, Rejection
+from .._common.spellings import is_unusual
 from .reads import WatchedDict, WatchedRequest, appears, is_paired, parts_of, values_of
 from .route import Route, placeholders
 
@@ -22,35 +25,49 @@ _CSRF_FIELDS = ("csrfmiddlewaretoken", "csrf_token")
 
 
 class Secret(str):
-    """Text that the handler may read, but that previews and approvals show only as a digest."""
+    """Text that the handler may read, but that previews and approvals show only as an HMAC."""
 
     plain: Any
     """The JSON value that this text stands for. Default: the text."""
+    is_digest = False
+    """Whether the text is the SHA-256 of a body with a secret."""
+
+
+Hide = Callable[[Any], Json]
+"""Returns what stands for a secret value in a command."""
 
 
 def digest(data: bytes) -> Json:
     return {"sha256": hashlib.sha256(data).hexdigest()}
 
 
-def conceal(value: Any) -> Any:
-    """Replace each secret with its digest."""
-    return _map_text(value, lambda text: digest(text.encode()) if isinstance(text, Secret) else text)
+def conceal(value: Any, hide: Hide) -> Any:
+    """Replace each secret, and each member with the name of a credential."""
+    if isinstance(value, dict):
+        return {
+            name: hide(item) if is_credential(str(name), item) else conceal(item, hide)
+            for name, item in value.items()
+        }
+    if isinstance(value, list | tuple):
+        return [conceal(item, hide) for item in value]
+    return hide(value) if isinstance(value, Secret) else value
+
+
+def _secret_digest(data: bytes) -> Secret:
+    text = Secret(digest(data)["sha256"])
+    text.plain, text.is_digest = digest(data), True
+    return text
 
 
 def reveal(value: Any) -> Any:
-    return _map_text(value, lambda text: getattr(text, "plain", text) if isinstance(text, Secret) else text)
+    return map_text(value, lambda text: getattr(text, "plain", text) if isinstance(text, Secret) else text)
 
 
-def forms_of(command: Any) -> list[Any]:
-    """Return a command with each way in which a client can have written its secrets."""
-    return [conceal(command), reveal(command), command]
-
-
-def _map_text(value: Any, convert: Callable[[str], Any]) -> Any:
+def map_text(value: Any, convert: Callable[[str], Any]) -> Any:
     if isinstance(value, dict):
-        return {name: _map_text(item, convert) for name, item in value.items()}
+        return {name: map_text(item, convert) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_map_text(item, convert) for item in value]
+        return [map_text(item, convert) for item in value]
     return convert(value) if isinstance(value, str) else value
 
 
@@ -58,7 +75,7 @@ def _mark_secrets(value: Any, names: Collection[str]) -> Any:
     if not names:
         return value
     if isinstance(value, dict):
-        return {k: _map_text(v, Secret) if k in names else _mark_secrets(v, names) for k, v in value.items()}
+        return {k: map_text(v, Secret) if k in names else _mark_secrets(v, names) for k, v in value.items()}
     return [_mark_secrets(item, names) for item in value] if isinstance(value, list) else value
 
 
@@ -94,15 +111,27 @@ class Command:
         self._content: Any = None
         self.value = self._validate(self._build())
         if (route.command or route.validate) and any(part == _MASK for part in parts_of(self.value)):
-            self._content = digest(request.body or json.dumps(request.form, sort_keys=True).encode())
+            self._content = _secret_digest(request.body or json.dumps(request.form, sort_keys=True).encode())
         self.kept = self._without_ignored(self.value) if isinstance(self.value, dict) else self.value
         self.all_inputs = self.sections(needs_pairs=True)
         self.inputs = self._without_caller()
         self.full = self.with_inputs(self.inputs)
 
-    def approvable_forms(self) -> list[Any]:
-        """An approver who saw `null` in the body has also approved sending it."""
-        return forms_of(self.full) + forms_of(self.with_inputs(self.inputs | {"nulls": []}))
+    def concealed(self, inputs: Json, hide: Hide) -> Any:
+        """Return the form that an approver sees."""
+        headers = {
+            name: Secret(value) if value and is_credential_header(name) else value
+            for name, value in inputs["headers"].items()
+        }
+        content = inputs["content"]
+        if isinstance(content, dict) and self._request.form is None and has_credential(self._request.body):
+            content = content | {"sha256": Secret(content["sha256"])}
+        return conceal(self.with_inputs(inputs | {"headers": headers, "content": content}), hide)
+
+    def accounted_headers(self) -> set[str]:
+        """Return the names of the headers that the command has, or that are declared to have no effect."""
+        listed = map(str.lower, (*self._route.command_headers, *self._route.ignore))
+        return {*listed, *self._watched.watched_headers.read, *self._request.declared.headers}
 
     def with_inputs(self, inputs: Json) -> Any:
         if self._request.form is None:
@@ -202,7 +231,7 @@ class Command:
             "params": {name: self._param(name) for name in params},
             "query": {name: values_of(request.query, name) for name in query},
             "headers": headers,
-            "cookies": {} if "cookie" in ignored_headers else _map_text(declared.cookies, Secret),
+            "cookies": {} if "cookie" in ignored_headers else map_text(declared.cookies, Secret),
             "members": self._members,
         }
         sections = {
@@ -240,6 +269,21 @@ def resource_of(route: Route, request: Request, command: Any) -> str:
         detail = "a resource ID has 1 to 16 segments, each of 1 to 128 of `A-Z a-z 0-9 . _ ~ : @ + -`"
         raise Rejection("invalid_resource", detail)
     return resource
+
+
+def check_spelling(route: Route, request: Request, command: Any) -> None:
+    """Reject a key such as `07`, which could reach the row of `7` past that row's leases and rules."""
+    if route.protected or route.text_keys:
+        return  # The database names the rows of a protected route.
+    formatter, values = string.Formatter(), {"command": command, **request.params}
+    for _, name, _, _ in formatter.parse(route.resource):
+        value = name and formatter.get_field(name, (), values)[0]
+        if isinstance(value, str) and any(map(is_unusual, value.split("/"))):
+            detail = (
+                f"the key {value!r} is an unusual spelling of a number or UUID; use the usual one. "
+                "If the keys are text, the service's owner must declare the route with `text_keys=True`"
+            )
+            raise Rejection("invalid_resource", detail)
 
 
 def business_key_of(route: Route, command: Any) -> str | None:

@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, unquote_plus
 from .._common.messages import Request
 
 
-class _Listed(str):
+class Listed(str):
     """A name that came from iteration."""
 
 
@@ -41,7 +41,7 @@ def is_paired(name: str, values: list[Any], command: Any) -> bool:
     for part in parts_of(command):
         if isinstance(part, dict) and name in part:
             # This member was copied from the query, whatever the body has under the same name.
-            if any(isinstance(key, _Listed) and key == name for key in part) and _texts(part[name]) == wanted:
+            if any(isinstance(key, Listed) and key == name for key in part) and _texts(part[name]) == wanted:
                 return True
             members.append(_texts(part[name]))
         elif isinstance(part, dict | list | tuple) and len(part) == 2:
@@ -76,7 +76,7 @@ class WatchedMapping(Mapping[str, Any]):
 
     def __iter__(self) -> Iterator[str]:
         self.listed = True
-        return map(_Listed, self._mapping)
+        return map(Listed, self._mapping)
 
     def __len__(self) -> int:
         return len(self._mapping)
@@ -98,7 +98,7 @@ class WatchedMapping(Mapping[str, Any]):
         return str(self._mapping)
 
     def _note(self, name: str) -> None:
-        if not isinstance(name, _Listed):
+        if not isinstance(name, Listed):
             self.read.add(name)
 
 

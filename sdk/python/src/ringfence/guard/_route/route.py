@@ -31,6 +31,7 @@ class RouteOptions(TypedDict, total=False):
     creates: bool
     previews: bool
     escape: bool
+    text_keys: bool
     alone: bool
     form: bool
     validate: Callable[[Any], Any]
@@ -69,6 +70,11 @@ class Route:
     """Whether to accept previews, which run the handler and roll it back. With `effect`, it does not run."""
     escape: bool = False
     """Whether to convert the resource with `ringfence.names.resource_id`."""
+    text_keys: bool = False
+    """Declares that keys such as `07` and `7` name different rows.
+
+    Otherwise a route that is not `protected` accepts only the usual spelling of a number or UUID.
+    """
     alone: bool = False
     """Whether to serialize all writers on the grant's scopes, for invariants across resources."""
     form: bool = False
@@ -78,7 +84,7 @@ class Route:
     command: Callable[[Request], Any] | None = None
     """Returns the command as JSON. Default: the body. The guard adds the inputs that this does not read."""
     command_headers: Sequence[str] = ()
-    """Request headers that change the effect."""
+    """Request headers that change the effect. The handler fails if it reads another that may."""
     ignore: Sequence[str] = ()
     """Parameters, headers, cookies and top-level members of the command that do not change the effect.
 

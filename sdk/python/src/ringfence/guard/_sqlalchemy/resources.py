@@ -11,10 +11,10 @@ from sqlalchemy import Column, DateTime, ForeignKeyConstraint, MetaData, String,
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from ...names import is_resource_id
+from .._common.credentials import is_credential_name
 from .._protection.naming import Naming, cannot_protect, listed, naming_from
 
 # SQLAlchemy has no standard models for credentials, so only a name or a default can reveal one.
-_SECRET_NAME = re.compile(r"(password|secret|token|(access|api|session)_?key)s?$", re.IGNORECASE)
 _SESSION_TABLE = re.compile(r"((auth|login|user|web)_?)?sessions?", re.IGNORECASE)
 
 
@@ -189,7 +189,8 @@ def _is_secret(key: Column[Any]) -> bool:
     if key.foreign_keys or not isinstance(getattr(key.type, "impl", key.type), String):
         return False
     is_random = getattr(getattr(key.default, "arg", None), "__module__", None) == "secrets"
-    is_named = _SECRET_NAME.search(key.name) or _SECRET_NAME.search(key.table.name)
+    singular = key.table.name.lower().removesuffix("s")
+    is_named = any(map(is_credential_name, (key.name, singular, singular + key.name)))
     return bool(is_random or is_named or _SESSION_TABLE.fullmatch(key.table.name))
 
 

@@ -1,8 +1,11 @@
 """A verified request, ready for the SQL functions."""
 
+import hmac
 import json
+import secrets
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
+from typing import Any
 
 from ..._common.log import guard_log as log
 from ...fingerprint import InexactNumberError, fingerprint
@@ -11,10 +14,18 @@ from .._common import headers as _headers
 from .._common.messages import POSITION_HEADER, Request
 from .._common.rejection import Json, MissingVersion, Rejection
 from .._database.database import Database
-from .._route.command import Command, business_key_of, conceal, disregards_independent, forms_of, resource_of
+from .._route.command import (
+    Command,
+    business_key_of,
+    check_spelling,
+    disregards_independent,
+    resource_of,
+    reveal,
+)
 from .._route.further import Further, further_of
+from .._route.headers import forbidding_reads
 from .._route.route import Route, placeholders
-from .replays import route_digest
+from .replays import route_digest, route_name
 from .upgrade import EarlierForms
 
 _RECORD = """
@@ -32,7 +43,14 @@ class Attempt:
     further = Further()
     disregards_independent = False
     failure: Rejection | None = None
-    """The reason why those two are not known. It must not keep a finished write from being replayed."""
+    """The reason why those two are not known, or why the key is not accepted.
+
+    It must not keep a finished write from being replayed.
+    """
+    other_fingerprints: tuple[str, ...] = ()
+    """The fingerprint in the key's record, if that form of the command must not be used for an approval."""
+    _command_key: bytes | None = None
+    _lacks_key = False
 
     def __init__(self, keys: Keys, route: Route, request: Request, needs_account: bool = False) -> None:
         self.route = route
@@ -92,9 +110,12 @@ class Attempt:
         self.command, self._command = command.value, command
         self._earlier = EarlierForms(route, self.request, command)
         self.resource = resource_of(route, self.request, self.command)
+        # The approvals of another route with the same resource and action must not fit this one.
+        names_route = self.request.declared.is_shared is not False and _has_rules(self.grant)
+        name = route_name(self.request) if names_route else None
+        self._inputs = command.inputs | {"route": name}
         try:
-            self.full_command = conceal(command.full)
-            self.fingerprint = self._fingerprint(self.full_command)
+            self._identify()
         except InexactNumberError as error:
             raise Rejection("inexact_number", str(error)) from error
         except (ValueError, RecursionError) as error:
@@ -102,14 +123,35 @@ class Attempt:
         self.business_key = business_key_of(route, self.command)
         # Any route may reuse the record of a business key, and must then replay it.
         self.route_digest = None if self.business_key else route_digest(self.request)
-        if self.approval and self.approval["fingerprint"] != self.fingerprint:
-            self._match_approval(self.approval["fingerprint"])
-        if route.add_actions or route.covers or route.disregards_independent:
-            try:
+        try:
+            check_spelling(route, self.request, self.command)
+            if route.add_actions or route.covers or route.disregards_independent:
                 self.further = further_of(route, self.request.params, self.command)
                 self.disregards_independent = disregards_independent(route, self.command)
-            except Rejection as rejection:
-                self.failure = rejection
+        except Rejection as rejection:
+            self.failure = rejection
+
+    def _identify(self) -> None:
+        self.full_command = self._command.concealed(self._inputs, self._hide)
+        self.fingerprint = self._fingerprint(self.full_command)
+        if self.approval and self.approval["fingerprint"] != self.fingerprint and not self._lacks_key:
+            self._match_approval(self.approval["fingerprint"])
+
+    def _hide(self, value: Any) -> Json:
+        # The database's key is read only for a command with a secret. Until then, a random one stands in.
+        self._lacks_key = self._command_key is None
+        # With the principal, no other caller can use the guard to test guesses.
+        message = self._fingerprint([self.grant["principal"], value]).encode()
+        return {"hmac": hmac.digest(self._command_key or secrets.token_bytes(32), message, "sha256").hex()}
+
+    async def conceal_secrets(self, db: Database) -> None:
+        """Give a command with secrets its final form and fingerprint."""
+        if self._lacks_key:
+            self._command_key = bytes.fromhex(await db.value("SELECT ringfence.command_key()"))
+            self._identify()
+
+    def forbidding_header_reads(self) -> AbstractContextManager[None]:
+        return forbidding_reads(self.request, self._command.accounted_headers())
 
     def _fingerprint(self, command: object) -> str:
         return fingerprint(self.grant["tenant"], self.resource, self.route.action, command)
@@ -121,9 +163,38 @@ class Attempt:
                     return True
         return False
 
+    def _forms(self, route: str | None) -> list[Any]:
+        """A client that computes the command has its secrets in plain text.
+
+        An approver who saw `null` in the body has also approved sending it, so the last three lack `nulls`.
+        """
+        command, forms = self._command, []
+        for inputs in (self._inputs | {"route": route}, self._inputs | {"route": route, "nulls": []}):
+            full = command.with_inputs(inputs)
+            forms += [command.concealed(inputs, self._hide), reveal(full), full]
+        return forms
+
+    def _accepts_unnamed_route(self) -> bool:
+        """Whether an approval may lack the route, as that of a client which computes the command does."""
+        full = self._command.full
+        imitates_route = isinstance(full, dict) and {"body", "route"} <= full.keys()
+        return not self._inputs["route"] or not (self.request.declared.is_shared or imitates_route)
+
     def _match_approval(self, approved: str) -> None:
-        if self._is_among(approved, self._command.approvable_forms() + self._earlier.approvable()):
+        unnamed = self._forms(None) + self._earlier.approvable()
+        is_unnamed = self._is_among(approved, unnamed)
+        if (
+            self._accepts_unnamed_route()
+            if is_unnamed
+            else self._is_among(approved, self._forms(self._inputs["route"]))
+        ):
             self.fingerprint = approved
+        elif is_unnamed:
+            detail = (
+                "another route has the same resource and action, so the approved command must have `route`; "
+                "request approval for the `command` of `approval_required`, or give each route its own action"
+            )
+            self.failure = Rejection("approval_mismatch", detail)
         elif self._is_among(approved, self._earlier.incomplete()):
             log.warning(
                 "the approval of a write to %s lacks the inputs %s; list those without an effect in `ignore`",
@@ -132,16 +203,26 @@ class Attempt:
             )
 
     async def match_record(self, db: Database) -> bool:
-        """Switch to the fingerprint in the key's record, if it is that of another form of this command."""
+        """Accept the fingerprint in the key's record, if it is that of another form of this command."""
         grant = self.grant
         stored, headers = json.loads(
             await db.value(_RECORD, grant["iss"], grant["tenant"], grant["principal"], self.key)
         )
-        forms = forms_of(self._command.full) + self._earlier.in_record(headers, bool(self.route_digest))
-        if stored == self.fingerprint or not self._is_among(stored, forms):
+        if stored == self.fingerprint or stored in self.other_fingerprints:
             return False
-        self.fingerprint = stored
+
+        # A route may have been added or removed since. The stored response names its own route.
+        forms = self._forms(None)[:3] + self._forms(route_name(self.request))[:3]
+        if not self._is_among(stored, forms + self._earlier.in_record(headers, bool(self.route_digest))):
+            return False
+        if self.request.declared.is_shared:
+            self.other_fingerprints = (stored,)
+        else:
+            self.fingerprint = stored
         return True
+
+    def fingerprints(self) -> Json:
+        return {"fingerprint": self.fingerprint, "other_fingerprints": self.other_fingerprints}
 
     def claim_members(self) -> Json:
         """Return the members that a client copies from a preview or a rejection to request an approval."""
@@ -185,3 +266,8 @@ class Attempt:
                 # No version matches a weak ETag, but an empty list would match a missing resource.
                 document["expected_versions"] = ["0"]
         return document
+
+
+def _has_rules(grant: Json) -> bool:
+    """Whether any write under a grant can need approval."""
+    return any(entry.get("apr") for entry in (*grant["scopes"], *grant.get("groups", ())))

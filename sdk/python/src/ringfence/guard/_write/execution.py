@@ -50,6 +50,7 @@ _FINISH = """
     SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
 _CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
+_NOTE_FAILED_APPROVAL = "SELECT ringfence.note_failed_approval(CAST(%s AS jsonb), CAST(%s AS jsonb))"
 _IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, true)"
 OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
 
@@ -257,10 +258,11 @@ class Execution:
         route = self._attempt.route
         expected = None if route.effect or route.protected else self._attempt.expected
         version = min(expected.versions, default=0) if expected else None
+        await self._attempt.conceal_secrets(db)
+        self._document |= self._attempt.fingerprints()
         verdict = json.loads(await db.value(_ENTER, self._document, fold(self._attempt.resource), version))
         is_other_command = verdict.get("error") == "fingerprint_conflict" and not verdict.get("other_account")
         if is_other_command and await self._attempt.match_record(db):
-            self._document["fingerprint"] = self._attempt.fingerprint
             return await self._admit(db)
         self._verdict = verdict = self._services.revocations.overrule(self._attempt, verdict)
         # Any other verdict holds whatever the actions are, and may describe an earlier write with this key.
@@ -274,7 +276,6 @@ class Execution:
             self._adopt_comparison(verdict)
         if verdict["verdict"] == "permitted":
             self._write._version_floor = verdict.get("version_floor", 0)
-            self._services.warnings.check(self._attempt)
             return None
         if verdict["verdict"] != "done":
             raise self._rejection_for(verdict)
@@ -408,6 +409,7 @@ class Execution:
         with (
             db.imitating_autocommit(confinement) if is_shared else nullcontext(),
             db.checking_blocks(confinement) if is_shared and not route.commits else nullcontext(),
+            self._attempt.forbidding_header_reads(),
             accepting_inner_routes(OpenWrite(self._services, self._db, self._write, self._document)),
         ):
             return _as_response(await resolved(self._handler(self._write)))
@@ -522,6 +524,8 @@ class Execution:
             await self._record_unknown(db, error)
         elif isinstance(error, Rejection):
             await self._add_details(db, error)
+            if columns := error.problem.get("columns"):
+                await db.value(_NOTE_FAILED_APPROVAL, self._document, columns)
             await self._add_receipt(db, "rejected", status=error.status, error=error.code)
         else:
             status = getattr(error, "status_code", None)

@@ -12,7 +12,7 @@ from .._common.messages import Request
 from .._common.overrides import overridden
 from .._common.rejection import Json, Rejection, from_verdict
 from .._database.database import Database, run_blocking
-from .._route.command import Command, business_key_of, disregards_independent, resource_of
+from .._route.command import Command, business_key_of, check_spelling, disregards_independent, resource_of
 from .._route.further import Further, further_of, needs_command
 from .._route.route import Route, placeholders
 from .attempt import Attempt
@@ -70,6 +70,7 @@ class OpenWrite:
             uses_command = _uses_command(route) or needs_command(route, request.params)
             command = Command(route, request).value if uses_command else None
             resource = resource_of(route, request, command)
+            check_spelling(route, request, command)
             further = further_of(route, request.params, command)
             self._require_options(route, resource, command, further)
             await self._require_grant(resource, [route.action, *further.actions])

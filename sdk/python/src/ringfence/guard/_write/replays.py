@@ -36,7 +36,12 @@ _STORED_HEADERS = {
 
 
 def route_digest(request: Request) -> str | None:
-    """Identify the method and the fixed part of the path, neither of which the fingerprint covers."""
+    name = route_name(request)
+    return name and hashlib.sha256(name.encode()).hexdigest()[:16]
+
+
+def route_name(request: Request) -> str | None:
+    """Return the method and the fixed part of the path, as in `POST flags/enable`."""
     if request.params and request.path in ("", "/"):
         return None  # The path is a placeholder, as in a queue worker.
     segments = _segments(request.path)
@@ -45,7 +50,7 @@ def route_digest(request: Request) -> str | None:
         matches = [value] if value in segments else [each for each in segments if fold(each) == fold(value)]
         if matches:
             segments.remove(matches[0])
-    return hashlib.sha256(f"{request.method} {'/'.join(segments)}".encode()).hexdigest()[:16]
+    return f"{request.method} {'/'.join(segments)}"
 
 
 def _segments(path: str) -> list[str]:

@@ -3,14 +3,29 @@
 Rejecting the retry of such a write would make its caller repeat the write with a new key.
 """
 
+import re
 from dataclasses import dataclass
 from typing import Any
 
 from .._common.messages import Request
 from .._common.rejection import Json
-from .._route.command import Command, combine, forms_of, reveal
+from .._route.command import Command, Secret, combine, digest, map_text, reveal
 from .._route.route import Route
 from .replays import PAIRED_HEADER, ROUTE_HEADER
+
+# Before 0.2.0, FastAPI's declared headers with these names were secrets.
+_DIGESTED_HEADERS = re.compile(r"auth|cookie|key|password|secret|signature|token")
+
+
+def _forms_of(command: Any) -> list[Any]:
+    """Return a command with each way in which its secrets were written before 0.2.0."""
+    return [map_text(command, _digested), reveal(command), command]
+
+
+def _digested(text: str) -> Any:
+    if not isinstance(text, Secret):
+        return text
+    return text.plain if text.is_digest else digest(text.encode())
 
 
 @dataclass(frozen=True)
@@ -22,6 +37,10 @@ class EarlierForms:
     def in_record(self, headers: Any, has_route_digest: bool) -> list[Any]:
         """Return the forms that a record with these response headers can have."""
         forms = self._with_credentials_or_token()
+        if names := self.request.declared.read_headers:
+            # Before 0.2.0, a command lacked the headers that a dependency reads without declaring them.
+            headers_then = {k: v for k, v in self.command.inputs["headers"].items() if k not in names}
+            forms += self._all_with(self.command.inputs | {"headers": headers_then})
         # A response without a route may be from 0.1.1, which had no external effects and added no inputs.
         lacks_route = has_route_digest and headers is not None and ROUTE_HEADER not in dict(headers)
         if lacks_route and not self.route.effect:
@@ -32,7 +51,7 @@ class EarlierForms:
 
     def approvable(self) -> list[Any]:
         """Return the forms in which an approver has seen every input."""
-        return self._with_credentials_or_token() + self._with_csrf_token(self.command.inputs | {"nulls": []})
+        return self._with_credentials_or_token() + self._all_with(self.command.inputs | {"nulls": []})
 
     def incomplete(self) -> list[Any]:
         """Return the forms that lack some of the `added_inputs`, and so approve nothing."""
@@ -45,11 +64,11 @@ class EarlierForms:
 
     def _with_credentials_or_token(self) -> list[Any]:
         """The form of 0.1.2 includes the caller's credentials."""
-        return self._with_csrf_token(self.command.inputs) + self._all_with(self.command.all_inputs)
+        return self._all_with(self.command.inputs) + self._all_with(self.command.all_inputs)
 
     def _with_csrf_token(self, inputs: Json) -> list[Any]:
         """Records and approvals from before 0.1.6 have the CSRF token."""
-        return [] if self.request.form is None else forms_of(combine(self.command.kept, inputs))
+        return [] if self.request.form is None else _forms_of(combine(self.command.kept, inputs))
 
     def _unpaired(self) -> list[Any]:
         """Return the forms of guards that left out a parameter if its name and values occurred anywhere."""
@@ -64,4 +83,10 @@ class EarlierForms:
         return reveal(combine(command.kept, kept | {"headers": command.command_headers()}))
 
     def _all_with(self, inputs: Json) -> list[Any]:
-        return forms_of(self.command.with_inputs(inputs)) + self._with_csrf_token(inputs)
+        listed = self.command.command_headers()
+        headers = {
+            name: Secret(value) if name not in listed and _DIGESTED_HEADERS.search(name) else value
+            for name, value in inputs["headers"].items()
+        }
+        inputs = inputs | {"headers": headers}
+        return _forms_of(self.command.with_inputs(inputs)) + self._with_csrf_token(inputs)
