@@ -1,10 +1,10 @@
 //! The additions to a lease's grant: the tenant's policy, a job's private scope, and the decision about a gateway write.
 use super::{app::App, write_grant::WriteGrant};
-use ringfence_core::{Now, PolicyEvaluator, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
+use ringfence_core::{Now, PolicyEvaluator, RuleExtent, State, outcome::GrantedLease};
 use ringfence_protocol::{
     Action, LeaseId,
     api::{Lease, Policies},
-    claims::{GrantPayload, GrantRule},
+    claims::GrantPayload,
 };
 use std::borrow::Cow;
 
@@ -41,26 +41,37 @@ impl GrantInput {
 
     /// Adds the actions that require approval, and the rules that a guard applies.
     pub(super) fn add_policy(&self, app: &App, claims: &mut GrantPayload) {
-        for (scope, actions) in claims.base.scopes.iter_mut().zip(&self.wanted) {
-            scope.apr.clone_from(actions);
-        }
-        claims.denials = !self.wanted.is_empty();
-
-        let write_set = &self.granted.lease.write_set;
-        let rules = app.consensus.read(|state, _| {
-            let policies = self.policies(state)?;
-            Some((grant_rules(policies, write_set), state.deletion_rules(policies, write_set)))
+        // The policies can have changed since `wanted` was decided. The grant must be no laxer than the version it names.
+        let (version, current) = app.consensus.read(|state, _| {
+            let approvals =
+                |policies| PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
+            (
+                state.policy_version(&self.granted.tenant),
+                self.policies(state).map(approvals).unwrap_or_default(),
+            )
         });
-        (claims.rules, claims.deletions) = rules.unwrap_or_default();
+        claims.policy = version;
+        for wanted in [&self.wanted, &current] {
+            for (scope, actions) in claims.base.scopes.iter_mut().zip(wanted) {
+                let further =
+                    Vec::from_iter(actions.iter().filter(|action| !scope.apr.contains(action)).cloned());
+                scope.apr.extend(further);
+            }
+        }
+        claims.denials = !self.wanted.is_empty() || !current.is_empty();
+        self.set_rules(app, claims, RuleExtent::Complete);
     }
 
-    /// Returns the rules without the denials outside the lease's scopes.
-    pub(super) fn leased_rules(&self, app: &App) -> Vec<GrantRule> {
-        app.consensus.read(|state, _| {
-            self.policies(state)
-                .map(|it| leased_grant_rules(it, &self.granted.lease.write_set))
-                .unwrap_or_default()
-        })
+    /// Replaces the claims that state the rules.
+    pub(super) fn set_rules(&self, app: &App, claims: &mut GrantPayload, extent: RuleExtent) {
+        let write_set = &self.granted.lease.write_set;
+        let found = app
+            .consensus
+            .read(|state, _| Some(state.rules_of_grant(self.policies(state)?, write_set, extent)));
+
+        let found = found.unwrap_or_default();
+        (claims.rules, claims.deletions) = (found.rules, found.deletions);
+        (claims.judges_rows, claims.omitted_rules) = (found.judges_rows, found.omitted_rules);
     }
 
     /// Returns the claims to sign. They differ from `claims` only for a gateway write.

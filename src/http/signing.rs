@@ -11,7 +11,7 @@ use super::{
     response::ApiError,
 };
 use crate::{ids, stages::Stage};
-use ringfence_core::outcome::GrantedLease;
+use ringfence_core::{RuleExtent, outcome::GrantedLease};
 use ringfence_protocol::{
     MAX_PORTABLE_GRANT_BYTES, Timestamp,
     api::{Lease, Run},
@@ -91,13 +91,18 @@ fn shorten(
     mut token: String,
 ) -> Result<String, ApiError> {
     // A long policy must not make every grant of its tenant too large.
-    if !claims.rules.is_empty() {
-        let leased = input.leased_rules(app);
-        if leased != claims.rules {
-            entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
-            claims.rules = leased;
-            token = sign(app, GRANT_TYPE, &input.final_claims(&claims))?;
+    for extent in [RuleExtent::Denials, RuleExtent::Leased] {
+        if token.len() <= MAX_PORTABLE_GRANT_BYTES || claims.rules.is_empty() {
+            break;
         }
+        let earlier = std::mem::take(&mut claims.rules);
+        input.set_rules(app, &mut claims, extent);
+
+        // A guard that knows `omitted_rules` asks for a lease instead. An earlier one misses these denials.
+        if extent == RuleExtent::Leased && claims.rules != earlier {
+            entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
+        }
+        token = sign(app, GRANT_TYPE, &input.final_claims(&claims))?;
     }
 
     if token.len() > MAX_PORTABLE_GRANT_BYTES && *compact {

@@ -23,18 +23,16 @@ fn add_extent(claims: &mut StatementPayload, operation: &ringfence_protocol::api
 
 /// Adds the signed statement, if the approval can still be used by the caller.
 pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, ApiError> {
-    let given = matches!(approval.state, ApprovalState::Approved | ApprovalState::Consumed);
     let (Some(operation), Some(requested_by), Some(approved_by), Some(key)) =
         (approval.operation_id, &approval.requested_by, &approval.approved_by, &approval.idempotency_token)
     else {
         return Ok(approval);
     };
-    if !given || upgrade::is_of_saga(&approval) {
+    if approval.state != ApprovalState::Consumed || upgrade::is_of_saga(&approval) {
         return Ok(approval);
     }
-    let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        Ok(state.signable(approval.id, subject.run, now.log_ms))
-    });
+    let read = call
+        .read(Consistency::Linearizable, |state, subject, _| Ok(state.signable(approval.id, subject.run)));
     let (Some(signable), _) = read.await? else { return Ok(approval) };
     let (Some(resource), Some(action), Some(fingerprint)) =
         (&approval.resource, &approval.action, approval.fingerprint)
@@ -55,7 +53,8 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
         approved_by: approved_by.clone(),
         exp: seconds(approval.expires_at),
     });
-    (claims.approval, claims.run) = (Some(approval.id), signable.run);
+    (claims.approval, claims.run) = (Some(approval.id), Some(signable.run));
+    claims.by_allowance = signable.is_by_allowance;
     add_extent(&mut claims, &signable.operation);
     approval.statement = Some(sign(&call.app, APPROVAL_TYPE, &claims)?);
     Ok(approval)

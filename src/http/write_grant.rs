@@ -1,10 +1,10 @@
 //! The grant of one gateway write, which states what the cluster has decided by itself. It goes only to the upstream.
 //!
 //! A guard cannot count a budget, and does not know every reason for which policy holds a gateway write.
-use ringfence_core::State;
+use ringfence_core::{RuleExtent, RulesOfGrant, State};
 use ringfence_protocol::{
     Action, Fence, Mode, Scope,
-    api::{Actions, Operation, Policies},
+    api::{Actions, Operation, Policies, WriteSetEntry},
     claims::{GrantPayload, GrantRule, GrantScope},
     gateway::GuardedAttempt,
 };
@@ -63,6 +63,7 @@ impl WriteGrant {
                 claims.base.fence = *fence;
                 claims.base.scopes = scopes.iter().map(|scope| entry(scope, Mode::Exclusive)).collect();
                 claims.rules.clear();
+                claims.omitted_rules.clear();
                 claims.deletions.clear();
             }
         }
@@ -91,12 +92,30 @@ impl Decision {
             (true, None) => Some(Self::Held),
             (true, Some(_)) => rule(&[], true).map(Self::Approved),
             (false, None) if state.is_counted(operation.id) => {
-                let policies = guard.is_none().then(|| state.policies_within_budget(operation)).flatten();
-                Some(Self::Counted(rule(&operation.further_actions, false)?, policies.map(Box::new)))
+                let policies = state.policies_within_budget(operation);
+                let mut waived = operation.further_actions.clone();
+                if guard.is_some() {
+                    waived.extend(policies.iter().flat_map(|it| free_row_actions(it, operation)));
+                }
+                let policies = policies.filter(|_| guard.is_none());
+                Some(Self::Counted(rule(&waived, false)?, policies.map(Box::new)))
             }
             (false, _) => None,
         }
     }
+}
+
+/// Returns the changes of a write's own resource that these policies do not hold, apart from the write's own actions.
+fn free_row_actions(policies: &Policies, operation: &Operation) -> Vec<Action> {
+    let entry =
+        WriteSetEntry { scope: operation.resource.scope(), mode: Mode::Optimistic, actions: Actions::ANY };
+    let rules = RulesOfGrant::judging_rows(policies, &[entry], RuleExtent::Leased).rules;
+
+    let actions = ["create", "edit", "delete"].into_iter().filter_map(|name| name.parse::<Action>().ok());
+    let is_own = |action: &Action| *action == operation.action || operation.further_actions.contains(action);
+    actions
+        .filter(|it| !is_own(it) && !GrantRule::require_approval(&rules, &operation.resource, it))
+        .collect()
 }
 
 /// The guard can derive another resource from the request than the gateway has, such as `order/7` for `order/07`. So every

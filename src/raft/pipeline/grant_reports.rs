@@ -3,7 +3,7 @@
 //! The follower would otherwise learn of the grant only after the next append request. A report is an optimization:
 //! if it is lost, the follower wakes its waiter when it applies the entry.
 use crate::{clock, raft::transport::server::FollowUp};
-use ringfence_core::{Event, GrantedLease, Now, State, grant_rules};
+use ringfence_core::{Event, GrantedLease, Now, RuleExtent, RulesOfGrant, State};
 use ringfence_protocol::{LeaseId, api::LeaseState};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -73,8 +73,7 @@ fn report(state: &State, index: u64, lease: LeaseId, follower: &FollowUp) {
         state.required_approvals(granted).is_empty()
             && policies.is_none_or(|policies| {
                 let write_set = &granted.lease.write_set;
-                grant_rules(policies, write_set).is_empty()
-                    && state.deletion_rules(policies, write_set).is_empty()
+                state.rules_of_grant(policies, write_set, RuleExtent::Complete) == RulesOfGrant::default()
             })
     };
     if let Some(granted) = held.filter(has_no_rules) {

@@ -27,6 +27,9 @@ pub(super) fn describe(summary: &SummaryContent) -> String {
                 .to_owned(),
         );
     }
+    if summary.binds_only_resources() {
+        sections.push("This lists resources, but not their values. The command decides those.".to_owned());
+    }
     if !summary.unprotected_tables.is_empty() {
         let tables = escape(&summary.unprotected_tables.join(", "));
         sections.push(format!(

@@ -10,7 +10,7 @@ use alloc::{sync::Arc, vec::Vec};
 
 use ringfence_protocol::{
     ApprovalId, OperationState, RunId, Tenant,
-    api::{ApprovalState, Operation, RunState, StatementRule, Withdrawal},
+    api::{ApprovalState, Operation, RunState, Withdrawal},
 };
 
 /// Extra retention of a withdrawal, for clock skew between nodes and targets.
@@ -19,47 +19,36 @@ const SKEW_MS: u64 = 300_000;
 /// Permission to sign the statements of an approval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signable {
-    /// The run to bind them to. `None` if the operation has no run yet and the reader is not a run.
-    pub run: Option<RunId>,
+    /// The run to bind them to, which has started the operation.
+    pub run: RunId,
     /// The operation, whose further actions, covered scopes, read positions and summary they name.
     pub operation: Arc<Operation>,
+    /// Whether a run's allowance has given the approval.
+    pub is_by_allowance: bool,
 }
 
 impl State {
-    /// Decides whether an approval can still be used, by the run `reader` if one is given.
+    /// Decides whether an approval can be used now, by the run `reader` if one is given.
+    ///
+    /// Its operation must have started. Until then it can be canceled, and a statement would outlast that.
     #[must_use]
-    pub fn signable(&self, id: ApprovalId, reader: Option<RunId>, log_ms: u64) -> Option<Signable> {
-        let record = self.operations.approval(id)?;
+    pub fn signable(&self, id: ApprovalId, reader: Option<RunId>) -> Option<Signable> {
+        let record = self.operations.approval(id).filter(|record| record.state == ApprovalState::Consumed)?;
         let ApprovalSubject::Operation(operation, _) = record.about else { return None };
         let operation = self.operations.get(operation).filter(|operation| operation.approval == Some(id))?;
-        let run = match (record.state, operation.state) {
-            (ApprovalState::Approved, OperationState::Queued) => {
-                let requirements = self.requirements_of(operation).ok()?;
-                let rules = self.policies(&record.tenant).map_or(&[][..], |policies| &policies.rules);
-                let mut applied = requirements.rules.iter().filter_map(|index| rules.get(*index));
-                let is_deferred = applied.any(|rule| rule.statement == StatementRule::AtStart);
-                if is_deferred
-                    || record.until_ms <= log_ms
-                    || !self.still_approves(record, requirements.approval)
-                {
-                    return None;
-                }
-                operation.run.or(reader)
-            }
-            (ApprovalState::Consumed, OperationState::Running | OperationState::Unknown) => {
-                // The steps of an operation must still be able to finish, or be compensated.
-                if operation.steps.is_empty()
-                    && matches!(self.requirements_of(operation), Err(crate::Refusal::Forbidden(_)))
-                {
-                    return None;
-                }
-                Some(operation.executor?.run)
-            }
-            _ => return None,
-        };
-        let is_active = |run| self.lessor.run(run).is_some_and(|run| run.state == RunState::Active);
-        (run.is_none_or(is_active) && reader.is_none_or(|reader| run == Some(reader)))
-            .then(|| Signable { run, operation: Arc::clone(operation) })
+        let is_in_progress = matches!(operation.state, OperationState::Running | OperationState::Unknown);
+        if !is_in_progress || matches!(self.requirements_of(operation), Err(crate::Refusal::Forbidden(_))) {
+            return None;
+        }
+
+        let run = operation.executor?.run;
+        let is_active = self.lessor.run(run).is_some_and(|run| run.state == RunState::Active);
+        let is_by_allowance = record.decision.as_ref().is_some_and(|decision| decision.beforehand);
+        (is_active && reader.is_none_or(|reader| reader == run)).then(|| Signable {
+            run,
+            operation: Arc::clone(operation),
+            is_by_allowance,
+        })
     }
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.

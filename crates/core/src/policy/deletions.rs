@@ -1,25 +1,16 @@
-//! Rules on deletions, for a guarded route that deletes a resource under another action.
-//!
-//! A route such as `POST /devices/bulk-delete` has the action `post`. If it has a summary, its guard sees which resources
-//! cease to exist, and applies the grant's `deletions` to them. Its rejection then names `delete` as a further action, lists
-//! those resources in `covers`, and says so in the summary's seal. Unlike a further action that the route declares, this
-//! one does not concern the route's own resource, and the lease need not allow it.
+//! The claim `deletions`, which a guard of 0.1.9 applies to the resources that a route with a summary deletes.
+//! Later guards [judge every change](super::row_actions) by the claim `rules`.
 use super::{
-    Part, PolicyInput,
     grant_rules::grant_forms,
     matching::{DELETE, guarded_actions},
-    parts_of_operation,
 };
 use crate::state::State;
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Action,
-    api::{Actions, ChangeSummary, Operation, Policies, PolicyRule, WriteSetEntry},
+    api::{Actions, Policies, PolicyRule, WriteSetEntry},
     claims::GrantRule,
 };
-
-/// The field of a seal with which a guard reports such deletions. The seal's MAC keeps a worker from removing it.
-const SEAL_FIELD: &str = ";deletes=";
 
 /// Whether a rule matches a deletion at a guard, which ignores the case of a rule that holds writes.
 fn matches_deletion(rule: &PolicyRule) -> bool {
@@ -56,47 +47,10 @@ fn deletion_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<Grant
     forms
 }
 
-fn remove_further_deletion(parts: &mut Vec<Part<'_>>) {
-    parts.retain(|part| !(part.is_further && part.action.as_str() == DELETE));
-}
-
 impl State {
     /// Returns the rules on deletions that the grant of a write set carries, whatever actions it allows.
-    #[must_use]
-    pub fn deletion_rules(&self, policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
+    pub(super) fn deletion_rules(&self, policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
         if !self.features().finds_deletions() { Vec::new() } else { deletion_rules(policies, write_set) }
-    }
-
-    fn has_found_deletions(&self, summary: Option<&ChangeSummary>) -> bool {
-        self.features().finds_deletions() && summary.is_some_and(|it| it.content().seal.contains(SEAL_FIELD))
-    }
-
-    /// Moves the deletions that a guard has found from the write's own resource to its covered scopes.
-    pub(super) fn with_found_deletions<'a>(&self, mut input: PolicyInput<'a>) -> PolicyInput<'a> {
-        if self.has_found_deletions(input.summary) {
-            remove_further_deletion(&mut input.parts);
-            input.covered_action = DELETE.parse().ok();
-        }
-        input
-    }
-
-    /// Returns the parts of an operation that its lease must allow.
-    pub(crate) fn leased_parts<'a>(&self, operation: &'a Operation) -> Vec<Part<'a>> {
-        let mut parts = parts_of_operation(operation);
-        if self.has_found_deletions(operation.summary.as_ref()) {
-            remove_further_deletion(&mut parts);
-        }
-        parts
-    }
-
-    /// Returns the further actions that belong to a command. Whether it deletes a resource depends on the rows of the moment.
-    pub(crate) fn declared_actions<'a>(
-        &self,
-        further_actions: &'a [Action],
-        summary: Option<&ChangeSummary>,
-    ) -> Vec<&'a Action> {
-        let is_found = self.has_found_deletions(summary);
-        further_actions.iter().filter(|action| !(is_found && action.as_str() == DELETE)).collect()
     }
 }
 

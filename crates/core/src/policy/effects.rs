@@ -135,8 +135,10 @@ impl Requirements {
         input: &PolicyInput<'_>,
     ) -> Result<(), Refusal> {
         for scope in input.covers {
-            for action in input.parts.iter().map(|part| part.action).chain(&input.covered_action) {
-                check_spelling(policies, scope, action)?;
+            let stated = || input.parts.iter().map(|part| part.action).chain(&input.covered_action);
+            stated().try_for_each(|action| check_spelling(policies, scope, action))?;
+
+            for action in stated().chain(&input.row_actions) {
                 for found in matching::of_guarded_action(policies, scope, action) {
                     let rule = &policies.rules[found.index];
                     if rule.deny || !rule.holds_writes() {

@@ -1,7 +1,10 @@
 //! Agreement between the cluster and its targets on which writes need approval, and which are denied.
-use super::matching::{DELETE, guarded_actions, of_guarded_action};
+use super::{
+    matching::{DELETE, guarded_actions, of_guarded_action},
+    row_actions::{CREATE, EDIT},
+};
 use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
     api::{Actions, Policies, PolicyRule, WriteSetEntry},
@@ -11,6 +14,33 @@ use ringfence_protocol::{
 
 /// Beyond this, a rule keeps its wildcards, so that the grant stays small.
 const MAX_FORMS: usize = 8;
+/// Beyond this, `omitted_rules` names all first segments with `*`.
+const MAX_OMITTED_ROOTS: usize = 16;
+
+/// The rules that a grant has for the resources outside its write set, in which a write can insert rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RuleExtent {
+    /// Every rule that can hold or deny such a write.
+    Complete,
+    /// Only the denials of the lease's own actions.
+    Denials,
+    /// None.
+    Leased,
+}
+
+/// The claims of a grant that come from the rules. `GrantPayload` describes each.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RulesOfGrant {
+    /// The claim `rules`.
+    pub rules: Vec<GrantRule>,
+    /// The claim `judges_rows`.
+    pub judges_rows: bool,
+    /// The claim `omitted_rules`.
+    pub omitted_rules: Vec<String>,
+    /// The claim `deletions`.
+    pub deletions: Vec<GrantRule>,
+}
 
 /// Returns the forms of a rule for the parts of `scopes` that it reaches.
 pub(super) fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
@@ -35,21 +65,36 @@ pub(super) fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'
     regions.into_iter().map(form).collect()
 }
 
-/// Whether a rule denies an action with which the holder of a write set could insert rows.
-fn denies_inserts(rule: &PolicyRule, write_set: &[WriteSetEntry]) -> bool {
-    // A guard matches a denial's actions case-insensitively.
-    let names = |actions: &Actions, name: &str| {
-        actions.list().is_none_or(|list| list.iter().any(|it| it.as_str().eq_ignore_ascii_case(name)))
-    };
+/// A guard matches the actions of a rule that holds writes case-insensitively.
+fn names(actions: &Actions, name: &str) -> bool {
+    actions.list().is_none_or(|list| list.iter().any(|it| it.as_str().eq_ignore_ascii_case(name)))
+}
+
+/// Whether a rule names an action with which the holder of a write set could insert rows.
+fn names_inserts(rule: &PolicyRule, write_set: &[WriteSetEntry]) -> bool {
     let can_insert = |entry: &WriteSetEntry| {
-        let is_denied_insert = |action: &Action| {
+        let is_named_insert = |action: &Action| {
             let name = action.as_str();
             !name.eq_ignore_ascii_case(DELETE) && names(&rule.actions, name) && names(&entry.actions, name)
         };
         let candidates = rule.actions.list().or_else(|| entry.actions.list());
-        entry.mode != Mode::Shared && candidates.is_none_or(|list| list.iter().any(is_denied_insert))
+        entry.mode != Mode::Shared && candidates.is_none_or(|list| list.iter().any(is_named_insert))
     };
-    rule.deny && rule.when.is_none() && write_set.iter().any(can_insert)
+    rule.when.is_none() && write_set.iter().any(can_insert)
+}
+
+/// Whether a rule can hold a change that needs no lease: a new resource, or an edit of only ignored columns.
+fn holds_unleased(rule: &PolicyRule, write_set: &[WriteSetEntry]) -> bool {
+    let names_rows = rule.when.is_none() && (names(&rule.actions, CREATE) || names(&rule.actions, EDIT));
+    rule.holds_writes() && (names_rows || names_inserts(rule, write_set))
+}
+
+fn omitted_roots<'a>(rules: impl Iterator<Item = &'a PolicyRule>) -> Vec<String> {
+    let roots: BTreeSet<_> = rules.filter_map(|rule| rule.scope.as_str().split('/').next()).collect();
+    if roots.len() > MAX_OMITTED_ROOTS {
+        return Vec::from([String::from("*")]);
+    }
+    roots.into_iter().map(String::from).collect()
 }
 
 /// Returns the form of a rule for its whole scope.
@@ -60,39 +105,39 @@ fn whole_form(rule: &PolicyRule) -> Option<GrantRule> {
     Some(form)
 }
 
-/// Returns the rules that a grant has to carry, or none if its per-scope `apr` lists are exact and nothing is denied.
+/// Returns the rules for a guard that judges only a write's own actions, or none if the per-scope `apr` lists are exact and
+/// nothing is denied.
 ///
 /// A write can create resources outside its write set, so the result includes the denials for those.
 #[must_use]
 pub fn grant_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
-    let denials: Vec<_> =
-        policies.rules.iter().enumerate().filter(|(_, rule)| denies_inserts(rule, write_set)).collect();
-    // An earlier rule makes an exception to a denial.
-    let is_needed_whole = |index, rule: &PolicyRule| {
-        denials.iter().any(|(at, denial)| index <= *at && rule.scope.intersection(&denial.scope).is_some())
-    };
-    select_rules(policies, write_set, is_needed_whole)
+    let rules = select_rules(policies, write_set, |rule| rule.deny && names_inserts(rule, write_set));
+    unless_exact(rules, write_set)
 }
 
-/// Like [`grant_rules`], for only the resources in the write set.
-#[must_use]
-pub fn leased_grant_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
-    select_rules(policies, write_set, |_, _| false)
-}
-
+/// Returns the forms of the rules that reach a write set, and the whole of those for which `is_whole` holds.
 fn select_rules(
     policies: &Policies,
     write_set: &[WriteSetEntry],
-    is_needed_whole: impl Fn(usize, &PolicyRule) -> bool,
+    is_whole: impl Fn(&PolicyRule) -> bool,
 ) -> Vec<GrantRule> {
+    let wholes: Vec<_> = policies.rules.iter().enumerate().filter(|(_, rule)| is_whole(rule)).collect();
+
     let mut rules = Vec::new();
     for (index, rule) in policies.rules.iter().enumerate() {
         let forms = grant_forms(rule, write_set.iter().map(|entry| &entry.scope));
-        let whole = is_needed_whole(index, rule).then(|| whole_form(rule)).flatten();
+        // An earlier rule makes an exception to a whole one.
+        let is_needed_whole =
+            wholes.iter().any(|(at, whole)| index <= *at && rule.scope.intersection(&whole.scope).is_some());
+        let whole = is_needed_whole.then(|| whole_form(rule)).flatten();
         let whole = whole.filter(|whole| !forms.contains(whole));
         rules.extend(forms.into_iter().chain(whole));
     }
     rules.truncate(rules.iter().rposition(|rule| rule.apr).map_or(0, |last| last + 1));
+    rules
+}
+
+fn unless_exact(rules: Vec<GrantRule>, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
     let is_exact = |rule: &GrantRule| {
         rule.apr
             && !rule.deny
@@ -100,6 +145,30 @@ fn select_rules(
             && write_set.iter().all(|entry| rule.s.contains(&entry.scope) || !rule.s.overlaps(&entry.scope))
     };
     if rules.iter().all(is_exact) { Vec::new() } else { rules }
+}
+
+impl RulesOfGrant {
+    /// Returns the claims for a guard that also judges each changed resource, without `deletions`.
+    #[must_use]
+    pub fn judging_rows(policies: &Policies, write_set: &[WriteSetEntry], extent: RuleExtent) -> Self {
+        let is_whole = |rule: &PolicyRule| extent.includes(rule, write_set);
+        let rules = select_rules(policies, write_set, is_whole);
+        let omitted_rules = omitted_roots(
+            policies.rules.iter().filter(|rule| holds_unleased(rule, write_set) && !is_whole(rule)),
+        );
+        let judges_rows = !(rules.is_empty() && omitted_rules.is_empty());
+        Self { rules, judges_rows, omitted_rules, deletions: Vec::new() }
+    }
+}
+
+impl RuleExtent {
+    fn includes(self, rule: &PolicyRule, write_set: &[WriteSetEntry]) -> bool {
+        match self {
+            Self::Complete => holds_unleased(rule, write_set),
+            Self::Denials => rule.deny && names_inserts(rule, write_set),
+            Self::Leased => false,
+        }
+    }
 }
 
 /// Rejects an action that would bypass a rule only because of its case.
@@ -128,6 +197,26 @@ pub(crate) fn check_spelling(policies: &Policies, scope: &Scope, action: &Action
 }
 
 impl State {
+    /// Returns the claims with which the grant of a write set states these policies.
+    #[must_use]
+    pub fn rules_of_grant(
+        &self,
+        policies: &Policies,
+        write_set: &[WriteSetEntry],
+        extent: RuleExtent,
+    ) -> RulesOfGrant {
+        let deletions = self.deletion_rules(policies, write_set);
+        if self.features().judges_rows() && write_set.iter().any(|entry| entry.mode.may_write()) {
+            return RulesOfGrant { deletions, ..RulesOfGrant::judging_rows(policies, write_set, extent) };
+        }
+
+        let rules = match extent {
+            RuleExtent::Complete | RuleExtent::Denials => grant_rules(policies, write_set),
+            RuleExtent::Leased => unless_exact(select_rules(policies, write_set, |_| false), write_set),
+        };
+        RulesOfGrant { rules, deletions, ..RulesOfGrant::default() }
+    }
+
     /// Whether the tenant's current policies require approval of a write.
     #[must_use]
     pub fn requires_approval(&self, tenant: &Tenant, resource: &ResourceId, action: &Action) -> bool {

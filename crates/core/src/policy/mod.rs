@@ -8,6 +8,7 @@ mod effects;
 pub(crate) mod grant_rules;
 mod matching;
 pub(crate) mod retention_classes;
+mod row_actions;
 pub(crate) mod values;
 
 use crate::{
@@ -154,6 +155,8 @@ struct PolicyInput<'a> {
     covers: &'a [Scope],
     /// An action that applies to the covered scopes, but to no part.
     covered_action: Option<Action>,
+    /// Further such actions, in each spelling that a rule has.
+    row_actions: Vec<Action>,
     summary: Option<&'a ChangeSummary>,
     has_business_key: bool,
     is_rollback: bool,
@@ -175,6 +178,7 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
             parts: with_aliases(with_further_actions(parts, &request.further_actions), &request.aliases),
             covers: &request.covers,
             covered_action: None,
+            row_actions: Vec::new(),
             summary: request.summary.as_ref(),
             top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
             aliases: &request.aliases,
@@ -192,6 +196,7 @@ impl<'a> From<&'a Operation> for PolicyInput<'a> {
             aliases: &operation.aliases,
             covers: &operation.covers,
             covered_action: None,
+            row_actions: Vec::new(),
             summary: operation.summary.as_ref(),
             has_business_key: operation.business_key.is_some(),
             is_rollback: operation.undoes.is_some(),
@@ -300,6 +305,12 @@ impl State {
         self.operations.policies().get(tenant).map(|record| record.policies.as_ref())
     }
 
+    /// Returns the version of a tenant's policies, or 0 if it has none.
+    #[must_use]
+    pub fn policy_version(&self, tenant: &Tenant) -> u64 {
+        self.operations.policies().get(tenant).map_or(0, |record| record.version)
+    }
+
     /// Returns the requirements before any budget.
     pub(crate) fn requirements_for(
         &self,
@@ -318,7 +329,7 @@ impl State {
     ) -> Result<Requirements, Refusal> {
         demand(
             self.policies(tenant).unwrap_or(&Policies::default()),
-            &self.with_found_deletions(input),
+            &self.with_row_actions(tenant, input),
             reach.unwrap_or(&WriteReach::default()),
             self.features().checks_policies_fully(),
         )
@@ -387,6 +398,9 @@ impl State {
         let reply = OperationReply::Policies(version, policies.clone());
         self.operations.put_policies(tenant.clone(), PolicyRecord { version, policies, put_by });
         self.supersede_unbacked_approvals(&tenant, apply);
+        if self.features().announces_policies() {
+            apply.events.push(crate::Event::PoliciesChanged { tenant, version });
+        }
         Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }
 }

@@ -190,8 +190,12 @@ predicates! {
         fn delays_own_members;
         /// A rejection says that a run holds a whole pool, and a wait shows its abandonment and the end of its run.
         fn explains_waits;
+        /// Rules apply to each resource that a guard finds a write to create, edit or delete, also without a summary.
+        fn judges_rows;
         /// A slot, a command's key or a job's name belongs to one principal, and is never forgotten.
         fn keeps_names;
+        /// A change of the policies is an event for targets.
+        fn announces_policies;
         /// Read positions are kept and compared by database.
         fn tells_databases_apart;
     }

@@ -113,6 +113,12 @@ impl SummaryContent {
         self.seal.split(';').count() == SEAL_FIELDS_WITHOUT_VALUES
     }
 
+    /// Returns whether each row stands for a whole resource, and no value is bound, as on a route without `summary`.
+    #[must_use]
+    pub fn binds_only_resources(&self) -> bool {
+        self.seal.contains(";resources=")
+    }
+
     /// Returns the items of a named field of the seal, each as the parts before and after its colon.
     fn seal_items(&self, name: &str) -> Vec<(String, String)> {
         let field = self.seal.split(';').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));

@@ -29,6 +29,9 @@ pub struct StatementPayload {
     /// The summary that the approver saw. The claim `fingerprint` then binds it too, and matches no command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<SummaryClaim>,
+    /// Whether a run's allowance has approved the write, so that no approver has seen its command.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub by_allowance: bool,
 }
 
 /// The claim with which a statement binds a guard's summary.
@@ -51,6 +54,7 @@ impl From<ApprovalClaims> for StatementPayload {
             covers: Vec::new(),
             read_positions: None,
             summary: None,
+            by_allowance: false,
         }
     }
 }
@@ -97,12 +101,26 @@ pub struct GrantPayload {
     /// Whether `rules` marks the denials, which `apr` does not tell from approvals. Unset if no entry has `apr`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub denials: bool,
-    /// The policy rules, in order, that decide whether a resource may cease to exist, whatever the action of the write.
+    /// Whether `rules` also decides the `create`, `edit` and `delete` of each changed resource, inside `scopes` or not.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub judges_rows: bool,
+    /// The first segments, or `*` for all, below which `rules` is complete only inside `scopes`, to keep the grant small.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted_rules: Vec<String>,
+    /// The policy rules on deletions, in order, for the guards that do not know `judges_rows`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deletions: Vec<GrantRule>,
+    /// The version of the tenant's policies that the grant reflects, or 0 if it has none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub policy: u64,
     /// Further scopes of a compact grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: Vec<ScopeGroup>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
+const fn is_zero(version: &u64) -> bool {
+    *version == 0
 }
 
 /// The scopes `s/NAME` for each name in `n`, all with the same mode and actions.
@@ -201,7 +219,16 @@ impl GrantScope {
 
 impl From<GrantClaims> for GrantPayload {
     fn from(base: GrantClaims) -> Self {
-        Self { base, rules: Vec::new(), denials: false, deletions: Vec::new(), groups: Vec::new() }
+        Self {
+            base,
+            rules: Vec::new(),
+            denials: false,
+            judges_rows: false,
+            omitted_rules: Vec::new(),
+            deletions: Vec::new(),
+            policy: 0,
+            groups: Vec::new(),
+        }
     }
 }
 

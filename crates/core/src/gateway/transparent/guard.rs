@@ -130,7 +130,8 @@ impl State {
             .and_then(|record| record.route.as_ref())
             .is_some_and(|route| route.scopes.is_empty());
         if declares_none && operation.summary.is_some() {
-            let actions = || once(&operation.action).chain(&operation.further_actions);
+            let row_actions = self.row_actions(&operation.tenant, operation.summary.as_ref());
+            let actions = || once(&operation.action).chain(&operation.further_actions).chain(&row_actions);
             covers.retain(|scope| {
                 actions().any(|action| self.requires_approval_within(&operation.tenant, scope, action))
             });

@@ -4,7 +4,7 @@ use proptest::{
     prelude::*,
     sample::{select, subsequence},
 };
-use ringfence_core::{PolicyEvaluator, Terms, grant_rules};
+use ringfence_core::{PolicyEvaluator, RuleExtent, RulesOfGrant, Terms, grant_rules};
 use ringfence_protocol::{
     ErrorCode,
     api::{ApprovalRule, CreateOperation, Policies, WriteSetEntry},
@@ -14,7 +14,7 @@ use serde_json::{Value, from_value, json};
 
 const SCOPES: &[&str] = &["f/a/**", "f/a/b/**", "f/a/b", "f/a/b/c", "f/a/d/**", "f/e/**"];
 const RESOURCES: &[&str] = &["f/a", "f/a/b", "f/a/b/c", "f/a/b/x", "f/a/d", "f/a/x", "f/e/x"];
-const ACTIONS: &[&str] = &["write", "Write", "delete", "read"];
+const ACTIONS: &[&str] = &["write", "Write", "delete", "edit"];
 
 fn actions() -> impl Strategy<Value = Vec<&'static str>> {
     prop_oneof![Just(vec!["*"]), subsequence(ACTIONS, 1..3)]
@@ -76,6 +76,32 @@ fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
     }
 }
 
+/// Whatever the lease allows, a grant decides every change inside it, and outside it every edit or says that it cannot.
+fn check_rows(policies: &Policies, write_set: &[WriteSetEntry], extent: RuleExtent) {
+    let claims = RulesOfGrant::judging_rows(policies, write_set, extent);
+    assert!(extent != RuleExtent::Complete || claims.omitted_rules.is_empty());
+
+    for (resource, action) in
+        RESOURCES.iter().flat_map(|it| ["create", "edit", "delete"].map(|action| (it, action)))
+    {
+        let write: CreateOperation =
+            from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
+        let is_leased = write_set.iter().any(|entry| entry.scope.covers(&write.resource));
+        if !is_leased && (action == "delete" || !claims.omitted_rules.is_empty()) {
+            continue;
+        }
+
+        let demand = PolicyEvaluator(policies).operation(&write);
+        let expected = (!demand.as_ref().is_ok_and(|it| it.approval == ApprovalRule::None), demand.is_err());
+        let found = (
+            GrantRule::require_approval(&claims.rules, &write.resource, &write.action),
+            GrantRule::deny(&claims.rules, &write.resource, &write.action),
+        );
+        assert_eq!(found, expected, "{action} {resource}");
+        assert!(claims.judges_rows || !expected.0);
+    }
+}
+
 #[test]
 fn a_denial_in_another_case_keeps_its_exception_outside_the_write_set() {
     let rules = json!([{"scope": "f/a/b"}, {"scope": "f/a/**", "actions": ["Write"], "deny": true}]);
@@ -93,5 +119,8 @@ proptest! {
         let policies = from_value(json!({"rules": rules})).unwrap();
         check(&policies, &write_set);
         check_denials(&policies, &write_set[0]);
+        for extent in [RuleExtent::Complete, RuleExtent::Denials, RuleExtent::Leased] {
+            check_rows(&policies, &write_set, extent);
+        }
     }
 }

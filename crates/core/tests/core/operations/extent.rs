@@ -102,3 +102,25 @@ fn a_key_is_bound_to_its_extent_also_after_a_snapshot() {
         assert!(matches!(intent_refusal(claim(&mut stage, &other)), OperationRefusal::OtherMeaning { .. }));
     }
 }
+
+#[test]
+fn a_seal_applies_the_rules_of_the_actions_that_a_guard_has_found() {
+    let rules = json!({"rules": [
+        {"scope": "product/**", "actions": ["create"], "approval": "per_run"},
+        {"scope": "price/**", "actions": ["Edit"], "approval": "per_operation"},
+    ]});
+    for (level, covers, field, is_held) in [
+        (level::HANDOFF, "product/**", "creates", true),
+        (level::HANDOFF, "price/1", "edits", true),
+        (level::HANDOFF, "product/1", "edits", false),
+        (level::QUEUE, "product/**", "creates", false),
+    ] {
+        let mut stage = Stage::new();
+        stage.world.apply(Request::RaiseLevel(level));
+        stage.put(0, &rules).unwrap();
+
+        let summary = json!({"title": "", "tables": [], "seal": format!(";;;{field}=1;resources=r;mac")});
+        let claimed = claim(&mut stage, &json!({"covers": [covers], "summary": summary})).unwrap();
+        assert_eq!(claimed.approval.is_some(), is_held, "{field} {covers} at level {level}");
+    }
+}
