@@ -1,7 +1,8 @@
 -- 18. Rules on the changed rows
 --
 -- A route such as `POST /products/bulk` has one action, whatever its handler does. So each changed resource also has the action `create`,
--- `edit` or `delete`, and the rules of a grant with `judges_rows` apply to that. A change of only a part, or of ignored columns, is an `edit`.
+-- `edit` or `delete`, and the rules of a grant with `judges_rows` apply to that. A change of only parts, or of ignored columns, is an `edit`.
+-- If a resource ends with more or fewer rows in a table, that is also a `create` or a `delete`. Replacing its rows, as an ORM does, is not.
 --
 -- If a rule holds a change, a route with `summary` asks as section 15 describes. Any other asks with a summary of only its resources, and
 -- the approved write must change the same ones. The seal has these fields:
@@ -13,8 +14,11 @@
 --   ringfence.has_rules   `on` if the triggers must also note the rows of the subject, and changes of ignored columns.
 --   ringfence.write       Gains `approved` once the seal has matched. Its keys are an action, a space, and a resource or a collection.
 
--- The net effect of a write on one resource. `is_ignored` means that only ignored columns have changed.
-CREATE TYPE ringfence.resource_change AS (resource text COLLATE "C", family text COLLATE "C", table_number integer, action text, is_ignored boolean);
+-- The net effect of a write on one resource. `is_ignored` means that only ignored columns have changed. `part_actions` are those of
+-- the rows that an edit has added or removed.
+CREATE TYPE ringfence.resource_change AS (
+    resource text COLLATE "C", family text COLLATE "C", table_number integer, action text, is_ignored boolean, part_actions text[]
+);
 
 -- Returns the rules by which an attempt's rows are judged, or null. A grant without `judges_rows` has them only for deletions on a route
 -- with `summary`. It is from a cluster below level 17, or has passed through a Rust guard of 0.1.9.
@@ -51,14 +55,20 @@ BEGIN
         WITH tables AS MATERIALIZED (
             SELECT number, family, is_parent, count(*) FILTER (WHERE is_parent) OVER (PARTITION BY family) AS parents
             FROM ringfence.protected_tables WHERE number > 0),
-        noted AS (
-            SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE is_parent), min(number)) AS table_number,
-                coalesce(sum(added_rows) FILTER (WHERE decides), 0) AS added, bool_or(decides AND added_rows > 0) AS has_added,
-                bool_and(parents = 1) OR ringfence.is_parentless(resource) AS has_one_row, bool_and(operation = 'RULES') AS is_ignored
-            FROM ringfence.unchecked_changes JOIN tables ON number = table_number,
-                LATERAL (SELECT is_parent OR parents = 0 OR ringfence.is_parentless(resource)) AS role (decides)
+        by_table AS (
+            SELECT resource, table_number AS number, sum(added_rows) AS added_rows, bool_or(added_rows > 0) AS has_added,
+                bool_and(operation = 'RULES') AS is_ignored
+            FROM ringfence.unchecked_changes
             WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
                 AND (needs_grant OR operation = 'RULES' OR (resource = subject AND operation <> 'UNCHANGED'))
+            GROUP BY resource, table_number),
+        noted AS (
+            SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE is_parent), min(number)) AS table_number,
+                coalesce(sum(added_rows) FILTER (WHERE decides), 0) AS added, bool_or(decides AND has_added) AS has_added,
+                bool_and(parents = 1) OR ringfence.is_parentless(resource) AS has_one_row, bool_and(is_ignored) AS is_ignored,
+                array_remove(ARRAY[CASE WHEN bool_or(added_rows > 0) THEN 'create' END, CASE WHEN bool_or(added_rows < 0) THEN 'delete' END], NULL)
+                    AS part_actions
+            FROM by_table JOIN tables USING (number), LATERAL (SELECT is_parent OR parents = 0 OR ringfence.is_parentless(resource)) AS role (decides)
             GROUP BY resource),
         judged AS MATERIALIZED (
             SELECT *, CASE
@@ -68,22 +78,25 @@ BEGIN
                 -- Otherwise the write has removed its own row again.
                 WHEN (ringfence.find_rows(resource, false)).stored_name IS NOT NULL THEN 'edit' END AS action
             FROM noted)
-        SELECT (resource, family, table_number, action, is_ignored AND action = 'edit')::ringfence.resource_change FROM judged
+        SELECT (resource, family, table_number, action, is_ignored AND action = 'edit',
+            CASE action WHEN 'edit' THEN part_actions ELSE '{}' END)::ringfence.resource_change FROM judged
         WHERE action = 'create' OR (action IS NOT NULL AND NOT known_new ? resource) ORDER BY resource);
 END $$;
 
--- Returns the groups of changes that a rule holds or denies. `held_action` is their `action`, or one of the route's. A null `rule` means
--- that the grant omits the rules on those resources. The attempt's grant must be expanded.
+-- Returns the groups of changes that a rule holds or denies. `held_action` is their `action`, that of a part, or one of the route's. A null
+-- `rule` means that the grant omits the rules on those resources. The attempt's grant must be expanded.
 CREATE FUNCTION ringfence.held_changes(attempt jsonb, changes ringfence.resource_change[])
 RETURNS TABLE (resources text[], action text, is_ignored boolean, held_action text, rule jsonb) LANGUAGE plpgsql STABLE SET jit = off AS $$
 DECLARE
     rules jsonb := ringfence.row_rules(attempt);
     own_actions text[] := ringfence.actions_of(attempt);
     own_rules jsonb[];
+    row_actions text[];
+    edit_rule jsonb;
 BEGIN
-    FOR resources, action, is_ignored IN
-        SELECT alike, kinds.action, kinds.is_ignored
-        FROM (SELECT item.action, item.is_ignored, array_agg(item.resource) AS listed FROM unnest(changes) AS item GROUP BY 1, 2) AS kinds,
+    FOR resources, action, is_ignored, row_actions IN
+        SELECT alike, kinds.action, kinds.is_ignored, kinds.action || part_actions
+        FROM (SELECT item.action, item.is_ignored, part_actions, array_agg(item.resource) AS listed FROM unnest(changes) AS item GROUP BY 1, 2, 3) AS kinds,
             ringfence.alike_for(attempt, listed) AS alike
     LOOP
         IF attempt #> '{grant,omitted_rules}' ?| ARRAY['*', split_part(resources[1], '/', 1)]
@@ -104,12 +117,20 @@ BEGIN
             END IF;
         END LOOP;
 
-        held_action := action;
-        rule := ringfence.deciding_rule(rules, resources[1], action);
-        CONTINUE WHEN rule->'apr' IS DISTINCT FROM 'true' OR rule = ANY (own_rules);
-        -- An exception for an action such as `restock` would be void if a later rule for all actions held the rows that it writes.
-        CONTINUE WHEN rule->'a' IS NULL AND action <> 'delete' AND lower(own_actions[1] COLLATE "C") NOT IN ('create', 'edit', 'delete');
-        RETURN NEXT;
+        FOREACH held_action IN ARRAY row_actions LOOP
+            rule := ringfence.deciding_rule(rules, resources[1], held_action);
+            CONTINUE WHEN rule->'apr' IS DISTINCT FROM 'true' OR rule = ANY (own_rules);
+            -- An exception for an action such as `restock` would be void if a later rule for all actions held the rows that it writes.
+            CONTINUE WHEN rule->'a' IS NULL AND action <> 'delete' AND lower(own_actions[1] COLLATE "C") NOT IN ('create', 'edit', 'delete');
+
+            -- An earlier exception for `edit` frees the parts. An earlier grant has no rules for them.
+            IF held_action <> action THEN
+                edit_rule := ringfence.deciding_rule(rules, resources[1], 'edit');
+                CONTINUE WHEN attempt #> '{grant,judges_rows}' IS NULL OR edit_rule = rule OR (edit_rule->'apr' = 'false'
+                    AND (SELECT listed FROM jsonb_array_elements(rules) AS listed WHERE listed IN (rule, edit_rule) LIMIT 1) = edit_rule);
+            END IF;
+            RETURN NEXT;
+        END LOOP;
     END LOOP;
 END $$;
 
@@ -259,7 +280,8 @@ END $$;
 CREATE FUNCTION ringfence.check_rules_before_effect(attempt jsonb, protection jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ringfence.lack_of_rules(jsonb_build_object('attempt', attempt, 'is_before_effect', true), ARRAY(
-        SELECT (protection->>'subject', family, number, CASE WHEN protection->>'version' IS NULL THEN 'create' ELSE 'edit' END, false)::ringfence.resource_change
+        SELECT (protection->>'subject', family, number, CASE WHEN protection->>'version' IS NULL THEN 'create' ELSE 'edit' END,
+            false, '{}')::ringfence.resource_change
         FROM ringfence.protected_tables WHERE protection->'families' ? family ORDER BY is_parent DESC, number LIMIT 1), is_stopped => false);
 END $$;
 
@@ -271,7 +293,8 @@ $$;
 -- Returns the field `resources` of a seal. New resources are bound by their number and their collections.
 CREATE FUNCTION ringfence.resources_digest(attempt jsonb, changes ringfence.resource_change[]) RETURNS text LANGUAGE sql SET jit = off AS $$
     SELECT ringfence.short_digest(jsonb_build_array(
-        ARRAY(SELECT concat_ws(' ', action, CASE WHEN action = 'create' THEN table_number::text ELSE resource END) COLLATE "C" FROM unnest(changes) ORDER BY 1),
+        ARRAY(SELECT concat_ws(' ', action, CASE WHEN action = 'create' THEN table_number::text ELSE resource END, part_actions) COLLATE "C"
+            FROM unnest(changes) ORDER BY 1),
         ringfence.scopes_for(ARRAY(SELECT resource FROM unnest(changes) WHERE action = 'create'), ringfence.as_written(attempt, changes), 64))::text, 22)
 $$;
 
@@ -287,11 +310,11 @@ DECLARE
     title text;
 BEGIN
     WITH groups AS (
-        SELECT action, family, CASE
+        SELECT action, family, CASE WHEN bool_or('delete' = ANY (part_actions)) THEN ' (removing parts)' ELSE '' END AS note, CASE
             WHEN count(*) <= 3 AND (action <> 'create' OR bool_and(resource = attempt->>'resource')) THEN string_agg(resource, ', ' ORDER BY resource)
             ELSE concat(ringfence.count_of(count(*), 'resource'), ' in ' || nullif(rtrim(substring(family FROM '^(.*)[{]'), '/'), '')) END AS names
         FROM unnest(changes) GROUP BY action, family),
-    clauses AS (SELECT action, action || ' ' || ringfence.list_of(array_agg(names ORDER BY family), ' and ') AS clause FROM groups GROUP BY action)
+    clauses AS (SELECT action, action || ' ' || ringfence.list_of(array_agg(names || note ORDER BY family), ' and ') AS clause FROM groups GROUP BY action)
     SELECT ringfence.list_of(array_agg(clause ORDER BY array_position('{delete, edit, create}', action)), ', and ') INTO title FROM clauses;
 
     IF length(ringfence.with_action(attempt->>'action', title) || caveat) > 256 THEN

@@ -75,7 +75,9 @@ def test_an_edit_needs_a_grant_and_a_position(agent):
 def test_a_new_row_and_an_adoption_need_no_grant_for_the_row(agent):
     create = "INSERT INTO comments VALUES (97, NULL);" + CHECK + edit(97, "comments") + CHECK
     assert outcome(agent, create, position(agent), scope="note/3") == OK
-    assert write(agent, request(version(agent), check_positions=True), ADOPT_AND_EDIT)["outcome"] == OK
+    unread = request(version(agent), check_positions=True)
+    assert write(agent, unread, ADOPT_AND_EDIT)["outcome"] == UNREAD
+    assert write(agent, unread | {"positions": position(agent)}, ADOPT_AND_EDIT)["outcome"] == OK
     assert (
         write(agent, request(version(agent)), "UPDATE comments SET note_id = 1 WHERE id = 99")["outcome"]
         == OK

@@ -1,4 +1,4 @@
-"""A grant's rules judge each changed resource as `create`, `edit` or `delete`, whatever the route's action."""
+"""Rules judge each changed resource as `create`, `edit` or `delete`, whatever the route's action."""
 
 import pytest
 
@@ -9,6 +9,7 @@ from .support import OK, admit, transaction
 
 FORBIDDEN = "action_not_permitted"
 CREATE = "INSERT INTO devices (name) VALUES ('new')"
+ADD_PART, REMOVE_PART = "INSERT INTO labels VALUES (1, 'c')", "DELETE FROM labels WHERE label = 'a'"
 CHECK = "; SELECT ringfence.check_so_far();"
 # Each price is a commit of its own, as in autocommit mode.
 LOOP = CHECK.join(f"UPDATE devices SET cents = 9 WHERE id = {row}" for row in (1, 2, 3))
@@ -48,13 +49,15 @@ CHANGES = [
     ("create", "INSERT INTO offers VALUES (3, 'a')", "port/offer/**"),
     ("edit", PRICE, "device/1"),
     ("edit", "UPDATE devices SET seen = now() WHERE id = 1", "device/1"),
-    ("edit", "INSERT INTO labels VALUES (1, 'c')", "device/1"),
-    ("edit", "DELETE FROM labels", "device/2"),
-    ("edit", "DELETE FROM offers WHERE label = 'a'", "port/offer/2"),
+    ("edit", ADD_PART, "device/1"),
+    ("edit", REMOVE_PART, "device/2"),
+    ("edit", "DELETE FROM labels; INSERT INTO labels VALUES (2, 'a'), (2, 'c')", "device/2"),
     ("edit", "DELETE FROM devices WHERE id = 3; INSERT INTO devices (id) VALUES (3)", "device/3"),
     ("delete", "DELETE FROM devices WHERE id = 3", "device/3"),
     ("delete", "UPDATE devices SET id = 9 WHERE id = 3", "device/3"),
     ("delete", "DELETE FROM offers", "port/offer/2"),
+    ("create", ADD_PART, "device/1"),
+    ("delete", REMOVE_PART, "device/2"),
 ]
 
 
@@ -77,7 +80,8 @@ def test_a_rule_holds_or_denies_each_kind_of_change(inventory, agent, summary):
 
 @with_and_without_summary
 def test_a_rule_on_another_kind_of_change_holds_nothing(inventory, agent, summary):
-    passing = [(action, handler) for action, handler, _ in CHANGES if "SET id" not in handler]
+    handlers = [handler for _, handler, _ in CHANGES]
+    passing = [(action, handler) for action, handler, _ in CHANGES if handlers.count(handler) == 1]
     passing += [
         (None, "UPDATE devices SET cents = cents"),
         (None, "INSERT INTO devices (id) VALUES (9); DELETE FROM devices WHERE id = 9"),
@@ -126,6 +130,14 @@ def test_an_exception_for_a_routes_action_includes_its_edits_but_no_deletion(inv
     assert outcome("restock", "UPDATE devices SET cents = 8", hold("edit")) == HELD
     assert outcome("create", CREATE) == OK
     assert outcome("create", "UPDATE devices SET cents = 8") == HELD
+
+
+def test_an_earlier_exception_for_edits_frees_the_parts(inventory):
+    deletions, edits = hold("delete"), hold("edit", apr=False)
+    result = inventory.run(bulk(inventory, deletions, edits), REMOVE_PART)
+    assert result["summary"]["title"] == "Edit device/2 (removing parts)"
+    assert inventory.run(bulk(inventory, edits, deletions), DELETE)["outcome"] == HELD
+    assert inventory.run(bulk(inventory, edits, deletions), REMOVE_PART)["outcome"] == OK
 
 
 def test_a_request_without_summary_names_its_resources_and_binds_them(inventory):
