@@ -32,8 +32,9 @@ def protect_models(
     Args:
         base: The models' base class, such as `SQLModel` or Flask's `db.Model`, or their `MetaData`.
         prefix: The application's name, so that one scope such as `shop/**` covers its resources.
-        exclude: The tables to leave alone, such as logs and those whose keys are secret. A table that is
-            already protected stays so until you call `ringfence.unprotect`.
+        exclude: The tables to leave alone, such as logs and those whose keys are secret. Agents' handlers
+            may change those unchecked. A table that is already protected stays so until you call
+            `ringfence.unprotect`.
         resources: Other templates, as in `{"brands": "shop/brands/{slug}"}`.
         parts: The foreign keys of children that belong to their parent's resource, as `"stock.product_id"`.
             Each join table needs one. A grandchild that lacks that resource's key gets its own resource.

@@ -17,6 +17,7 @@ from .._protection.tables import (
     Declaration,
     Query,
     Table,
+    exclude_tables,
     misnaming,
     protect_tables,
     read_tables,
@@ -57,8 +58,9 @@ def protect_models(
     framework's tokens are left out, because their keys are secret.
 
     Args:
-        exclude: The applications and models to leave alone, such as `"audit"` or `"shop.Log"`. A table that
-            is already protected stays so until you call `ringfence.unprotect`.
+        exclude: The applications and models to leave alone, such as `"audit"` or `"shop.Log"`. Agents'
+            handlers may change those unchecked. A table that is already protected stays so until you call
+            `ringfence.unprotect`.
         resources: Other templates, as in `{"shop.Brand": "brand/{slug}"}`. An unmanaged model needs one.
         parts: The foreign keys of children that belong to their parent's resource, as `"shop.Stock.product"`.
         ignore: The fields whose changes do not count, besides those with `auto_now`.
@@ -121,6 +123,7 @@ def _protect(using: str, **_: object) -> None:
     connection, query, declarations = connection_of(using), _query_in(using), _declarations(using)
     migrate(connection)
     unprotect_dropped(query, declarations)
+    exclude_tables(query, map(connection.ops.quote_name, resources.excluded_tables))
 
     namings = {each.label: each.naming for each in declarations}
     declared = list(read_tables(query, declarations))

@@ -34,13 +34,13 @@ class Resources:
         generated: Collection[str],
     ) -> None:
         excluded = {model for label in listed("exclude", exclude) for model in _excluded_by(label)}
-        self._models = [
+        models = [
             model
             for model in apps.get_models(include_auto_created=True)
-            if not model._meta.proxy
-            and router.allow_migrate_model(using, model)
-            and not _is_left_out(model, excluded)
+            if not model._meta.proxy and router.allow_migrate_model(using, model)
         ]
+        self._models = [model for model in models if not _is_left_out(model, excluded)]
+        self.excluded_tables = [model._meta.db_table for model in models if _is_left_out(model, excluded)]
 
         self._templates = {self._model("resources", label): text for label, text in resources.items()}
         self._parts = self._fields("parts", parts)

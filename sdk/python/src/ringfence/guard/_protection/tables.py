@@ -28,6 +28,10 @@ _UNPROTECT_DROPPED = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables
     WHERE to_regclass(table_name) IS NULL AND split_part(template, '/', 1) = ANY (CAST(%s AS text[]))
         AND number NOT IN (SELECT number FROM ringfence.installed_recorders())"""
+# The database can be at an earlier migration than the models, and a model can stand for a view.
+_EXCLUDE = """
+    SELECT ringfence.exclude(oid) FROM unnest(CAST(%s AS text[])) AS name JOIN pg_class ON oid = to_regclass(name)
+    WHERE relkind IN ('r', 'p')"""
 # `protect` rejects these. It accepts a template that follows a renamed column.
 _OTHER_TEMPLATE = """
     SELECT table_name, quote_literal(table_name), template
@@ -107,6 +111,11 @@ def misnaming(tables: Iterable[Table]) -> str | None:
 def unprotect_dropped(query: Query, declarations: Sequence[Declaration]) -> None:
     """The entry of a dropped table would fail every write to the resources of which it was a part."""
     query(_UNPROTECT_DROPPED, [list({each.naming.collection.partition("/")[0] for each in declarations})])
+
+
+def exclude_tables(query: Query, names: Iterable[str]) -> None:
+    """Let agents' handlers change the tables that the owner has left out. The names are quoted."""
+    query(_EXCLUDE, [list(names)])
 
 
 def protect_tables(query: Query, connection: Any, tables: Sequence[Table]) -> None:

@@ -16,6 +16,7 @@ from .._protection.naming import parse_template
 from .._protection.tables import (
     Declaration,
     Query,
+    exclude_tables,
     misnaming,
     protect_tables,
     read_tables,
@@ -59,9 +60,13 @@ class ProtectedModels:
 
         migrate(connection)
         unprotect_dropped(query, self._declarations)
+        excluded = self._resources.excluded
+        exclude_tables(query, (quoted_name(table.schema, table.name) for table in excluded))
         protect_tables(query, connection, list(read_tables(query, self._declarations)))
 
         if schemas := translated_schemas(connection, connection.get_execution_options()):
+            translated = (quoted_name(schemas[it.schema], it.name) for it in excluded if it.schema in schemas)
+            exclude_tables(query, translated)
             tables = read_tables(query, list(self._translated(query, schemas)))
             # The owner may have protected a tenant's table by hand, under a name that rules already use.
             kept = [it for it in tables if not it.installed or it.installed.template == it.wanted.template]

@@ -42,8 +42,8 @@ class Resources:
 
         self.prefix = prefix
         self._tables = dict(metadata.tables)
-        excluded = {self._table("exclude", label) for label in listed("exclude", exclude)}
-        self._tables = {name: table for name, table in self._tables.items() if table not in excluded}
+        self.excluded = {self._table("exclude", label) for label in listed("exclude", exclude)}
+        self._tables = {name: table for name, table in self._tables.items() if table not in self.excluded}
 
         self._templates = {self._table("resources", label): text for label, text in resources.items()}
         self._parts = self._columns("parts", parts)
