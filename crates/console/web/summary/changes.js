@@ -12,7 +12,15 @@ import { ChangedRows, KINDS } from "./rows.js";
 /** @import { Summary, TableCounts } from "./read.js" */
 
 /** @param {{summary: Summary}} props */
-const Omissions = ({ summary: { rows, unprotected_tables: unprotected = [], bindsOnlyCounts } }) => html`
+const Omissions = ({
+  summary: { rows, unprotected_tables: unprotected = [], bindsOnlyCounts, bindsOnlyResources },
+}) => html`
+  ${
+    bindsOnlyResources &&
+    html`<${Notice}>
+      <strong>This lists resources, but not their values.</strong> The command decides those, so read it too.
+    <//>`
+  }
   ${
     unprotected.length > 0 &&
     html`<${Notice} tone="warning">

@@ -11,7 +11,7 @@ import { withSealMarks } from "./seal.js";
  *   isUnbound?: boolean}} Row `isUnbound` is about its resource.
  * @typedef {{table: string} & Record<Change, number>} TableCounts
  * @typedef {{title: string, account?: string, tables: TableCounts[], rows?: Row[],
- *   unprotected_tables?: string[], seal?: string, bindsOnlyCounts?: boolean}} Summary
+ *   unprotected_tables?: string[], seal?: string, bindsOnlyCounts?: boolean, bindsOnlyResources?: boolean}} Summary
  * @typedef {{rows: Row[], columns: Column[]}} Group Rows whose change reads the same.
  * @typedef {{table: string, change: Change, count: number, groups: Group[]}} Section
  * @typedef {(value: any) => boolean} Check

@@ -21,5 +21,6 @@ export function withSealMarks(summary) {
     const columns = row.columns?.map((column, at) => ({ ...column, isUnbound: items.includes(String(at)) }));
     return { ...row, columns, isUnbound: items.includes("r") };
   });
-  return { ...summary, rows, bindsOnlyCounts: fields.length === COUNTS_ONLY_FIELDS };
+  const bindsOnlyResources = fields.some((field) => field.startsWith("resources="));
+  return { ...summary, rows, bindsOnlyCounts: fields.length === COUNTS_ONLY_FIELDS, bindsOnlyResources };
 }
