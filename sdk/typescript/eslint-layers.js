@@ -16,7 +16,7 @@ const LAYERS = [
   ["."],
   ["guard/common"],
   ["guard/database"],
-  ["guard/superseded", "guard/upgrade"],
+  ["guard/upgrade"],
   ["guard/cluster"],
   ["guard/write"],
   ["guard/route"],

@@ -8,4 +8,4 @@ pool.on("error", (error) => console.error(error.message));
 await pool.query("CREATE TABLE IF NOT EXISTS notes (id text PRIMARY KEY, version integer NOT NULL, text text NOT NULL)");
 await migrate(pool);
 
-export const guard = await Guard.connect({ pool, unguarded: [] });
+export const guard = await Guard.connect({ pool });

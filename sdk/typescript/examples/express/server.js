@@ -18,7 +18,7 @@ await pool.query(TABLE);
 await migrate(pool);
 
 const app = express();
-const routes = guardRoutes(app, await Guard.connect({ pool, unguarded: [] }));
+const routes = guardRoutes(app, await Guard.connect({ pool }));
 
 routes.put(
   "/v1/releases/:id",

@@ -80,7 +80,7 @@ export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
   routeLookups(app);
   RefusedLookups.of(app).add(guard);
-  if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
+  checkUndeclared(app, guard.undeclared);
   return routes;
 }
 

@@ -80,7 +80,7 @@ export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
   table.positions = ReadPositions.of(rootOf(app), (positions) => carryPositions(rootOf(app), positions));
   app.get(DISCOVERY_PATH, () => table.discovery());
   RefusedLookups.of(rootOf(app)).add(guard);
-  if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
+  checkUndeclared(app, guard.undeclared);
   return routes;
 }
 

@@ -13,6 +13,7 @@ import { evaluate, inTransaction } from "./database/database.js";
 import { checkDatabase } from "./database/setup.js";
 import { Accounts } from "./route/accounts.js";
 import { Lookups } from "./route/lookup.js";
+import { markRequests } from "./route/request-marks.js";
 import { UndeclaredRoutes } from "./route/undeclared.js";
 import { Engine } from "./write/engine.js";
 import type { Settings } from "./write/execution.js";
@@ -28,11 +29,6 @@ export class Guard {
   readonly tenant: string;
   /** How long responses are replayed. */
   readonly retentionMs: number;
-  /**
-   * The pool of `Guard.connect`, except that a statement in the asynchronous context of a guarded handler runs in
-   * the write's transaction. For handlers, it is superseded by {@link Guard.db}.
-   */
-  readonly pool: Pool;
   /** @internal */
   readonly engine: Engine;
   /** @internal */
@@ -47,6 +43,7 @@ export class Guard {
   readonly #settings: Settings;
   readonly #stop = new AbortController();
   #evicting: Promise<void> | undefined;
+  #stopMarking: (() => void) | undefined;
 
   private constructor(
     options: GuardOptions,
@@ -61,10 +58,9 @@ export class Guard {
     this.engine = new Engine(pool, this.#settings, (message, cause) =>
       onError(new Error(`ringfence: ${message}`, { cause })),
     );
-    this.pool = this.engine.routed.view;
     this.link = new Link(this.engine, options, tenant);
     this.accounts = new Accounts(options.agent);
-    this.undeclared = new UndeclaredRoutes(options.unguarded, this.accounts);
+    this.undeclared = new UndeclaredRoutes(options.unguarded ?? [], this.accounts);
     this.lookups = new Lookups(this.engine, this.link, this.accounts);
     this.tenant = tenant;
     this.retentionMs = this.#settings.retentionMs;
@@ -79,6 +75,7 @@ export class Guard {
     const guard = new Guard(options, defaultIsolation);
     await guard.lookups.readId(options.pool);
     await (options.agent ? guard.link.connectInBackground() : guard.link.connect());
+    guard.#stopMarking = markRequests(guard.undeclared, options.pool);
     guard.#evicting = guard.#evictPeriodically();
     return guard;
   }
@@ -87,12 +84,13 @@ export class Guard {
    * Returns the database for a handler: the guard's transaction during an agent's write, and otherwise `usual`.
    *
    * @param request - The request that the handler was given, or Hono's context.
-   * @param usual - The application's pool or client of `pg`. A single client needs the option `prepare`.
+   * @param usual - The application's pool or client of `pg`, or its Sequelize. A single client needs the option
+   * `prepare`. With Sequelize, pass a transaction of the result to each call of a model.
    * @throws Rejection if an agent is writing to a route that is neither guarded nor listed in `unguarded`.
    */
-  db<Db extends Pool | ClientBase>(request: object, usual: Db): Db;
+  db<Db extends Pool | ClientBase | { connectionManager: object }>(request: object, usual: Db): Db;
   /**
-   * Does the same for an ORM.
+   * Does the same for an ORM that takes a pool.
    *
    * @param request - The request that the handler was given, or Hono's context.
    * @param usual - The application's client, such as that of Prisma or Drizzle.
@@ -103,6 +101,11 @@ export class Guard {
     const { databases } = this.engine;
     if (!databases.isBound(request)) this.undeclared.checkAgain(request);
     return databases.of(request, usual, open);
+  }
+
+  /** @internal An ORM would take `undefined` for default settings, and write on a connection of its own. */
+  get pool(): never {
+    throw new TypeError("`guard.pool` was removed; take each handler's database from `guard.db`");
   }
 
   /** The ID of the cluster whose grants are accepted. It is empty until the guard has reached the cluster. */
@@ -203,6 +206,7 @@ export class Guard {
   /** Stops the background tasks. Unsent receipts stay in the outbox. Close the pool afterwards. */
   async close(): Promise<void> {
     this.#stop.abort();
+    this.#stopMarking?.();
     await this.link.close();
     await this.#evicting;
   }

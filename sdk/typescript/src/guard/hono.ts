@@ -5,7 +5,7 @@ import { type BodyOptions, type RequestBody, readBytes } from "./route/body.js";
 import type { Claim } from "./write/claim.js";
 import { warnAboutSetup } from "./common/diagnostics.js";
 import type { Guard } from "./guard.js";
-import { PASSED_ON, addedHeaders, merge } from "./common/held.js";
+import { HandlerMisuse, PASSED_ON, addedHeaders, merge } from "./common/held.js";
 import { tagReads } from "./hono/etags.js";
 import { answerLookups, hasLookups, routeLookups } from "./hono/lookups.js";
 import { carryPositions } from "./hono/positions.js";
@@ -66,7 +66,7 @@ export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRout
   app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
   routeLookups(app, sendLookup);
   RefusedLookups.of(app).add(guard);
-  if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared, sendRejection);
+  checkUndeclared(app, guard.undeclared, sendRejection);
   table.positions = ReadPositions.of(app);
   carryPositions(app, table.positions);
   return routes;
@@ -184,7 +184,7 @@ class HonoRoutes<E extends Env> {
     checkParameterNames(this.#fullPath(path));
     const wildcard = wildcardOf(path);
     const serve: MiddlewareHandler = async (c, next) => {
-      if (this.table.guard.undeclared.isEnabled && !isServed(this.root)) warnAboutSetup(NOT_SERVED);
+      if (!isServed(this.root)) warnAboutSetup(NOT_SERVED);
       const context = c as Context<E, Path>;
       if (isProtected(options) && this.table.isPerson(c.req.header(), context)) {
         return (handler as MiddlewareHandler)(c, next);
@@ -242,7 +242,7 @@ type TableHandler = (permit: Write | Claim, command: unknown, c: Context) => Pro
 
 function adapt(options: object, handler: unknown): TableHandler {
   if (!isProtected(options) || typeof handler !== "function") return handler as TableHandler;
-  const next = () => Promise.reject(new TypeError(PASSED_ON));
+  const next = () => Promise.reject(new HandlerMisuse(PASSED_ON));
   return (_permit, _command, c) => (handler as Handler)(c, next) as Promise<Response>;
 }
 

@@ -6,7 +6,8 @@ import type { Claim } from "./write/claim.js";
 import { readCommand } from "./route/command.js";
 import { performEffect } from "./write/effect.js";
 import { checkNotInner } from "./write/inner-routes.js";
-import { matchReads, readEtag } from "./protection/etags.js";
+import { beforeHeaders } from "./protection/caching.js";
+import { addVersion, matchReads, readEtag } from "./protection/etags.js";
 import { furtherOf } from "./route/further.js";
 import { HeaderReads } from "./route/header-reads.js";
 import type { Guard } from "./guard.js";
@@ -17,10 +18,10 @@ import { checkNames } from "./common/options.js";
 import { type PositionOptions, type ReadOptions, independenceOf } from "./route/position-options.js";
 import { ReadPositions } from "./protection/positions.js";
 import { arrivalOf } from "./write/recent.js";
-import { installRedirection } from "./superseded/redirect.js";
 import type { Rejection } from "./common/rejection.js";
 import { namingResource, rejectionResponse } from "./route/responses.js";
 import { routeId, routeName } from "./common/replays.js";
+import { RequestMark } from "./route/request-marks.js";
 import type { GuardRequest } from "./route/request.js";
 import { type GuardResponse, type HandlerResult, type WriteResult, asResult } from "./common/response.js";
 import {
@@ -201,7 +202,10 @@ export class RouteTable<Context = void> {
 
   /** Returns whether the caller of a protected route is not an agent. If so, call the handler and not the endpoint. */
   isPerson(headers: RequestHeaders, context: Context): boolean {
-    return this.guard.accounts.isPerson(headers, context);
+    const isPerson = this.guard.accounts.isPerson(headers, context);
+    // This spares each of the handler's statements a call of `agent`.
+    if (isPerson) RequestMark.find(context)?.end();
+    return isPerson;
   }
 
   /** Applies the option `unguarded` to an authenticated request for any other route, and returns its rejection, if any. */
@@ -212,9 +216,13 @@ export class RouteTable<Context = void> {
     return this.guard.undeclared.check(request, context);
   }
 
-  /** Returns the headers with a protected resource's version, if it exists. Await them before you read its rows. */
-  etag(resource: string): Promise<Record<string, string>> {
-    return readEtag(this.guard.engine, resource);
+  /** Adds a protected resource's version to the response, if its caller is an agent. Await this before you read its rows. */
+  async etag(resource: string, response: ServerResponse, context: Context): Promise<void> {
+    if (!response?.req)
+      throw new TypeError("`etag` now sets the headers itself; pass the response and the context");
+    const version = await readEtag(this.guard.engine, resource);
+    const isAgent = () => this.guard.accounts.getsVersion(response.req.headers, context);
+    beforeHeaders(response, (status, headers) => addVersion(status, headers, version, isAgent));
   }
 
   /**
@@ -230,7 +238,7 @@ export class RouteTable<Context = void> {
     direct?: string | true,
   ): Promise<Rejection | undefined> {
     this.positions.use(this.guard);
-    if (!this.positions.isWanted(request)) return undefined;
+    if (!this.positions.arrive(request, response)) return undefined;
     // The caller chooses the path from which the resource comes, and an invalid ID would corrupt the header.
     const isValid = direct === true || (direct && isResourceId(direct));
     return this.positions.addTo(response, request, isValid ? direct : undefined);
@@ -295,8 +303,7 @@ export class RouteTable<Context = void> {
     if (typeof handler !== "function") {
       throw new TypeError(`${route.method} ${route.path}: the handler is missing; pass it after the options`);
     }
-    const protection = isProtected(options) ? options : undefined;
-    if (protection && this.guard.engine.settings.redirect) installRedirection(this.guard.engine.pool);
+    const protection = isProtected(options) || undefined;
     this.#published.push(route);
     this.#approvals.add(route);
     const hasShortForms = typeof options.command === "function" && !isSchema(options.command);
@@ -331,6 +338,8 @@ export class RouteTable<Context = void> {
           effect: pipeline.change.effect,
           idleTimeoutMs: pipeline.change.idleTimeoutMs,
           protection,
+          atomic: options.atomic,
+          endMark: (RequestMark.find(context) ?? RequestMark.find(request.response?.req))?.end,
           account,
           request: context,
           resource: resourceOf(request.params, options),
@@ -372,5 +381,11 @@ function originOf(
   const { url, params = {}, hiddenParams = [], response } = request;
   const path = url.replace(/[?#].*/s, "");
   const values = [...Object.entries(params), ...hiddenParams].flatMap(([, value]) => value ?? []).map(String);
-  return { method, route: path, routeId: routeId(method, path, values), routeName: routeName(method, path, values), arrivedAt: arrivalOf(response) };
+  return {
+    method,
+    route: path,
+    routeId: routeId(method, path, values),
+    routeName: routeName(method, path, values),
+    arrivedAt: arrivalOf(response),
+  };
 }

@@ -4,8 +4,10 @@ import { EDIT, FORM, PORT, edit, sqlStore } from "./_notes.js";
 
 export function serve(app, { guard, notes }, storeOf = (write) => sqlStore(write.db)) {
   const routes = guardRoutes(app, guard);
-  const handler = (write, command, { params, res }) =>
-    edit(write, storeOf(write), params.id, command, (status, body) => res.status(status).json(body));
+  const handler = (write, command, req) =>
+    edit(write, storeOf(write, req), req.params.id, command, (status, body) =>
+      req.res.status(status).json(body),
+    );
   routes.put("/v1/notes/:id", EDIT, handler);
   routes.post("/v1/notes/:id/form", FORM, handler);
   routes.effect("POST", "/v1/notes/:id/charges", notes.chargeOptions, notes.charge);

@@ -26,7 +26,7 @@ export async function connect({ Pool } = pg) {
   await migrate(pool);
   const guard = await Guard.connect({ pool, jwks: JWKS && JSON.parse(JWKS) });
   if (RESEED_GRANT) await guard.reseed(RESEED_GRANT);
-  return { guard, notes: new Notes(pool, provider) };
+  return { guard, pool, notes: new Notes(pool, provider) };
 }
 
 /** Storage with plain SQL. Each query builder has an object with the same methods. */

@@ -24,5 +24,5 @@ function storeOf(db) {
 }
 
 const service = await connect();
-const store = storeOf(drizzle(service.guard.pool));
-serve(express(), service, () => store);
+const usual = drizzle(service.pool);
+serve(express(), service, (_write, req) => storeOf(service.guard.db(req, usual, drizzle)));

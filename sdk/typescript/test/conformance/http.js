@@ -6,7 +6,7 @@ import { EDIT, FORM, PORT, connect, edit, sqlStore } from "./_notes.js";
 const { guard, notes } = await connect();
 const table = new RouteTable(guard);
 const handler = (write, command, { id, res }) =>
-  edit(write, sqlStore(guard.pool), id, command, (status, body) => json(res, { status, body }));
+  edit(write, sqlStore(write.db), id, command, (status, body) => json(res, { status, body }));
 const endpoints = {
   "PUT ": table.write("PUT", "/v1/notes/:id", EDIT, handler),
   "POST /form": table.write("POST", "/v1/notes/:id/form", FORM, handler),

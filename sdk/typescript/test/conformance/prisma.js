@@ -16,6 +16,6 @@ function storeOf(db) {
 }
 
 const service = await connect(pg);
-const prisma = new PrismaClient({ adapter: new PrismaPg(service.guard.pool) });
-await prisma.$connect();
-serve(express(), service, () => storeOf(prisma));
+const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
+const usual = open(service.pool);
+serve(express(), service, (_write, req) => storeOf(service.guard.db(req, usual, open)));

@@ -12,7 +12,7 @@ import {
   assertChecksPositions,
   assertStopsAtCommit,
   notesPool,
-  serveForm,
+  serveHandler,
   serveNotes,
 } from "./support/notes.js";
 import { postgres } from "./support/postgres.js";
@@ -152,7 +152,7 @@ describe("Prisma", { timeout: 300_000 }, () => {
       await db.note.updateMany({ where: { id }, data: { text: code } });
       if (fails) await fail();
     };
-    const { edit, id } = await serveForm(t, "guard.db", work, { open, pool });
+    const { edit, id } = await serveHandler(t, work, { open, pool });
     t.after(() => pool.end());
     assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
     assert.deepEqual(await client.$transaction([client.note.count({ where: { id } })]), [1]);
@@ -163,7 +163,7 @@ describe("Prisma", { timeout: 300_000 }, () => {
   test("a request's client is checked against read positions", async (t) => {
     const pool = new pg.Pool({ ...(await notesPool()).options });
     const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
-    await assertChecksPositions(t, "guard.db", { open, pool }, (db, id) =>
+    await assertChecksPositions(t, { open, pool }, (db, id) =>
       db.note.updateMany({ where: { id }, data: { text: "agent" } }),
     );
     t.after(() => pool.end());
@@ -173,11 +173,9 @@ describe("Prisma", { timeout: 300_000 }, () => {
     const pool = new pg.Pool({ ...(await notesPool()).options });
     const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
     const update = (db, id) => db.note.updateMany({ where: { id }, data: { text: "agent" } });
-    await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) =>
-      db.$transaction((tx) => update(tx, id)),
-    );
+    await assertStopsAtCommit(t, { open, pool }, (db, id) => db.$transaction((tx) => update(tx, id)));
     // Prisma sends a batch of one statement without a transaction.
-    await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) =>
+    await assertStopsAtCommit(t, { open, pool }, (db, id) =>
       db.$transaction([update(db, id), update(db, id)]),
     );
     t.after(() => pool.end());

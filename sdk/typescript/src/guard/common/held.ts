@@ -15,6 +15,9 @@ export const PASSED_ON =
   "the handler called `next()` without an error, and later handlers would run outside the transaction; " +
   "guard the handler that responds";
 
+/** A handler has done what only the guard forbids, so the failure is not the handler's own. */
+export class HandlerMisuse extends TypeError {}
+
 type HeaderValues = Record<string, OutgoingHttpHeaders[string]>;
 
 /** The changes that a handler made to the framework's response object. */
@@ -111,7 +114,7 @@ export class HeldResponse {
       write(...parameters);
       sent ??= { status: res.statusCode, body: chunks.length > 0 ? Buffer.concat(chunks) : undefined };
       // A handler that waits until its response is finished would hold the transaction forever.
-      timer ??= setTimeout(() => fail(new TypeError(NO_RETURN)), MAX_RETURN_MS);
+      timer ??= setTimeout(() => fail(new HandlerMisuse(NO_RETURN)), MAX_RETURN_MS);
       return res;
     };
     const restore = override(res, { write, end, writeHead: this.#writeHead, flushHeaders: () => undefined });
@@ -119,7 +122,7 @@ export class HeldResponse {
     const onPipe = (source: Readable) => {
       process.nextTick(() => source.unpipe(res));
       res.once("close", () => source.destroy());
-      fail(new TypeError("the handler piped a stream into the response; return it as `body` instead"));
+      fail(new HandlerMisuse("the handler piped a stream into the response; return it as `body` instead"));
     };
     res.on("pipe", onPipe);
     this.#release = () => {
@@ -135,7 +138,8 @@ export class HeldResponse {
     };
 
     const returned = await Promise.race([failed, (async () => await handler())()]);
-    if (chunks.length > 0 && !sent) throw new TypeError("the handler did not end its response; call `end`");
+    if (chunks.length > 0 && !sent)
+      throw new HandlerMisuse("the handler did not end its response; call `end`");
     return merge(returned === res ? undefined : (returned as HandlerResult), {
       status: res.statusCode === status ? undefined : res.statusCode,
       headers: addedHeaders(headers, res.getHeaders()),

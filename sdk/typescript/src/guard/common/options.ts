@@ -20,17 +20,12 @@ export interface GuardOptions extends Partial<RecordSettings> {
    */
   agent?(this: void, request: unknown): string | null | undefined;
   /**
-   * The write routes that agents may use without the guard, such as `POST /login` or `POST /hooks/{name}`. With a
-   * list, even an empty one, an agent's write to any other undeclared route gets 403. Default: all, with a warning.
+   * The write routes that agents may use without the guard, such as `POST /login` or `POST /hooks/{name}`. An agent's
+   * write to any other undeclared route gets 403. Default: none.
    */
   unguarded?: string[];
   /**
-   * Whether protected routes patch `pg` to redirect their handlers' statements, which is superseded. Set it to
-   * false once every such handler takes its database from {@link Guard.db}. Default: true, with a warning.
-   */
-  redirect?: boolean;
-  /**
-   * Runs first in the transaction of an agent's write, before the guard reads a row. Use it for local settings,
+   * Runs first in each transaction of an agent's write, before the guard reads a row. Use it for local settings,
    * such as a tenant. It also runs for rejections and replays, so it must not write.
    */
   prepare?(this: void, db: ClientBase, request: unknown): unknown;
@@ -55,7 +50,6 @@ const OPTION_NAMES: Record<keyof GuardOptions, true> = {
   client: true,
   agent: true,
   unguarded: true,
-  redirect: true,
   prepare: true,
   jwks: true,
   tenant: true,
@@ -81,7 +75,10 @@ export function resolveSettings(
     leewayMs = 5000,
     keyRefreshMs = 60_000,
   } = options;
-  const { follow = hasToken, receipts = hasToken, receiptKey, clock, redirect = true, prepare } = options;
+  const { follow = hasToken, receipts = hasToken, receiptKey, clock, prepare } = options;
+  if ("redirect" in options) {
+    throw new TypeError("`redirect` was removed; drop it, and take each handler's database from `guard.db`");
+  }
   checkNames(options, OPTION_NAMES);
   if (options.agent !== undefined && typeof options.agent !== "function") {
     throw new TypeError("`agent` must be a function that returns the name of the calling agent's account");
@@ -89,7 +86,6 @@ export function resolveSettings(
   if (prepare !== undefined && typeof prepare !== "function") {
     throw new TypeError("`prepare` must be a function that takes the transaction's client and the request");
   }
-  if (typeof redirect !== "boolean") throw new TypeError("`redirect` must be true or false");
   checkRange("retentionMs", retentionMs, 1);
   checkRange("maxResponseBytes", maxResponseBytes, 0);
   checkRange("leewayMs", leewayMs ?? 0, 0);
@@ -110,7 +106,6 @@ export function resolveSettings(
     keyRefreshMs,
     follow,
     clock,
-    redirect,
     prepare,
     receiptKey: key,
   };

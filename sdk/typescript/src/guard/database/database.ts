@@ -14,6 +14,7 @@ interface WrappedError {
   message?: string;
   detail?: string;
   routine?: string;
+  constraint?: string;
   syscall?: string;
   originalCode?: string;
   cause?: WrappedError;
@@ -170,6 +171,20 @@ export function isFailedNowait(error: unknown): boolean {
 /** Returns whether the guard's schema has raised an error about its setup, such as a table that it cannot check. */
 export function isSetupError(error: unknown): error is Error {
   return sqlState(error) === "RF500";
+}
+
+/** Returns whether the triggers have rejected an agent's change outside its guarded write. */
+export function isUnguardedChange(error: unknown): error is Error {
+  return isSetupError(error) && (error as WrappedError).constraint === "ringfence_agent";
+}
+
+export function isLockTimeout(error: unknown): boolean {
+  return sqlState(error) === "55P03" && !isFailedNowait(error);
+}
+
+/** Returns whether PostgreSQL has failed a statement, and the connection still works. */
+export function isServerError(error: unknown): boolean {
+  return (error as WrappedError | undefined)?.routine !== undefined && !isOutage(error);
 }
 
 /** The checks of protected tables raise their verdict, because they can run as late as the commit. */

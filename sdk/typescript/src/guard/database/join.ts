@@ -2,17 +2,15 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { PoolClient } from "pg";
 import { overlay } from "./pool.js";
-import { type Query, type Send, withConventions } from "./queries.js";
+import { type Send, textOf, withConventions } from "./queries.js";
 import type { Session } from "./session.js";
-
-type Execute = (query: Query, values: unknown, leaveQueue: () => void) => Promise<unknown>;
+import { controlOf } from "./statements.js";
 
 export class Join {
-  protected hasEnded = false;
-  /** The last statement. Each waits for the one before, so that no check of a connection changes their order. */
+  /** The last statement. Each waits for the one before, so that a failure undoes only its own. */
   #last: Promise<unknown> = Promise.resolve();
 
-  constructor(protected readonly session: Session) {}
+  constructor(private readonly session: Session) {}
 
   /** Runs the handler, and the statements that it has started without waiting for them. */
   async run<T>(handler: () => Promise<T>): Promise<T> {
@@ -20,29 +18,31 @@ export class Join {
       return await handler();
     } finally {
       for (let last; last !== this.#last; await nextTurn()) await (last = this.#last);
-      this.hasEnded = true;
     }
   }
 
   client(): PoolClient {
     const client = this.session.client();
     return overlay(client, {
-      query: (...parameters: unknown[]) =>
-        this.enqueue(parameters, (query, values) => this.forward(client, query, values)),
+      query: (...parameters: unknown[]) => this.#enqueue(client, parameters),
       release: () => void (this.#last = this.#last.then(() => client.release())),
     });
   }
 
-  protected enqueue(parameters: unknown[], execute: Execute): unknown {
-    return withConventions(parameters, (query, values) => {
+  #enqueue(client: PoolClient, parameters: unknown[]): unknown {
+    return withConventions(parameters, async (query, values) => {
       const previous = this.#last;
       let leaveQueue!: () => void;
       this.#last = new Promise<void>((resolve) => (leaveQueue = resolve));
-      return previous.then(() => execute(query, values, leaveQueue)).finally(leaveQueue);
+      await previous;
+      try {
+        const result = (client.query as Send)(query, values);
+        // The commit needs the other open transactions to go on.
+        if (this.session.hasWaitingCommit && controlOf(textOf(query)) === "commit") leaveQueue();
+        return await result;
+      } finally {
+        leaveQueue();
+      }
     });
-  }
-
-  protected forward(client: PoolClient, query: Query, values: unknown): Promise<unknown> {
-    return Promise.resolve((client.query as Send)(query, values));
   }
 }

@@ -14,7 +14,7 @@ export function poolView(pool: Pool, members: object): Pool {
     // A library that has its own copy of `pg` takes the pool for settings, and would connect by itself.
     ownKeys: () => {
       throw new TypeError(
-        "the pool from `guard.db` or `guard.pool` was copied instead of used as a pool, so its statements would " +
+        "the pool from `guard.db` was copied instead of used as a pool, so its statements would " +
           "not be guarded; check with `npm ls pg` that only one version is installed, and run `npm dedupe`",
       );
     },

@@ -1,6 +1,5 @@
 /** The database of a task that has outlived its handler, and may only read. PostgreSQL decides what a write is. */
 import type { ClientBase, Pool, PoolClient, QueryResult } from "pg";
-import { withoutInterception } from "./interception.js";
 import { overlay } from "./pool.js";
 import { type Query, type Send, textOf, withConventions } from "./queries.js";
 import { asLocalSettings, controlOf, isSettingCall } from "./statements.js";
@@ -11,7 +10,7 @@ const BEGIN = "BEGIN READ ONLY; SELECT";
 const READ_ONLY_VIOLATION = "25006";
 
 /** The statements of one connection. Each runs in a read-only transaction, which is then rolled back. */
-export class ReadOnlyConnection {
+class ReadOnlyConnection {
   /** Whether the task has begun a transaction of its own. */
   isOpen = false;
   #last: Promise<unknown> = Promise.resolve();
@@ -25,7 +24,7 @@ export class ReadOnlyConnection {
 
   readonly query: Send = (...parameters) =>
     withConventions(parameters, (...call) => {
-      const result = this.#last.then(() => withoutInterception(() => this.#execute(...call)));
+      const result = this.#last.then(() => this.#execute(...call));
       this.#last = result.catch(ignore);
       return result;
     });
@@ -94,7 +93,7 @@ export function readOnlyClient(client: ClientBase, refusal: string): ClientBase 
 /** Has only the forms of `connect` and `query` that return a promise. */
 export function readOnlyPool(pool: Pool, refusal: string, prepare?: Prepare): Pool {
   async function connect(): Promise<PoolClient> {
-    const client = await withoutInterception(() => pool.connect());
+    const client = await pool.connect();
     const connection = new ReadOnlyConnection(client.query.bind(client), refusal, () => prepare?.(client));
     // The pool does not listen to a client that is checked out, and an unhandled event ends the process.
     client.on("error", ignore);

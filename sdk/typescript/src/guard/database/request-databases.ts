@@ -1,13 +1,16 @@
 /** The database that a handler takes from its request. The handle itself selects the connection, in any context. */
 import type { ClientBase, Pool, PoolClient } from "pg";
+import { logError } from "../../common/log.js";
 import { debugGuard } from "../common/diagnostics.js";
 import { overlay, poolView } from "./pool.js";
+import { separateBatches } from "./prisma.js";
 import { type Send, withConventions } from "./queries.js";
 import { type Prepare, readOnlyClient, readOnlyPool } from "./read-only.js";
+import { isSequelize, sequelizeOn } from "./sequelize.js";
 
-export const ROLLED_BACK = "the guarded write was not committed, so the tasks of its handler can only read";
+const ROLLED_BACK = "the guarded write was not committed, so the tasks of its handler can only read";
 const NEEDS_OPEN =
-  "`guard.db` got neither a pool nor a client of `pg`; for an ORM, also pass a function that creates its " +
+  "`guard.db` got neither a pool or client of `pg` nor Sequelize; for another ORM, also pass a function that creates its " +
   "client on a given pool";
 const NEEDS_PREPARE =
   "`guard.db` got a single connection, whose settings, such as a tenant, an agent's transaction does not " +
@@ -26,7 +29,18 @@ export class Binding {
     private readonly connect: () => PoolClient,
     private readonly committed: Promise<boolean>,
     private readonly prepare: Prepare,
+    /** Returns whether the handler's last commit was real. */
+    private readonly isDurable: () => boolean,
   ) {}
+
+  /** Runs a hook of the handler's last commit now, or else if and when the guard commits. */
+  afterCommit(hook: () => unknown): unknown {
+    if (this.isDurable()) return hook();
+    this.committed
+      .then((isCommitted) => isCommitted && hook())
+      .catch((cause) => logError(new Error("ringfence: an after-commit hook failed", { cause })));
+    return undefined;
+  }
 
   client(usual: ClientBase): PoolClient {
     const client = this.connect();
@@ -108,8 +122,13 @@ export class RequestDatabases {
   ) {}
 
   /** Gives a request the guard's transaction, until the binding ends. */
-  bind(request: unknown, connect: () => PoolClient, committed: Promise<boolean>): Binding {
-    const binding = new Binding(connect, committed, (db) => this.prepare?.(db, request));
+  bind(
+    request: unknown,
+    connect: () => PoolClient,
+    committed: Promise<boolean>,
+    isDurable: () => boolean,
+  ): Binding {
+    const binding = new Binding(connect, committed, (db) => this.prepare?.(db, request), isDurable);
     if (request && typeof request === "object") this.#bindings.set(request, binding);
     return binding;
   }
@@ -123,6 +142,8 @@ export class RequestDatabases {
     if (!request || typeof request !== "object" || !usual) {
       throw new TypeError("`guard.db` needs the handler's request, and the application's usual client");
     }
+    separateBatches(usual);
+    if (!open && isSequelize(usual)) open = (pool) => sequelizeOn(usual, pool, this.#bindings.get(request)!);
     if (!open && typeof (usual as Partial<Pool>).connect !== "function") throw new TypeError(NEEDS_OPEN);
     // Drizzle has its driver in `$client`.
     const isConnection = "escapeLiteral" in ((usual as { $client?: object }).$client ?? usual);

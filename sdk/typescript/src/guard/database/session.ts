@@ -1,19 +1,31 @@
-/** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
+/** The guard's transaction as a handler sees it. The handler's own transactions are savepoints until they commit. */
 import type { ClientBase, PoolClient, QueryResult } from "pg";
 import { override } from "../common/held.js";
 import type { Rejection } from "../common/rejection.js";
+import type { Attempt } from "../write/attempt.js";
 import { Autocommit, CHECK_CHANGES, asRole, mentionsUnlock } from "./autocommit.js";
+import { CommitGroup } from "./commit-group.js";
 import {
   asRejection,
   isFailedNowait,
+  isServerError,
   isSetupError,
   raisedRefusal,
   unlockAfterTransaction,
 } from "./database.js";
-import { withoutInterception } from "./interception.js";
+import { keepContext, withMark } from "./marks.js";
 import { overlay } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
 import { type Control, controlOf, endsTransaction, hasNestedWrite } from "./statements.js";
+
+/** Makes a handler's changes durable, and continues its write in a new transaction. */
+export interface Committer {
+  /** Runs all checks. Returns the function that commits, unless nothing has been written. */
+  prepare(): Promise<(() => Promise<void>) | undefined>;
+}
+
+/** With `savepoint`, a handler's commit is durable only with the guard's. With `forbidden`, it fails the write. */
+export type Commits = Committer | "savepoint" | "forbidden";
 
 type Method = (...parameters: unknown[]) => unknown;
 
@@ -25,15 +37,18 @@ const SAVEPOINT = "SAVEPOINT ringfence_nested";
 const SAVE_ROLE = "SELECT set_config('ringfence.nested_role', current_setting('role'), true)";
 const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence.nested_role'), true)
   WHERE current_setting('ringfence.nested_role') NOT IN ('', current_setting('role'))`;
-export const HAS_ENDED = "the guarded write has ended; await every query in the handler";
+const HAS_ENDED = "the guarded write has ended; await every query in the handler";
 const ENDS_TRANSACTION =
   "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
 const UNSUPPORTED =
-  "a transaction inside a handler is a savepoint; send a plain BEGIN, COMMIT or ROLLBACK as a separate " +
+  "a transaction inside a handler begins as a savepoint; send a plain BEGIN, COMMIT or ROLLBACK as a separate " +
   "query, with no isolation level or access mode";
-const COMMITS =
-  "the handler commits, but its changes become durable only with the guard's commit; set `commits: true` on " +
-  "the route, and declare it as an external effect if the handler then calls another service";
+const FORBIDDEN =
+  "the handler commits, but the route's `transaction` function owns the transaction; if the route has no effect " +
+  "outside the database, declare it `atomic`";
+const COMMIT_WAITS =
+  "the handler commits one transaction while another stays open, and they share a connection; end the other " +
+  "one first, or if the route has no effect outside the database, declare it `atomic`";
 const OVERLAPS =
   "a transaction inside the handler failed while other statements ran beside it, and they cannot be rolled " +
   "back separately; await the transaction before you send them";
@@ -41,12 +56,10 @@ const OVERLAPS =
 export class Session {
   /** Whether a query has completed that can have read or compared a version. */
   hasRead = false;
-  /** Whether a statement has completed whose command is a write, even of no rows. */
-  hasWritten = false;
   /** Whether the application may have read the version under a lock, in a way that the session cannot see. */
   mayHaveRead = false;
-  /** Whether the application has had the chance to give the transaction settings before the handler. */
-  isPrepared = false;
+  /** Whether the handler's last commit has made its changes durable. */
+  isDurable = false;
   #restoreClient: (() => void) | undefined;
   #ended = false;
   /** A misuse fails the write even if the handler catches the error. */
@@ -58,23 +71,33 @@ export class Session {
   /** Whether the savepoint covers more than the statements of one transaction. */
   #isShared = false;
   #queries = 0;
+  /** The commits that wait for the other open transactions. */
+  #group: CommitGroup | undefined;
+  /** A real commit takes several statements, between which no other may run. */
+  #committing: Promise<void> | undefined;
+  /** The clients whose commit has failed. A query builder then sends a rollback. */
+  readonly #failed = new Set<object>();
+  /** Whether a statement since the last real commit would have committed by itself. */
+  #hasAutocommitted = false;
   readonly #autocommit: Autocommit;
   /** Whether the handler expects a statement outside its own transactions to commit, or to fail, by itself. */
   #expectsAutocommit: boolean;
+  /** Whether the handler was not written for the guard. */
+  readonly #isOrdinary: boolean;
 
   constructor(
     readonly db: ClientBase,
     /** Returns the role of the guard's own statements. */
     private readonly role: () => string,
-    /** Set if the handler was not written for the guard, and so may rely on its commits. */
-    private readonly protection?: { commits?: boolean },
+    private readonly attempt: Attempt,
+    private readonly commits: Commits,
   ) {
     this.#autocommit = new Autocommit((sql) => this.send(sql), role);
-    this.#expectsAutocommit = protection !== undefined;
+    this.#expectsAutocommit = this.#isOrdinary = attempt.protection === true;
   }
 
-  get hasQueries(): boolean {
-    return this.#queries > 0;
+  get hasWaitingCommit(): boolean {
+    return this.#group !== undefined;
   }
 
   /** Returns a client that has its own nested transaction, as each client of a pool would. */
@@ -103,7 +126,7 @@ export class Session {
     this.#restoreClient = override(db, {
       query: (query: Query, ...rest: unknown[]) => {
         if (!endsTransaction(textOf(query))) {
-          return watchingErrors([query, ...rest], (send as Method).bind(db), this.#noteError);
+          return this.#watch([query, ...rest], (send as Method).bind(db));
         }
         this.fail(ENDS_TRANSACTION);
         return this.#query(db, query, rest);
@@ -123,9 +146,9 @@ export class Session {
   }
 
   readonly #noteError = (error: unknown): void => {
-    const isBinding = this.protection ? !isFailedNowait(error) : raisedRefusal(error) !== undefined;
-    if (isBinding) this.#rejection ??= asRejection(error);
-    if (this.protection && isSetupError(error)) this.#misuse ??= error;
+    const isBinding = this.#isOrdinary ? !isFailedNowait(error) : raisedRefusal(error) !== undefined;
+    if (isBinding) this.#rejection ??= asRejection(error, this.attempt);
+    if (this.#isOrdinary && isSetupError(error)) this.fail(error);
   };
 
   checkMisuse(): void {
@@ -133,17 +156,38 @@ export class Session {
   }
 
   /** A task that outlives the handler, as in a failed `Promise.all`, must not write after the rollback. */
-  end(): void {
+  async end(): Promise<void> {
     this.#ended = true;
     this.#restoreClient?.();
+    this.#endGroup(() => Promise.reject(this.fail(COMMIT_WAITS)));
+    await this.#committing;
+  }
+
+  /** After the handler's own failure, commits what a person's request would have kept. Throws its rejection. */
+  async commitAutocommitted(): Promise<void> {
+    if (typeof this.commits === "string" || !this.#hasAutocommitted) return;
+    if (this.#open.size > 0 && this.#isShared) throw this.fail(OVERLAPS);
+    if (this.#open.size > 0) await this.send(`ROLLBACK TO ${SAVEPOINT}`);
+
+    const commit = await this.commits.prepare().catch((error: Error) => {
+      const rejection = asRejection(error, this.attempt);
+      // An aborted transaction or a deferred constraint leaves nothing to keep.
+      if (rejection || !isServerError(error) || isSetupError(error)) throw rejection ?? error;
+    });
+    await commit?.();
   }
 
   /** Has the calling conventions of `pg`: a promise, a callback, or a query object such as a cursor. */
   #query(owner: object, query: Query, rest: unknown[]): unknown {
     if (isSubmittable(query)) {
+      if (this.#committing) {
+        const send = () => this.#query(owner, query, rest);
+        return withConventions([query], () => this.#committing!.then(send));
+      }
       const control = controlOf(textOf(query));
       this.#admit(owner, control && "unsupported");
       this.hasRead = true;
+      this.#hasAutocommitted ||= this.#autocommits(owner);
       return this.#sendStatement(owner, query, rest);
     }
     return withConventions([query, ...rest], (config, values) =>
@@ -156,14 +200,16 @@ export class Session {
   }
 
   async #execute(owner: object, query: Query, values: unknown): Promise<unknown> {
+    while (this.#committing) await this.#committing;
+
     const control = controlOf(textOf(query));
     // The cleanup of a query builder must not replace the error that explains the failure.
-    if (control === "rollback" && this.#misuse) return tagged("ROLLBACK");
-    if (this.protection && (control === "commit" || control === "rollback")) {
-      // Without the guard, these do nothing outside a transaction.
-      if (!this.#open.has(owner)) return tagged(control.toUpperCase());
-      if (control === "commit" && !this.protection.commits) throw this.fail(COMMITS);
-    }
+    const followsFailure = this.#failed.delete(owner) || this.#misuse;
+    if (control === "rollback" && followsFailure) return tagged("ROLLBACK");
+    // Without the guard, these do nothing outside a transaction.
+    const isEnding = control === "commit" || control === "rollback";
+    if (isEnding && this.#isOrdinary && !this.#open.has(owner)) return tagged(control.toUpperCase());
+
     this.#admit(owner, control);
     if (control === "begin") return this.#begin(owner);
     if (control === "commit") return this.#commit(owner);
@@ -173,7 +219,7 @@ export class Session {
     const results = [result].flat();
     this.hasRead ||= results.some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
     const isWrite = results.some(({ command }) => WRITING.includes(command));
-    this.hasWritten ||= isWrite;
+    this.#hasAutocommitted ||= this.#autocommits(owner);
     // A read never raises the rejection, because it may have taken a lock that the handler must release.
     if (this.#autocommits(owner) && (isWrite || hasNestedWrite(textOf(query)))) await this.#commitStatement();
     return result;
@@ -209,11 +255,12 @@ export class Session {
     const isOpen = this.#open.has(owner);
     if ((control === "commit" || control === "rollback") && !isOpen) throw this.fail(ENDS_TRANSACTION);
     if (control === "begin" && isOpen) {
-      throw this.fail("this client already has a transaction; await it, or use a savepoint or `guard.pool`");
+      throw this.fail("this client already has a transaction; await it, or use a savepoint or `guard.db`");
     }
     if (this.#open.size > 0 && !isOpen) this.#isShared = true;
     if (control === "undo" && this.#open.size > 0 && this.#isShared) throw this.fail(OVERLAPS);
     this.#queries++;
+    this.#group?.noteStatement();
   }
 
   async #begin(owner: object): Promise<QueryResult> {
@@ -229,8 +276,56 @@ export class Session {
   async #commit(owner: object): Promise<QueryResult> {
     // The handler has caught the guard's error, and must not take its later changes for durable.
     if (this.#rejection) return this.#failCommit(owner, this.#rejection);
+    if (this.commits === "forbidden") throw this.fail(FORBIDDEN);
 
     this.#open.delete(owner);
+    return this.commits === "savepoint" ? this.#release(owner) : this.#commitTogether(owner, this.commits);
+  }
+
+  #commitTogether(owner: object, committer: Committer): Promise<QueryResult> {
+    if (this.#open.size > 0) return (this.#group ??= new CommitGroup(() => this.fail(COMMIT_WAITS))).result;
+
+    const result = this.#commitDurably(owner, committer);
+    const end = () => void (this.#committing = undefined);
+    this.#committing = result.then(end, end);
+    this.#endGroup(() => result);
+    return result;
+  }
+
+  #endGroup(result: () => Promise<QueryResult>): void {
+    const group = this.#group;
+    this.#group = undefined;
+    group?.end(result());
+  }
+
+  async #commitDurably(owner: object, committer: Committer): Promise<QueryResult> {
+    let commit;
+    try {
+      this.#autocommit.precede("COMMIT");
+      commit = await withMark(undefined, () => committer.prepare());
+    } catch (error) {
+      const rejection = asRejection(error, this.attempt);
+      this.#rejection ??= rejection;
+      // Any other error is the application's own, such as that of a deferred constraint.
+      if (!rejection && (!isServerError(error) || isSetupError(error))) throw this.fail(error as Error);
+      // PostgreSQL takes the commit of a failed transaction for a rollback.
+      if (isFailedTransaction(error) && this.#isOrdinary) return this.#rollBack(owner);
+      return this.#failCommit(owner, error);
+    }
+
+    this.isDurable = commit !== undefined;
+    try {
+      if (commit) await withMark(undefined, commit);
+      else await this.send(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`);
+    } catch (error) {
+      // The connection may have no transaction now, and a further statement would commit unchecked.
+      throw this.fail(error as Error);
+    }
+    this.#hasAutocommitted = false;
+    return tagged("COMMIT");
+  }
+
+  async #release(owner: object): Promise<QueryResult> {
     const check = asRole(this.role(), CHECK_CHANGES);
     if (this.#open.size > 0) {
       await this.#sendControl(check);
@@ -248,8 +343,7 @@ export class Session {
         throw error;
       }
       // PostgreSQL takes the commit of a failed transaction for a rollback.
-      const hasFailed = (error as { code?: string }).code === FAILED_TRANSACTION;
-      if (hasFailed && this.protection && !this.#ended) return this.#rollBack(owner);
+      if (isFailedTransaction(error) && this.#isOrdinary && !this.#ended) return this.#rollBack(owner);
       this.#open.add(owner);
       throw error;
     }
@@ -260,6 +354,7 @@ export class Session {
   /** A failed commit ends its transaction and leaves the connection usable, so the handler can release its locks. */
   async #failCommit(owner: object, error: unknown): Promise<never> {
     if (!this.#ended) await this.#rollBack(owner);
+    this.#failed.add(owner);
     throw error;
   }
 
@@ -272,15 +367,26 @@ export class Session {
 
   /** Sends a query without checks. As in `pg`, the result for a cursor is the cursor itself. */
   send(query: Query, rest: unknown[] = []): Promise<unknown> {
-    const send: Method = (...call) =>
-      withoutInterception(() => (this.db.query as Method).apply(this.db, call));
-    return watchingErrors([query, ...rest], send, this.#noteError) as Promise<unknown>;
+    const send: Method = (...call) => (this.db.query as Method).apply(this.db, call);
+    return this.#watch([query, ...rest], send) as Promise<unknown>;
+  }
+
+  /** Only the statements of other connections need a mark. */
+  #watch(parameters: [Query, ...unknown[]], send: Method): unknown {
+    if (isSubmittable(parameters[0])) keepContext(parameters[0]);
+    return watchingErrors(parameters, (...call) => withMark(undefined, () => send(...call)), this.#noteError);
   }
 
   /** Fails the write, and returns the error. */
-  fail(message: string): Error {
-    return (this.#misuse ??= new Error(message));
+  fail(error: string | Error): Error {
+    const misuse = (this.#misuse ??= typeof error === "string" ? new Error(error) : error);
+    this.#endGroup(() => Promise.reject(misuse));
+    return misuse;
   }
+}
+
+function isFailedTransaction(error: unknown): boolean {
+  return (error as { code?: string }).code === FAILED_TRANSACTION;
 }
 
 function tagged(command: string): QueryResult {

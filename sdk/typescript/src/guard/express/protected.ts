@@ -1,7 +1,9 @@
 /** Ordinary Express handlers on protected tables. */
 import type { IRouter, Request, RequestHandler, Response } from "express";
-import { PASSED_ON, sendResponse } from "../common/held.js";
+import { HandlerMisuse, PASSED_ON, sendResponse } from "../common/held.js";
 import { type WriteResult, encodeRejection } from "../common/response.js";
+import { beforeHeaders } from "../protection/caching.js";
+import { addVersion, readEtag } from "../protection/etags.js";
 import type { ReadPositions } from "../protection/positions.js";
 import type { ReadOptions } from "../route/position-options.js";
 import type { RouteTable } from "../table.js";
@@ -23,7 +25,9 @@ export async function runOrdinary(handler: RequestHandler, req: Request): Promis
     res.end = (...parameters: unknown[]) => (resolve(), end(...parameters), res);
     req.next = (error?: unknown) =>
       reject(
-        error && typeof error === "object" ? (error as Error) : new TypeError(PASSED_ON, { cause: error }),
+        error && typeof error === "object"
+          ? (error as Error)
+          : new HandlerMisuse(PASSED_ON, { cause: error }),
       );
   });
   try {
@@ -54,8 +58,8 @@ export function tagReads(
       table.guard.engine.warnOnce(NOT_OUTERMOST);
       return serve();
     }
-    void table.etag(resource).then((headers) => {
-      addOnSuccess(res, headers, () => table.guard.accounts.ofRead(req) !== "");
+    void readEtag(table.guard.engine, resource).then((version) => {
+      addOnSuccess(res, version, () => table.guard.accounts.getsVersion(req.headers, req));
       serve();
     });
   };
@@ -69,7 +73,7 @@ export function carryPositions(root: IRouter, positions: ReadPositions): void {
   app.handle = (req, res, next) => {
     const serve = () => handle.call(app, req, res, next);
     // A mounted application sees no arrivals, so its writes with `positions` fail with the remedy.
-    if (next || !positions.isWanted(req)) return serve();
+    if (next || !positions.arrive(req, res)) return serve();
     void positions
       .addTo(res, req)
       .then((rejection) => (rejection ? sendResponse(res, encodeRejection(rejection)) : serve()));
@@ -77,15 +81,11 @@ export function carryPositions(root: IRouter, positions: ReadPositions): void {
 }
 
 /** If the ETag were set earlier, Express would respond with 304 although content outside the resource has changed. */
-function addOnSuccess(res: Response, headers: Record<string, string>, isAgent: () => boolean): void {
-  const writeHead = res.writeHead.bind(res) as Method;
-  res.writeHead = (status: number, ...rest: unknown[]) => {
-    for (const [name, value] of status < 300 ? Object.entries(headers) : []) {
-      // Express gives every body a weak ETag. A browser's cache needs it, but it never satisfies `If-Match`.
-      const own = res.getHeader(name);
-      if (own === undefined || (String(own).startsWith("W/") && isAgent())) res.setHeader(name, value);
-    }
-    writeHead(status, ...rest);
-    return res;
-  };
+function addOnSuccess(res: Response, version: Record<string, string>, isAgent: () => boolean): void {
+  beforeHeaders(res, (status, headers) => {
+    // Express gives every body a weak ETag. A browser's cache needs it, but it never satisfies `If-Match`.
+    const isWeak = String(headers.get("etag")).startsWith("W/");
+    if (isWeak && status < 300 && version.etag && isAgent()) headers.delete("etag");
+    addVersion(status, headers, version, isAgent);
+  });
 }

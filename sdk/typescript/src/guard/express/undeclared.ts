@@ -1,5 +1,6 @@
 /**
- * The check of undeclared routes in Express. Any middleware can authenticate, and any can serve the write, so the
+ * The check of undeclared routes in Express, and the mark of its requests.
+ * Any middleware can authenticate, and any can serve the write, so the
  * check precedes each of them. Express has no public hook for that, but all of them run through one class.
  */
 import type { IRouter, NextFunction, Request, Response } from "express";
@@ -8,8 +9,10 @@ import { type Route, answerIfUndeclared, isGuarded, routerOf } from "./lookups.j
 import { sendResponse } from "../common/held.js";
 import { ownerOf } from "../common/modules.js";
 import { encodeRejection } from "../common/response.js";
+import { withMark } from "../database/marks.js";
 import { lookupMethods } from "../route/lookup.js";
 import { RefusedLookups } from "../route/refused-lookups.js";
+import { RequestMark } from "../route/request-marks.js";
 import { pathOf, templateOf } from "../route/route.js";
 import {
   NOT_SERVED,
@@ -48,6 +51,7 @@ export function checkUndeclared(app: IRouter, undeclared: UndeclaredRoutes): voi
   const entry = app as unknown as { handle: Handler };
   const { handle } = entry;
   entry.handle = (req, res, next) => {
+    RequestMark.of(req, req, res).claim(undeclared, req);
     const outer = visits.get(req) ?? [];
     visits.set(req, [...outer, { app, undeclared, url: req.url }]);
     if (!next) {
@@ -90,7 +94,8 @@ function patchLayers(layer: object | undefined): void {
         return next?.(error);
       }
     }
-    return handle.call(this, req, res, next);
+    // Each layer sets the mark again, because middleware can call `next` in another request's context.
+    return withMark(RequestMark.find(req), () => handle.call(this, req, res, next));
   };
 }
 

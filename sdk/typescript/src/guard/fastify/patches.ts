@@ -10,11 +10,6 @@ export function rootOf(app: FastifyInstance): FastifyInstance {
   return parent && "addHook" in parent ? rootOf(parent) : app;
 }
 
-/** Returns an instance, and those of all its plugins. */
-export function instancesOf(app: FastifyInstance): FastifyInstance[] {
-  return [app, ...internal<FastifyInstance[]>(app, "fastify.children").flatMap(instancesOf)];
-}
-
 /** Runs a hook before the earlier ones. */
 export function prependHook(app: object, hook: unknown): void {
   internal<{ onRequest: unknown[] }>(app, "fastify.hooks").onRequest.unshift(hook);

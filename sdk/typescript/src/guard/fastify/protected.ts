@@ -1,6 +1,8 @@
 /** Ordinary Fastify handlers on protected tables. */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
 import { encodeRejection } from "../common/response.js";
+import { beforeHeaders } from "../protection/caching.js";
+import { addVersion, readEtag } from "../protection/etags.js";
 import type { ReadPositions } from "../protection/positions.js";
 import type { ReadOptions } from "../route/position-options.js";
 import type { RouteTable } from "../table.js";
@@ -23,7 +25,7 @@ export async function runOrdinary(handler: () => unknown, reply: FastifyReply): 
 
 export function carryPositions(root: FastifyInstance, positions: ReadPositions): void {
   const take = (request: FastifyRequest, reply: FastifyReply, done: (error?: Error) => void) => {
-    if (!positions.isWanted(request)) return done();
+    if (!positions.arrive(request, reply.raw)) return done();
     positions
       .addTo(reply.raw, request)
       .then((rejection) => (rejection ? void send(reply, encodeRejection(rejection)) : done()), done);
@@ -35,24 +37,21 @@ export function carryPositions(root: FastifyInstance, positions: ReadPositions):
 
 export function tagReads(
   app: FastifyInstance,
-  table: Pick<RouteTable, "etag" | "addRead">,
+  table: Pick<RouteTable, "guard" | "addRead">,
   path: string,
   template: string | null,
   options: ReadOptions,
 ): void {
   const resourceOf = table.addRead(path, template, options);
-  const versions = new WeakMap<FastifyRequest, Record<string, string>>();
-  const read = async (request: FastifyRequest) => {
+  const { engine, accounts } = table.guard;
+  const read = async (request: FastifyRequest, reply: FastifyReply) => {
     const resource = resourceOf(request.method, request.url);
-    if (resource) versions.set(request, await table.etag(resource));
+    if (!resource) return;
+    const version = await readEtag(engine, resource);
+    const isAgent = () => accounts.getsVersion(request.headers, request);
+    beforeHeaders(reply.raw, (status, headers) => addVersion(status, headers, version, isAgent));
   };
 
   // An earlier hook may load the row.
   void app.after(() => prependHook(app, read));
-  app.addHook("onSend", (request, reply, _payload, done) => {
-    for (const [name, value] of Object.entries(versions.get(request) ?? {})) {
-      if (reply.statusCode < 300 && !reply.hasHeader(name)) reply.header(name, value);
-    }
-    done();
-  });
 }

@@ -1,6 +1,6 @@
 /** The reply of a guarded Fastify route. It must not leave before the commit. */
 import type { FastifyReply } from "fastify";
-import { type Staged, addedHeaders, merge, override } from "../common/held.js";
+import { HandlerMisuse, type Staged, addedHeaders, merge, override } from "../common/held.js";
 import { isBinary } from "../common/payload.js";
 import { type GuardResponse, type HandlerResult, type WriteResult, isResponse } from "../common/response.js";
 
@@ -20,7 +20,7 @@ export class HeldReply {
       // Awaiting a reply waits until it is finished, which would be never.
       then: undefined,
       hijack: () => {
-        throw new TypeError("a guarded handler cannot hijack the reply; return the response");
+        throw new HandlerMisuse("a guarded handler cannot hijack the reply; return the response");
       },
     });
     this.#release = () => {

@@ -1,29 +1,29 @@
-/** The check of undeclared routes in Fastify. It follows all hooks, because any of them may authenticate. */
-import type { FastifyInstance } from "fastify";
-import { warnAboutSetup } from "../common/diagnostics.js";
+/**
+ * The check of undeclared routes in Fastify, and the mark of its requests. The check follows all hooks, because any of
+ * them may authenticate.
+ */
+import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
 import { encodeRejection } from "../common/response.js";
+import { withMark } from "../database/marks.js";
+import { RequestMark } from "../route/request-marks.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
-import { instancesOf, rootOf, wrapHandlers } from "./patches.js";
+import { prependHook, rootOf, wrapHandlers } from "./patches.js";
 import { send } from "./reply.js";
 
 /** The key in the `config` of a guarded route. */
 export const DECLARED = Symbol("ringfence.declared");
-const WEBSOCKETS =
-  "the application serves WebSockets, whose writes need no grant and are not checked; reject agents when they " +
-  "connect to a route that writes";
 
 export function checkUndeclared(app: FastifyInstance, undeclared: UndeclaredRoutes): void {
-  rootOf(app).addHook("onReady", (done) => {
-    // `@fastify/websocket` adds this to the plugin that registers it.
-    if (instancesOf(rootOf(app)).some((each) => each.hasDecorator("websocketServer")))
-      warnAboutSetup(WEBSOCKETS);
-    done();
-  });
+  prependHook(rootOf(app), (request: FastifyRequest, reply: FastifyReply, done: () => void) =>
+    withMark(RequestMark.of(request.raw, request, reply.raw).claim(undeclared, request), done),
+  );
 
   wrapHandlers(rootOf(app), (handler) => (request, reply) => {
     const isUndeclared =
       isWrite(request.method) && !request.is404 && !(DECLARED in request.routeOptions.config);
     const rejection = isUndeclared && undeclared.check(request, request);
-    return rejection ? void send(reply, encodeRejection(rejection)) : handler(request, reply);
+    if (rejection) return void send(reply, encodeRejection(rejection));
+    // A hook can call `done` in another request's context.
+    return withMark(RequestMark.find(request), () => handler(request, reply));
   });
 }

@@ -4,6 +4,7 @@ import { POSITION_HEADER } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
 import { encodeRejection } from "../common/response.js";
+import { addVary, changeHeaders, forbidStoring, isRead } from "../protection/caching.js";
 import { OUTCOME_HEADER, type ReadPositions } from "../protection/positions.js";
 import type { RequestHead } from "../route/undeclared.js";
 
@@ -20,9 +21,14 @@ export function carryPositions<E extends Env>(app: Hono<E>, positions: ReadPosit
     if (!positions.isUsed || arrived.has(request)) return serve();
 
     const head = { method: request.method, url: request.url, headers: Object.fromEntries(request.headers) };
-    if (!positions.isWanted(head)) return serve();
+    const isWanted = positions.isWanted(head);
+    if (!isWanted && !isRead(head.method)) return serve();
+
     arrived.add(request);
-    return withPosition(positions, head, serve).finally(() => arrived.delete(request));
+    const response = isWanted ? withPosition(positions, head, serve) : (async () => serve())();
+    return response
+      .then((original) => (isRead(head.method) ? withVary(original) : original))
+      .finally(() => arrived.delete(request));
   };
 }
 
@@ -39,11 +45,20 @@ async function withPosition(
 
   const original = await serve();
   const position = positionFor(original.status, original.headers.get(RESOURCE_HEADER));
-  // The response of a guarded write must not advance its caller, and that of a WebSocket cannot be copied.
-  if (!position || original.headers.has(OUTCOME_HEADER) || original.status < 200) return original;
+  // The response of a guarded write must not advance its caller.
+  if (!position || original.headers.has(OUTCOME_HEADER)) return original;
+  return changeHeaders(original, (headers) => {
+    headers.set(POSITION_HEADER, position);
+    forbidStoring(headers);
+  });
+}
 
-  // The headers of a fetched response are immutable.
-  const response = new Response(original.body, original);
-  response.headers.set(POSITION_HEADER, position);
-  return response;
+/** A copy would cost each person's read the server's fast path. */
+function withVary(response: Response): Response {
+  try {
+    addVary(response.headers);
+    return response;
+  } catch {
+    return changeHeaders(response, addVary);
+  }
 }

@@ -1,10 +1,23 @@
-/** The check of undeclared routes in Hono. Any handler can authenticate or serve the write, so it precedes each. */
+/**
+ * The check of undeclared routes in Hono, and the mark of its requests. Any handler can authenticate or serve the
+ * write, so the check precedes each.
+ */
+import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Context, Env, Hono, MiddlewareHandler } from "hono";
 import { Rejection } from "../common/rejection.js";
+import { withMark } from "../database/marks.js";
+import { LOOKUP_HEADER } from "../route/lookup.js";
+import { RequestMark } from "../route/request-marks.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
 import { type Matches, routeOf, withMatcher } from "./lookups.js";
 
 const served = new WeakSet<object>();
+const contexts = new WeakMap<Request, Context>();
+
+/** Returns the context of a request that has reached a handler. */
+export function contextOf(request: Request): Context | undefined {
+  return contexts.get(request);
+}
 
 /** Returns whether requests enter through this application, and not through one in which it is mounted. */
 export function isServed(app: object): boolean {
@@ -36,10 +49,43 @@ export function checkUndeclared<E extends Env>(
   const { fetch } = app;
   app.fetch = (request, ...rest) => {
     served.add(app);
-    if (!isWrite(request.method)) return fetch(request, ...rest);
-    const match = (method: string, path: string) => checkedChain(app.router.match(method, path), withCheck);
-    return withMatcher(app, match, () => fetch(request, ...rest));
+    // A lookup has its own routing, which must recognize the handlers.
+    if (request.method === "GET" && request.headers.has(LOOKUP_HEADER)) return fetch(request, ...rest);
+
+    // Only the server of Node.js passes these.
+    const { incoming, outgoing } = (rest[0] ?? {}) as {
+      incoming?: IncomingMessage;
+      outgoing?: ServerResponse;
+    };
+    const headers = incoming?.headers ?? Object.fromEntries(request.headers);
+    const mark = RequestMark.of(
+      incoming ?? request,
+      { method: request.method, url: request.url, headers },
+      outgoing,
+    );
+    const markOf = (c: Context) => {
+      contexts.set(request, c);
+      return mark.claim(undeclared, c);
+    };
+    const match = (method: string, path: string) => {
+      const matches = app.router.match(method, path);
+      return markedChain(isWrite(method) ? checkedChain(matches, withCheck) : matches, markOf);
+    };
+    const response = withMatcher(app, match, () => fetch(request, ...rest));
+    if (!incoming) Promise.resolve(response).then(mark.end, mark.end);
+    return response;
   };
+}
+
+/** Each handler sets the mark again, because middleware can call `next` in another request's context. */
+function markedChain([handlers, ...values]: Matches, markOf: (c: Context) => RequestMark): Matches {
+  const chain = handlers.map(([[handler, declaration], params]): Matches[0][number] => {
+    const marked: MiddlewareHandler = (c, next) =>
+      withMark(markOf(c), () => (handler as MiddlewareHandler)(c, next));
+    // The check of another guard must still recognize a guarded route.
+    return [[Object.assign(marked, { __COMPOSED_HANDLER: handler }), declaration], params];
+  });
+  return [chain, ...values];
 }
 
 function checkedChain(

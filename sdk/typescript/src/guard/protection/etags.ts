@@ -4,6 +4,7 @@ import { RESOURCE_HEADER } from "../common/replays.js";
 import { evaluate } from "../database/database.js";
 import { pathOf, patternOf, validResourceOf, wrongPath } from "../route/route.js";
 import type { Engine } from "../write/engine.js";
+import { type ResponseHeaders, addVary, forbidStoring } from "./caching.js";
 
 /** Returns no headers if the resource is absent, or if its version cannot be read. The read is served anyway. */
 export async function readEtag(engine: Engine, resource: string): Promise<Record<string, string>> {
@@ -15,6 +16,20 @@ export async function readEtag(engine: Engine, resource: string): Promise<Record
     engine.report(`failed to read the version of ${resource}, so the response has none`, error);
     return {};
   }
+}
+
+/** Completes the response to a read with the result of `readEtag`. The application's own headers stay. */
+export function addVersion(
+  status: number,
+  headers: ResponseHeaders,
+  version: Record<string, string>,
+  isAgent: () => boolean,
+): void {
+  addVary(headers);
+  if (status >= 300 || !version.etag || !isAgent()) return;
+  for (const [name, value] of Object.entries(version))
+    if (headers.get(name) == null) headers.set(name, value);
+  forbidStoring(headers);
 }
 
 /**

@@ -15,6 +15,7 @@ import { hasGuardHeader } from "../route/accounts.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
 import type { RequestHead } from "../route/undeclared.js";
 import type { Engine } from "../write/engine.js";
+import { addVary, beforeHeaders, forbidStoring, isRead } from "./caching.js";
 
 /** The gateway asks with a header that does not get an undeclared POST rejected. */
 const WANT_HEADER = "want-ringfence-read-position";
@@ -77,6 +78,12 @@ export class ReadPositions {
     if (!this.#hasArrivals) throw new TypeError(NO_ARRIVALS);
   }
 
+  /** Returns whether an arriving request needs a position. The response to any caller's read says that this varies. */
+  arrive(head: RequestHead, res: ServerResponse): boolean {
+    if (isRead(head.method)) beforeHeaders(res, (_status, headers) => addVary(headers));
+    return this.isWanted(head);
+  }
+
   /** Returns whether an arriving request needs a position. */
   isWanted(head: RequestHead): boolean {
     this.#hasArrivals = true;
@@ -126,14 +133,13 @@ export class ReadPositions {
     const positionFor = await this.take(head, shown);
     if (positionFor instanceof Rejection) return positionFor;
 
-    const writeHead = res.writeHead.bind(res) as (...parameters: unknown[]) => ServerResponse;
-    res.writeHead = (status: number, ...rest: unknown[]) => {
-      const position = positionFor(status, headerOf(res, rest, RESOURCE_HEADER));
+    beforeHeaders(res, (status, headers) => {
+      const position = positionFor(status, headers.get(RESOURCE_HEADER));
       // The response of a guarded write must not advance its caller's position.
-      const isGuarded = headerOf(res, rest, OUTCOME_HEADER) !== undefined;
-      if (position && !isGuarded) res.setHeader(POSITION_HEADER, position);
-      return writeHead(status, ...rest);
-    };
+      if (!position || headers.get(OUTCOME_HEADER) !== undefined) return;
+      headers.set(POSITION_HEADER, position);
+      forbidStoring(headers);
+    });
     return undefined;
   }
 
@@ -184,16 +190,4 @@ async function hasNoRow(engine: Engine, resource: string): Promise<boolean> {
     engine.report(`failed to find out whether ${resource} exists, so a 404 is not a direct read`, error);
     return false;
   }
-}
-
-/** Returns a header of a response, which can also be among the `parameters` of `writeHead`. */
-function headerOf(res: ServerResponse, parameters: unknown[], name: string): unknown {
-  const given = parameters.find((parameter) => typeof parameter === "object") ?? {};
-  const list: unknown[] = Array.isArray(given) && !Array.isArray(given[0]) ? given : pairsOf(given).flat();
-  const index = list.findIndex((item, place) => place % 2 === 0 && String(item).toLowerCase() === name);
-  return index < 0 ? res.getHeader(name) : list[index + 1];
-}
-
-function pairsOf(headers: object): unknown[] {
-  return Array.isArray(headers) ? headers : Object.entries(headers);
 }

@@ -55,6 +55,11 @@ export class Accounts {
     }
   }
 
+  /** Returns whether a read gets the guard's ETag. The guard would ignore a person's `If-Match`. */
+  getsVersion(headers: RequestHeaders, request: unknown): boolean {
+    return isAgentRead(headers) || this.ofRead(request) !== "";
+  }
+
   #nameOf(request: unknown): string | undefined {
     return this.#validate(this.agent?.(request));
   }
@@ -80,4 +85,9 @@ function isClientError(error: unknown): boolean {
 
 export function hasGuardHeader(headers: RequestHeaders): boolean {
   return Object.keys(headers).some((name) => /^ringfence-/i.test(name));
+}
+
+/** The gateway's reads have only headers that do not get an undeclared POST rejected. */
+export function isAgentRead(headers: RequestHeaders): boolean {
+  return Object.keys(headers).some((name) => /^(want-)?ringfence-/i.test(name));
 }

@@ -75,6 +75,11 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   conflicts?: "reread" | "human" | "owner";
   /** How long callers may retry with the same key. Default: the guard's retention. */
   retryForMs?: number;
+  /**
+   * Makes the handler's commits savepoints, so that a failure undoes them all. Set this only if the handler has no
+   * effect outside the database that relies on a commit, such as a payment after a marker. Default: false.
+   */
+  atomic?: boolean;
 }
 
 /** The options of a route that writes to the guard's database. */
@@ -120,11 +125,6 @@ export interface ProtectedOptions {
   protected: true;
   /** Whether callers must state the version that they expect. Default: true, unless the route `creates` or has `positions`. */
   versioned?: boolean;
-  /**
-   * Lets the handler commit transactions of its own. They become durable only with the guard's commit, so a handler
-   * that commits a marker and then calls a provider must be an external effect. Default: false.
-   */
-  commits?: boolean;
 }
 
 /** An entry of the discovery document. */
@@ -177,6 +177,7 @@ const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
   businessKey: "function",
   conflicts: "string",
   retryForMs: "number",
+  atomic: "boolean",
   previews: "boolean",
   strictKeys: "boolean",
   rawBody: "boolean",
@@ -202,7 +203,6 @@ export const EFFECT_KINDS: Record<keyof EffectRouteOptions<unknown, unknown>, Ki
 const PROTECTED_KINDS: Record<keyof ProtectedOptions, Kind> = {
   protected: "boolean",
   versioned: "boolean",
-  commits: "boolean",
 };
 
 export function isProtected(options: object): options is ProtectedOptions {
@@ -221,7 +221,7 @@ export function publish<Command, Context>(
   if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
   // This comes first, because `checkNames` would not say why an effect has no `positions` or `summary`.
   const write = options as WriteRouteOptions<Command, Context>;
-  const misuse = wrongPositions(write) ?? wrongSummary(write);
+  const misuse = wrongPositions(write) ?? wrongSummary(write) ?? removedOption(options);
   if (misuse) throw new TypeError(`${method} ${path}: ${misuse}`);
   checkNames(options, kinds);
   const problem =
@@ -254,6 +254,14 @@ export function publish<Command, Context>(
     ...(write.summary && { summary: true }),
     ...publishFurther(options, parameters(templateOf(path))),
   };
+}
+
+function removedOption(options: object): string | undefined {
+  if (!("commits" in options)) return undefined;
+  return (
+    "`commits` was removed, because a handler's commit is now real; drop it, or if the route commits several " +
+    "times and has no effect outside the database, replace it with `atomic`"
+  );
 }
 
 function wrongSummary(options: { summary?: boolean; deadlineMs?: number }): string | undefined {

@@ -1,17 +1,14 @@
 /** Agents' writes to the routes that are not guarded. */
-import { debugGuard, warnAboutSetup } from "../common/diagnostics.js";
+import { debugGuard } from "../common/diagnostics.js";
 import { type RequestHeaders, header } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
-import type { Accounts } from "./accounts.js";
+import { type Accounts, isAgentRead } from "./accounts.js";
 import { pathOf, templateOf } from "./route.js";
 
 const ENTRY = /^([A-Z]+) (?=\/)((?:\/(?:\{\w+\}|[^\s/{}*?#]*))*(?:\/\{\*\w+\})?)$/;
-const NO_LIST =
-  "agents can write unchecked through every route that is not guarded; list the write routes that they may " +
-  'use in the guard\'s option `unguarded`, such as ["POST /login"] or []';
 export const NOT_SERVED =
-  "`unguarded` covers only the requests that enter through the application of `guardRoutes`; pass the one " +
-  "that you serve, and add the routes of others with `under`";
+  "undeclared routes are closed to agents only in the application of `guardRoutes`; pass the one that you " +
+  "serve, and add the routes of others with `under`";
 
 /** A method, and a path template with parameters in braces. */
 export interface RoutePattern {
@@ -26,40 +23,39 @@ export interface RequestHead {
 }
 
 export class UndeclaredRoutes {
-  readonly #listed: RoutePattern[] | undefined;
+  readonly #listed: RoutePattern[];
   /** The writes that have passed because they had not authenticated as an agent. */
   readonly #passed = new WeakMap<object, RequestHead>();
 
   constructor(
-    entries: string[] | undefined,
+    entries: string[],
     private readonly accounts: Accounts,
   ) {
-    if (entries === undefined) warnAboutSetup(NO_LIST);
-    else if (!Array.isArray(entries))
-      throw new TypeError('`unguarded` must be an array, such as ["POST /login"]');
-    this.#listed = entries?.map(parseEntry);
-  }
-
-  get isEnabled(): boolean {
-    return this.#listed !== undefined;
+    if (!Array.isArray(entries)) throw new TypeError('`unguarded` must be an array, such as ["POST /login"]');
+    this.#listed = entries.map(parseEntry);
   }
 
   /** Returns whether an agent's request is rejected unless a guarded route serves it. */
-  needsGuard({ method = "", url = "" }: RequestHead): boolean {
-    return this.isEnabled && isWrite(method) && !this.#isListed(method, pathOf(url));
+  needsGuard(head: RequestHead): boolean {
+    return isWrite(head.method ?? "") && !this.isListed(head);
   }
 
-  #isListed(method: string, path: string): boolean {
-    return this.#listed?.some((route) => matchesRoute(route, method, path)) ?? false;
+  isListed({ method = "", url = "" }: RequestHead): boolean {
+    return this.#listed.some((route) => matchesRoute(route, method, pathOf(url)));
+  }
+
+  /** Returns whether a request that may not have authenticated yet has shown itself to be an agent's. */
+  isAgent(headers: RequestHeaders, request: unknown): boolean {
+    return isAgentRead(headers) || Boolean(this.accounts.ofRead(request));
   }
 
   /** Returns the rejection, if any, for a request that no guarded route serves. */
   check(head: RequestHead, request: unknown): Rejection | undefined {
     const { method = "", url = "", headers } = head;
-    if (!this.#listed || !isWrite(method)) return undefined;
+    if (!isWrite(method)) return undefined;
 
     const path = pathOf(url);
-    if (this.#isListed(method, path)) {
+    if (this.isListed(head)) {
       if ((header(headers, "Ringfence-Preview") ?? "false") === "false") return undefined;
       return new Rejection(
         "invalid_precondition",

@@ -69,7 +69,11 @@ export interface Change {
   /** The framework's request. */
   request?: unknown;
   /** Set if the database compares the version. */
-  protection?: { commits?: boolean };
+  protection?: true;
+  /** Whether the handler's commits are savepoints. */
+  atomic?: boolean;
+  /** Ends the mark of the request's statements. */
+  endMark?: () => void;
   idleTimeoutMs?: number;
   method?: string;
   route?: string;

@@ -14,9 +14,10 @@ import {
   isOutage,
   provesRollback,
 } from "../database/database.js";
+import { withMark } from "../database/marks.js";
 import { RequestDatabases } from "../database/request-databases.js";
-import { RoutedPool } from "../superseded/routed-pool.js";
 import type { Attempt } from "./attempt.js";
+import type { HandlerCommits } from "./commits.js";
 import { type Claimed, Execution, type Handler, type Outcome, type Settings } from "./execution.js";
 import { ResourceQueues } from "./queues.js";
 import { RecentWrites } from "./recent.js";
@@ -26,7 +27,6 @@ const DEFAULT_POOL_SIZE = 10;
 const UNDONE = "the guard has undone the handler of a route with `summary`; roll the transaction back";
 
 export class Engine {
-  readonly routed: RoutedPool;
   readonly databases: RequestDatabases;
   readonly recent: RecentWrites;
   readonly pending = new PendingEvents();
@@ -41,7 +41,6 @@ export class Engine {
     readonly settings: Settings,
     readonly report: Report,
   ) {
-    this.routed = new RoutedPool(pool);
     this.databases = new RequestDatabases(pool, settings.prepare);
     this.recent = new RecentWrites(settings.clock);
     // A wrapped pool may have no options.
@@ -65,6 +64,7 @@ export class Engine {
     let outcome: Outcome | undefined;
     let commit: Commit | undefined;
     let undone: Execution | undefined;
+    let commits: HandlerCommits | undefined;
     let announce!: (isCommitted: boolean) => void;
     const committed = new Promise<boolean>((resolve) => (announce = resolve));
     const work = async (db: ClientBase, early?: Commit) => {
@@ -73,7 +73,10 @@ export class Engine {
       // The application's transaction function may retry.
       outcome = undone = undefined;
       const execution = new Execution(db, attempt, this, commit, committed);
-      outcome = await execution.run(handler);
+      commits = execution.commits;
+      outcome = await withMark(undefined, () => execution.run(handler));
+      // The application's transaction function may run hooks after its commit.
+      if (isSuccess(outcome)) attempt.endMark?.();
 
       // After a commit, the application's function would run the callbacks of a handler that has no approval.
       if (own && attempt.summary && execution.isUndone) {
@@ -93,13 +96,22 @@ export class Engine {
     } catch (error) {
       announce(false);
       const rejection = this.#classify(error, attempt, outcome !== undefined || commit?.mayHaveRun === true);
-      if (wasConnected && !attempt.preview) await this.#restoreMarks(attempt, rejection);
-      throw rejection;
+      outcome = commits?.hasCommitted ? await this.#failCommitted(commits, rejection) : undefined;
+      if (!outcome && wasConnected && !attempt.preview) await this.#restoreMarks(attempt, rejection);
+      if (!outcome) throw rejection;
     }
-    announce("stored" in outcome && outcome.response.status < 400);
+    announce(isSuccess(outcome));
     if ("error" in outcome) throw outcome.error;
     if ("stored" in outcome) this.recent.noteCommit(attempt.grant.principal, attempt.key);
     return "response" in outcome ? outcome.response : outcome;
+  }
+
+  /** If this fails too, the deadline of the write's record leaves its outcome unknown. */
+  #failCommitted(commits: HandlerCommits, error: Rejection): Promise<Outcome | undefined> {
+    return inTransaction(this.pool, (db) => commits.fail(db, { error }), DEADLINE_MS).catch((cause) => {
+      this.report("failed to record the end of a write whose handler has committed", cause);
+      return { error: commits.halfApplied(error) };
+    });
   }
 
   /** The first grant of an incarnation locks every scope, so it commits before a handler can hold that lock. */
@@ -153,4 +165,8 @@ export class Engine {
       DEADLINE_MS,
     ).catch((error) => this.report("failed to store the fence of a failed write", error));
   }
+}
+
+function isSuccess(outcome: Outcome): boolean {
+  return "stored" in outcome && outcome.response.status < 400;
 }

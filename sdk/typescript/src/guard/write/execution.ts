@@ -15,8 +15,8 @@ import {
   withPosition,
 } from "../common/response.js";
 import { Batch } from "../database/batch.js";
-import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
-import { Session } from "../database/session.js";
+import { type Commit, asRejection, evaluate } from "../database/database.js";
+import { type Commits, Session } from "../database/session.js";
 import {
   claimMembers,
   type Permit,
@@ -31,6 +31,7 @@ import {
 } from "../database/verdict.js";
 import { enterEitherForm } from "../upgrade/short-form.js";
 import type { Attempt } from "./attempt.js";
+import { type Failure, HandlerCommits, PreviewEnd, prepareTransaction } from "./commits.js";
 import { type HandlerServices, runHandler } from "./handler.js";
 import { identify, storedFingerprints } from "./identity.js";
 import type { RecentWrites } from "./recent.js";
@@ -50,7 +51,6 @@ export type Outcome = { response: GuardResponse; stored?: true } | { error: unkn
 
 export interface Settings extends RecordSettings {
   receiptKey?: KeyObject;
-  redirect: boolean;
   prepare?: (db: ClientBase, request: unknown) => unknown;
 }
 
@@ -62,28 +62,12 @@ interface Services extends HandlerServices {
 
 type Completion = Ending & { response: GuardResponse };
 
-const NO_STATEMENT = "the handler sent no statement to the guard's transaction";
-const CHANGED_OUTSIDE = "the resource changed while its handler wrote nothing in the guard's transaction";
-const IF_NOTHING_TO_SAVE =
-  ". If the handler had nothing to save and another writer made the change, declare the route with " +
-  "`positions: true` and have its callers send read positions, so that they can read again and retry";
-
-/** The handler has succeeded without the transaction, so it may have written past it. */
-class EscapedWrite extends Rejection {
-  constructor(evidence: string, otherwise = "") {
-    super(
-      "internal",
-      `${evidence}, so the handler's changes, if any, were not checked; it and its helpers must take their ` +
-        `database from \`guard.db\`, with the request that it was given${otherwise}`,
-    );
-  }
-}
-
 export class Execution {
   /** Whether the handler's changes have been undone, and the transaction has only marks and a receipt. */
   isUndone = false;
   /** The decision of that receipt. */
   decision: Decision | undefined;
+  readonly commits: HandlerCommits;
   readonly #record: OperationRecord;
   readonly #session: Session;
   readonly #write: Write;
@@ -100,14 +84,19 @@ export class Execution {
   ) {
     this.#record = new OperationRecord(db, attempt, services.settings);
     this.#hasHelper = !commit;
-    this.#session = new Session(db, () => this.#record.role, attempt.protection);
-    this.#session.isPrepared = this.#hasHelper || services.settings.prepare !== undefined;
+    this.commits = new HandlerCommits(db, attempt, this.#record, services.settings, () =>
+      this.#checkCommit(),
+    );
+    let commits: Commits = this.#hasHelper ? "forbidden" : this.commits;
+    // For an external effect, this transaction has only the version check.
+    if (attempt.atomic || attempt.effect) commits = "savepoint";
+    this.#session = new Session(db, () => this.#record.role, attempt, commits);
     this.#write = new Write(this.#session, attempt);
   }
 
   /** Commits, leaves the transaction ready to commit, or throws. For an effect, `handler` checks the version. */
   async run(handler: Handler): Promise<Outcome> {
-    await this.services.settings.prepare?.(this.db, this.attempt.request);
+    await prepareTransaction(this.db, this.services.settings, this.attempt);
     if (this.attempt.preview) return this.#preview(handler);
     if (this.#hasHelper && this.attempt.versioned) {
       // A transaction gets its ID with its first row lock, such as that of the helper's `FOR UPDATE`.
@@ -119,26 +108,41 @@ export class Execution {
     // The first claim has checked the version, and has blocked the resource since.
     if (verdict.begun > 1) return this.#claim(verdict);
 
+    let declined: GuardResponse;
     try {
       checkProtection(verdict, this.attempt);
       await this.#checkSpellings();
       const completion = await this.#call(handler, verdict);
-      if (completion.response.status >= 400) return await this.#decline(completion.response);
-      if (this.#write.earlyRead || !this.#record.isDeferred || this.attempt.protection) {
-        await new Batch([this.#record.roleReset()]).run(this.db);
-      }
-      await this.#checkEarlyRead(completion.response);
-      return await (this.attempt.effect ? this.#claim(verdict) : this.#finish(completion));
+      if (completion.response.status < 400) return await this.#succeed(completion, verdict);
+      declined = completion.response;
     } catch (error) {
       if (this.commit?.mayHaveRun) throw error;
+      if (this.commits.hasCommitted) return this.#failCommitted({ error });
       await this.db.query("ROLLBACK TO ringfence_write");
-      if (error instanceof EscapedWrite) return this.#leaveUnknown(error);
       if (error instanceof FinalRejection) {
         return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
       }
       await this.#free();
       return this.#reject(error);
     }
+    return this.commits.hasCommitted ? this.#failCommitted({ response: declined }) : this.#decline(declined);
+  }
+
+  async #succeed(completion: Completion, permit: Permit): Promise<Outcome> {
+    if (this.#write.earlyRead || !this.#record.isDeferred || this.attempt.protection) {
+      await new Batch([this.#record.roleReset()]).run(this.db);
+    }
+    await this.#checkEarlyRead(completion.response.headers);
+    return this.attempt.effect ? this.#claim(permit) : this.#finish(completion);
+  }
+
+  async #failCommitted(failure: Failure): Promise<Outcome> {
+    await this.db.query("ROLLBACK; BEGIN ISOLATION LEVEL READ COMMITTED");
+    await prepareTransaction(this.db, this.services.settings, this.attempt);
+    const outcome = await this.commits.fail(this.db, failure);
+    // The commit itself has failed, and has taken the admission with it.
+    if (!outcome) throw "error" in failure ? failure.error : new Error("the handler's commit has failed");
+    return outcome;
   }
 
   /** The handler runs in a savepoint, so that a failed write still records its fence. */
@@ -203,22 +207,14 @@ export class Execution {
         return { state: "succeeded", response, changed: changedFields(result) };
       },
     );
-    if (completion.response.status < 400) this.#checkSuccess(permit);
+    if (completion.response.status < 400) this.#checkCompared();
     return completion;
   }
 
-  /** After a failure, a job would send the write again under a new key. */
-  async #leaveUnknown({ message }: EscapedWrite): Promise<Outcome> {
-    const { resource, action } = this.attempt;
-    this.services.warnOnce(
-      `a write with the action \`${action}\` has an unknown outcome, because ${message}`,
-    );
-    await this.#record.recordUnknown();
-    await this.#receipt({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" });
-    const detail = `the service's owner must resolve this write, because ${message}`;
-    return {
-      error: new Rejection("outcome_unknown", detail, { resource, state: "unknown", applied: "unknown" }),
-    };
+  async #checkCommit(): Promise<void> {
+    this.#checkCompared(" before its commit", "declare the route `atomic`");
+    if (!this.attempt.preview) await this.#checkEarlyRead([]);
+    this.#write.earlyRead = undefined;
   }
 
   /** An effect outlasts the resource's lock, and its claim blocks only the exact ID. */
@@ -228,7 +224,7 @@ export class Execution {
     }
   }
 
-  async #checkEarlyRead({ headers }: GuardResponse): Promise<void> {
+  async #checkEarlyRead(headers: GuardResponse["headers"]): Promise<void> {
     const read = this.#write.earlyRead;
     const newer = read && (await this.services.recent.newerVersion(this.db, this.attempt, read));
     if (!newer) return;
@@ -248,36 +244,11 @@ export class Execution {
     );
   }
 
-  /** Runs the database's last checks. A conflict that they find may be the handler's own write past the guard. */
-  async #settle<Result>(checks: () => Promise<Result>): Promise<Result> {
-    const { protection, effect, checkPositions, summary, approval } = this.attempt;
-    // A claim keeps a retry from repeating the write. Read positions do so only until the agent reads again, so they
-    // excuse only a handler that has used the transaction, or whose statements are redirected to it.
-    const isExcused = checkPositions && (this.#session.hasQueries || this.services.settings.redirect);
-    const mayRepeat = protection && !effect && !isExcused;
-    // An approved write conflicts with any change since its dry run, which would have shown a write past the guard.
-    const isSuspect = mayRepeat && !(summary && approval);
-    const wroteNothing = isSuspect && !this.#session.hasWritten && (await this.#record.isUnchanged());
-    try {
-      return await checks();
-    } catch (error) {
-      const code = raisedRefusal(error)?.error;
-      if (wroteNothing && (code === "stale_version" || code === "busy"))
-        throw new EscapedWrite(CHANGED_OUTSIDE, checkPositions ? "" : IF_NOTHING_TO_SAVE);
-      throw error;
-    }
-  }
-
-  #checkSuccess(permit: Permit): void {
-    // If the database has no row to compare, nothing else would reveal a write past the transaction.
-    if (this.attempt.protection && !this.attempt.effect && !permit.protected && !this.#session.hasQueries)
-      throw new EscapedWrite(NO_STATEMENT);
-    if (this.attempt.versioned && !this.attempt.protection && !this.#write.versionChecked) {
-      throw new Error(
-        "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +
-          "or set `versioned: false` on the route",
-      );
-    }
+  #checkCompared(when = "", otherwise = "set `versioned: false` on the route"): void {
+    if (!this.attempt.versioned || this.attempt.protection || this.#write.versionChecked) return;
+    throw new Error(
+      `the handler did not check the version${when}; call \`write.fencedUpdate\` or \`write.checkVersion\`, or ${otherwise}`,
+    );
   }
 
   async #finish(completion: Completion): Promise<Outcome> {
@@ -292,7 +263,7 @@ export class Execution {
   }
 
   async #conclude(completion: Completion): Promise<Outcome> {
-    const response = await this.#settle(() => this.#record.conclude(completion));
+    const response = await this.#record.conclude(completion);
     await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, ...response });
     return { response: withOutcome(response, "created"), stored: true };
   }
@@ -347,11 +318,12 @@ export class Execution {
         checkProtection(verdict, this.attempt);
         const { response } = await this.#call(handler, verdict);
         if (response.status >= 400) return { response };
-        if (verdict.tracked) await this.#settle(() => this.#record.checkChanges());
+        if (verdict.tracked) await this.#record.checkChanges();
       }
     } catch (error) {
       refused = asRejection(error, this.attempt);
-      if (!refused || refused.status >= 500) return { error: refused ?? error };
+      const hasFailed = refused ? refused.status >= 500 : !(error instanceof PreviewEnd);
+      if (hasFailed) return { error: refused ?? error };
     } finally {
       await this.db.query("ROLLBACK TO ringfence_preview");
       this.isUndone = true;

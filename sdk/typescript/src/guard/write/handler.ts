@@ -1,43 +1,81 @@
 /** The call of a handler within the guard's transaction. */
+import { HandlerMisuse } from "../common/held.js";
 import type { GuardResponse } from "../common/response.js";
+import { asRejection, isLockTimeout, isUnguardedChange } from "../database/database.js";
 import { Join } from "../database/join.js";
-import { HAS_ENDED, type Session } from "../database/session.js";
-import { Redirect } from "../superseded/redirect.js";
+import { type Mark, withMark } from "../database/marks.js";
+import type { Session } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
 import type { Engine } from "./engine.js";
 import { withoutInnerRoutes } from "./inner-routes.js";
 
-export type HandlerServices = Pick<Engine, "pool" | "settings" | "routed" | "databases">;
+const WAITED =
+  "a statement of the handler waited for a lock on a second connection, probably for a row that its own write " +
+  "has locked; the handler and its helpers must take their database from `guard.db`";
+
+export type HandlerServices = Pick<Engine, "pool" | "settings" | "databases" | "report">;
+
+/** The mark of a handler's statements on other connections. It lasts until the write's transaction has ended. */
+class HandlerMark implements Mark {
+  /** The error that explains the handler's failure, if one of them has timed out. */
+  timeout: Error | undefined;
+  #isSet = true;
+
+  constructor(
+    private readonly session: Session,
+    committed: Promise<boolean>,
+  ) {
+    void committed.then(() => (this.#isSet = false));
+  }
+
+  isSet(): boolean {
+    return this.#isSet;
+  }
+
+  readonly onError = (cause: unknown): void => {
+    if (isUnguardedChange(cause)) this.session.fail(cause);
+    // The message has no code that could be taken for `busy`, which a client would retry for ever.
+    else if (isLockTimeout(cause)) this.timeout ??= new Error(`${WAITED} (${(cause as Error).message})`);
+  };
+}
 
 /**
  * Runs a handler with every means of reaching the session, and then ends the session.
  * `committed` resolves after the transaction, with whether the handler's changes were committed.
  */
 export async function runHandler<Result extends { response: GuardResponse }>(
-  { pool, settings, routed, databases }: HandlerServices,
+  { databases, report }: HandlerServices,
   session: Session,
-  { protection, request, summary }: Pick<Attempt, "protection" | "request" | "summary">,
+  { protection, request, summary, preview }: Partial<Attempt>,
   committed: Promise<boolean>,
   handler: () => Promise<Result>,
 ): Promise<Result> {
-  const redirect = protection && settings.redirect ? new Redirect(session, pool, committed) : undefined;
-  const join = redirect ?? (protection && new Join(session));
-  const binding = databases.bind(request, () => (join ?? session).client(), committed);
+  const join = protection && new Join(session);
+  const connect = () => (join ?? session).client();
+  const binding = databases.bind(request, connect, committed, () => session.isDurable);
 
-  const view = binding.confinedPool(pool, HAS_ENDED);
-  const run = () => routed.run(view, () => join?.run(handler) ?? handler());
+  // A queue may have resumed this request in the context of another, so the handler gets a mark of its own.
+  const mark = new HandlerMark(session, committed);
+  const run = () => withMark(mark, () => join?.run(handler) ?? handler());
   const [result] = await Promise.allSettled([summary ? withoutInnerRoutes(run) : run()]);
-  session.end();
+  const ended = session.end();
   binding.end();
+  await ended;
 
   // The handler's own error handling would hide why the write was rejected, or what the owner has to correct.
   session.checkRejection();
-  if (join) session.checkMisuse();
-  if (result.status === "rejected") throw result.reason;
-
-  if (result.value.response.status < 400) {
+  session.checkMisuse();
+  if (result.status === "fulfilled" && result.value.response.status < 400) {
+    // The handler may have had a timeout of its own, and have expected it.
+    if (mark.timeout) report("a handler has caught a lock timeout", mark.timeout);
     session.check();
-    await redirect?.restoreSettings();
+    return result.value;
   }
+
+  if (mark.timeout) throw mark.timeout;
+  const reason: unknown = result.status === "rejected" ? result.reason : undefined;
+  const isOwnFailure = !(reason instanceof HandlerMisuse) && !asRejection(reason);
+  if (isOwnFailure && !summary && !preview) await session.commitAutocommitted();
+  if (result.status === "rejected") throw reason;
   return result.value;
 }

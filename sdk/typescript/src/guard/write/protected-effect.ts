@@ -1,4 +1,4 @@
-/** The handler of an external effect on a protected route. Its changes commit together with the outcome. */
+/** The handler of an external effect on a protected route. Its last changes commit together with the outcome. */
 import { queueReceipt } from "../cluster/receipts.js";
 import { type GuardResponse, type WriteResult, encodeResult, withPosition } from "../common/response.js";
 import { Batch } from "../database/batch.js";
@@ -7,6 +7,7 @@ import { Session } from "../database/session.js";
 import type { Permit } from "../database/verdict.js";
 import type { Attempt } from "./attempt.js";
 import type { Claim } from "./claim.js";
+import { HandlerCommits, prepareTransaction } from "./commits.js";
 import type { Engine } from "./engine.js";
 import { runHandler } from "./handler.js";
 import { OperationRecord } from "./records.js";
@@ -21,12 +22,12 @@ export async function performProtected(
 ): Promise<GuardResponse> {
   const { pool, settings } = engine;
   const recorded = inTransaction(pool, async (db) => {
-    await settings.prepare?.(db, attempt.request);
+    await prepareTransaction(db, settings, attempt);
     const record = new OperationRecord(db, attempt, settings, permit);
     await record.resume();
 
-    const session = new Session(db, () => record.role, attempt.protection);
-    session.isPrepared = settings.prepare !== undefined;
+    const commits = attempt.atomic ? "savepoint" : new HandlerCommits(db, attempt, record, settings);
+    const session = new Session(db, () => record.role, attempt, commits);
     const { response: result } = await runHandler(engine, session, attempt, committed, async () => ({
       response: withPosition(await encodeResult(await perform(claim)), permit.position),
     }));
@@ -44,7 +45,7 @@ export async function performProtected(
     return response;
   });
   const committed: Promise<boolean> = recorded.then(
-    () => true,
+    () => (attempt.endMark?.(), true),
     () => false,
   );
   return recorded;

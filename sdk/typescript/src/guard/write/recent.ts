@@ -14,18 +14,24 @@ import { foldSpelling } from "./spellings.js";
 /** A record is dated before its commit. The timeout for idle transactions ends the gap after 10 s. */
 const MAX_COMMIT_DELAY_MS = 15_000;
 const MAX_KNOWN_COMMITS = 4096;
-/** The first branch has an index on the resource. The second also finds other spellings and versionless writes. */
+/**
+ * The first branch has an index on the resource. The second also finds other spellings and versionless writes. The
+ * third finds the writes that have not succeeded, but whose handler has committed.
+ */
 const LATEST = `ARRAY(
   WITH recent AS NOT MATERIALIZED (
     SELECT * FROM ringfence.operations WHERE cluster = $1 AND tenant = $2 AND state = 'succeeded'
       AND outcome = 'created' AND ended_unix_ms >= $4)
-  SELECT DISTINCT ON (resource)
+  (SELECT DISTINCT ON (resource)
     jsonb_build_object('resource', resource, 'principal', principal, 'key', key, 'made', changed_to::text)
   FROM (
     SELECT * FROM recent WHERE resource = $3 AND changed_fields IS NOT NULL AND changed_to >= $5
     UNION ALL SELECT * FROM recent WHERE NOT $6 AND status IS NOT NULL
       AND translate(lower(resource), '0+-._', '') = translate(lower($3), '0+-._', '')) AS found
-  ORDER BY resource, ended_unix_ms DESC, changed_to DESC)`;
+  ORDER BY resource, ended_unix_ms DESC, changed_to DESC)
+  UNION ALL SELECT jsonb_build_object('resource', resource, 'principal', principal, 'key', key || ' ' || deadline_unix_ms)
+  FROM ringfence.operations WHERE cluster = $1 AND tenant = $2 AND resource = $3 AND changed_fields IS NOT NULL
+    AND changed_to >= $5 AND state <> 'succeeded' AND deadline_unix_ms >= $4 AND (principal, key) <> ($7, $8))`;
 
 /** A version that the handler checked before it had read anything in the guard's sight. */
 export interface EarlyRead {
@@ -38,7 +44,7 @@ interface Latest {
   resource: string;
   principal: string;
   key: string;
-  made: string | null;
+  made?: string | null;
 }
 
 const arrivals = new WeakMap<object, number>();
@@ -81,7 +87,7 @@ export class RecentWrites {
       if (isLocked || version === null) return undefined;
       throw new Error(
         "the version was not read in the write's transaction, so it may be outdated; read it in the handler " +
-          "through `write.db` or `guard.pool`, not in middleware",
+          "through `write.db` or `guard.db`, not in middleware",
       );
     }
     const missable = (await this.#latest(db, attempt, read, arrivedAt)).filter(
@@ -99,7 +105,7 @@ export class RecentWrites {
   /** Returns the last recent write to each spelling of the resource. */
   async #latest(
     db: ClientBase,
-    { grant, resource }: Attempt,
+    { grant, resource, key }: Attempt,
     { version, isLocked }: EarlyRead,
     arrivedAt: number,
   ): Promise<Latest[]> {
@@ -114,6 +120,8 @@ export class RecentWrites {
       since,
       version ?? 0,
       onlyVersions,
+      grant.principal,
+      key,
     ]);
     return rows.filter((row) => foldSpelling(row.resource) === foldSpelling(resource));
   }

@@ -15,8 +15,10 @@ const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";
 const FINISH = "ringfence.finish($1, $2, $3, $4, $5, $8, $9, $6, $7)";
 const CONCLUDE = "ringfence.conclude($1, $2, $3, $4, NULL, $5, $6, $7, $8)";
 const RESUME = "SELECT current_setting('role') AS role, ringfence.resume($1, $2)::text";
-const IS_UNCHANGED = `concat(current_setting('ringfence.subject_state', true),
-  current_setting('ringfence.has_unchecked', true)) = ''`;
+const PREPARE_COMMIT = "SELECT ringfence.prepare_commit($1, $2)::text";
+const CONTINUE = "SELECT ringfence.continue_write($1)::text";
+const SAVE_ROLE = "SELECT set_config('ringfence.handler_role', current_setting('role'), true)";
+const RESTORE_ROLE = "SELECT set_config('role', current_setting('ringfence.handler_role'), true)";
 const IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', $1, true)";
 const RUNNING = `ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = $2 AND tenant = $3
   AND resource <> $4 AND state IN ('running', 'unknown') AND deadline_unix_ms > (SELECT ringfence.now_of($1)))`;
@@ -106,9 +108,33 @@ export class OperationRecord {
     return timeoutMs ? [[IDLE_TIMEOUT, [String(timeoutMs)]]] : [];
   }
 
-  /** Returns whether the transaction has left every protected row as it was. The checks below reset this. */
-  isUnchanged(): Promise<boolean> {
-    return evaluate(this.db, IS_UNCHANGED);
+  /** Checks the write before its handler's commit. Returns the argument of `continueWrite`, if anything was written. */
+  async prepareCommit(): Promise<string | undefined> {
+    // A handler returns its own new version only at the end. Until then, the replaced one shows the change to others.
+    const { versioned, protection, expected } = this.attempt;
+    const replaced = versioned && !protection ? (expected?.versions.at(-1) ?? "0") : undefined;
+    const rows = await new Batch([this.roleReset(), [PREPARE_COMMIT, [this.#argument(), replaced]]]).run(
+      this.db,
+    );
+    return rows.at(-1)![0] ?? undefined;
+  }
+
+  /** Guards the transaction that follows the handler's commit. */
+  async continueWrite(state: string): Promise<void> {
+    const idleTimeout = this.#idleTimeout(this.attempt.effect?.deadlineMs);
+    await new Batch([[SAVE_ROLE], this.roleReset(), [CONTINUE, [state]], [RESTORE_ROLE], ...idleTimeout]).run(
+      this.db,
+    );
+  }
+
+  /** Ends a write whose handler has sent a commit. Without a status, it is unknown. Returns the record's state. */
+  async failCommitted(db: ClientBase, status?: number, response?: GuardResponse): Promise<string | null> {
+    const [attempt, , headers, body] = this.#columns({
+      state: "failed",
+      response: status ? response : undefined,
+    });
+    await new Batch([this.roleReset()]).run(db);
+    return evaluate(db, "ringfence.fail_committed($1, $2, $3, $4)", [attempt, status, headers, body]);
   }
 
   /** Throws unless the grant covers the changes to protected tables, and the version is still the compared one. */
@@ -187,14 +213,12 @@ export class OperationRecord {
     ];
   }
 
-  /** Ends an admitted write without an outcome, which blocks its key until it is resolved. */
-  recordUnknown(): Promise<boolean> {
-    return evaluate(this.db, "ringfence.record_unknown($1)", [this.#argument()]);
-  }
-
   /** Counts an approval whose write has differed from its summary in these columns. */
   noteFailedApproval(columns: unknown): Promise<boolean> {
-    return evaluate(this.db, "ringfence.note_failed_approval($1, $2)", [this.#argument(), JSON.stringify(columns)]);
+    return evaluate(this.db, "ringfence.note_failed_approval($1, $2)", [
+      this.#argument(),
+      JSON.stringify(columns),
+    ]);
   }
 
   free(): Promise<boolean> {
@@ -257,13 +281,14 @@ export class OperationRecord {
       preview,
       alone,
       summary,
+      atomic: this.attempt.atomic || undefined,
       // The seal of a summary binds it, so that another route with the same command cannot use the approval.
       route: this.attempt.routeId,
       denied: summary ? this.attempt.denied : undefined,
       business_key: this.attempt.businessKey,
       account: this.attempt.account,
       // Other routes compare a version column of their own.
-      compare: this.attempt.protection && true,
+      compare: this.attempt.protection,
       check_statements: true,
       positions: this.attempt.positions,
       check_positions: this.attempt.checkPositions,

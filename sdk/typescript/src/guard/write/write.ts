@@ -14,7 +14,7 @@ export type Statement = readonly [sql: string, values?: unknown[]];
 export class Write {
   /**
    * The client of the write's transaction. Send every statement through it or through `guard.db`.
-   * `BEGIN`, `COMMIT` and `ROLLBACK` act on a savepoint, and an attempt to end the transaction fails the write.
+   * A `COMMIT` after a `BEGIN` checks and commits the write so far. Without `BEGIN`, it fails the write.
    */
   readonly db: ClientBase;
   /** The verified claims of the caller's grant. */

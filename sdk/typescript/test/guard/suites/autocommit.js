@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import pg from "pg";
-import { FORMS, UPDATE, notesPool, serveForm } from "../support/notes.js";
+import { UPDATE, notesPool, serveHandler } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { serve } from "../support/service.js";
 
@@ -67,37 +67,35 @@ const LOCKED_SCRIPTS = {
 };
 
 export default function autocommit() {
-  for (const form of FORMS) {
-    for (const [name, recover] of Object.entries(RECOVERIES)) {
-      test(`${form}: ${name} undoes the same for a person and an agent`, async (t) => {
-        const { edit } = await serveForm(t, form, async (db, id) => {
-          await db.query(UPDATE, [id, "b"]);
-          const codes = await recover(db, id);
-          await db.query(APPEND, [id]);
-          return codes;
-        });
-        const [person, agent] = [await edit("person"), await edit("agent")];
-        assert.deepEqual([person.outcome, agent.outcome], ["200 plain: b!", "200 created: b!"]);
-        assert.deepEqual([agent.json[0], agent.json], ["23505", person.json]);
+  for (const [name, recover] of Object.entries(RECOVERIES)) {
+    test(`${name} undoes the same for a person and an agent`, async (t) => {
+      const { edit } = await serveHandler(t, async (db, id) => {
+        await db.query(UPDATE, [id, "b"]);
+        const codes = await recover(db, id);
+        await db.query(APPEND, [id]);
+        return codes;
       });
-    }
-
-    test(`${form}: an advisory lock lasts until the guard's commit`, async (t) => {
-      const pool = await notesPool();
-      await pool.query(`CREATE OR REPLACE FUNCTION free_seven() RETURNS boolean LANGUAGE sql AS '${UNLOCK}'`);
-      let script;
-      const { edit } = await serveForm(t, form, async (db, id) => [await runScript(db, id, script, pool)]);
-      for (const name in LOCKED_SCRIPTS) {
-        script = LOCKED_SCRIPTS[name];
-        const { result, json } = await edit("agent");
-        assert.deepEqual([result, json, await isFree(pool)], ["200 created", [false], true], name);
-      }
+      const [person, agent] = [await edit("person"), await edit("agent")];
+      assert.deepEqual([person.outcome, agent.outcome], ["200 plain: b!", "200 created: b!"]);
+      assert.deepEqual([agent.json[0], agent.json], ["23505", person.json]);
     });
   }
 
+  test(`an advisory lock lasts until the guard's commit`, async (t) => {
+    const pool = await notesPool();
+    await pool.query(`CREATE OR REPLACE FUNCTION free_seven() RETURNS boolean LANGUAGE sql AS '${UNLOCK}'`);
+    let script;
+    const { edit } = await serveHandler(t, async (db, id) => [await runScript(db, id, script, pool)]);
+    for (const name in LOCKED_SCRIPTS) {
+      script = LOCKED_SCRIPTS[name];
+      const { result, json } = await edit("agent");
+      assert.deepEqual([result, json, await isFree(pool)], ["200 created", [false], true], name);
+    }
+  });
+
   test("an error of the guard's schema fails the write, even if the handler catches it", async (t) => {
     const raise = "DO $$ BEGIN RAISE 'cannot check the table' USING ERRCODE = 'RF500'; END $$";
-    const { edit } = await serveForm(t, "guard.db", (db) => db.query(raise).catch(codeOf));
+    const { edit } = await serveHandler(t, (db) => db.query(raise).catch(codeOf));
     const { result, json } = await edit("agent");
     assert.deepEqual([result, json.detail], ["500 unhandled", "cannot check the table"]);
   });
@@ -120,7 +118,7 @@ export default function autocommit() {
         await db.query(UNLOCK);
       }
     };
-    const { edit } = await serveForm(t, "guard.db", work, { route: { commits: false } });
+    const { edit } = await serveHandler(t, work, { route: { commits: false } });
     assert.deepEqual([(await edit("agent")).outcome, await isFree(pool)], ["500 unhandled: a", true]);
   });
 }

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { before, test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { POSITION } from "../support/products.js";
-import { FORMS, UPDATE, assertStopsAtCommit, notesPool, serveForm } from "../support/notes.js";
+import { UPDATE, assertStopsAtCommit, notesPool, serveHandler } from "../support/notes.js";
 
 const LOCKS = "SELECT count(*)::int FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()";
 const SETUP = `
@@ -33,22 +33,19 @@ const update = (db, id) => withClient(db, (client) => commit(client, UPDATE, [id
 export default function commitChecks() {
   before(async () => (await notesPool()).query(SETUP));
 
-  for (const form of FORMS)
-    test(`${form}: a stale handler stops at its commit`, (t) => assertStopsAtCommit(t, form, {}, update));
+  test(`a stale handler stops at its commit`, (t) => assertStopsAtCommit(t, {}, update));
 
-  for (const form of FORMS) {
-    test(`${form}: a stale handler stops at a statement that would commit`, (t) =>
-      assertStopsAtCommit(t, form, {}, (db, id) => db.query(UPDATE, [id, "agent"])));
-  }
+  test(`a stale handler stops at a statement that would commit`, (t) =>
+    assertStopsAtCommit(t, {}, (db, id) => db.query(UPDATE, [id, "agent"])));
 
   test("a write inside a query is checked too", (t) =>
-    assertStopsAtCommit(t, "guard.db", {}, (db, id) =>
+    assertStopsAtCommit(t, {}, (db, id) =>
       db.query(`WITH saved AS (${UPDATE} RETURNING id) SELECT FROM saved`, [id, "agent"]),
     ));
 
   test("a handler that catches the rejection of a statement can read, but not write", async (t) => {
     let reads = 0;
-    await assertStopsAtCommit(t, "guard.db", {}, async (db, id) => {
+    await assertStopsAtCommit(t, {}, async (db, id) => {
       await db.query(UPDATE, [id, "agent"]).catch(ignore);
       reads += (await db.query("SELECT 'update'")).rowCount;
       await db.query("INSERT INTO notes VALUES ($1, 'new')", [`${id}-new`]);
@@ -57,12 +54,12 @@ export default function commitChecks() {
   });
 
   test("Drizzle stops at its commit", (t) =>
-    assertStopsAtCommit(t, "guard.db", { open: (pool) => drizzle(pool) }, (db, id) =>
+    assertStopsAtCommit(t, { open: (pool) => drizzle(pool) }, (db, id) =>
       db.transaction((tx) => tx.execute(`UPDATE notes SET text = 'agent' WHERE id = '${id}'`)),
     ));
 
   test("a commit is checked while another transaction is open", (t) =>
-    assertStopsAtCommit(t, "guard.db", {}, (db, id, removeFile) =>
+    assertStopsAtCommit(t, {}, (db, id, removeFile) =>
       withClient(db, async (other) => {
         await other.query("BEGIN");
         await update(db, id);
@@ -72,7 +69,7 @@ export default function commitChecks() {
     ));
 
   test("a handler that catches the rejection cannot commit again", async (t) => {
-    await assertStopsAtCommit(t, "guard.db", {}, (db, id) =>
+    await assertStopsAtCommit(t, {}, (db, id) =>
       withClient(db, async (client) => {
         await client.query("SELECT pg_advisory_lock(125)");
         await commit(client, UPDATE, [id, "agent"]).catch(ignore);
@@ -87,7 +84,7 @@ export default function commitChecks() {
 
   for (const role of ["commit_usage", "commit_nothing"]) {
     test(`the check runs under the guard's role, and not under ${role}`, (t) =>
-      assertStopsAtCommit(t, "guard.db", {}, (db, id) =>
+      assertStopsAtCommit(t, {}, (db, id) =>
         withClient(db, async (client) => {
           await client.query(`SET LOCAL ROLE ${role}`);
           await commit(client, UPDATE, [id, "agent"]);
@@ -105,7 +102,7 @@ export default function commitChecks() {
         return { locks: (await locks()) - before };
       });
     const route = { positions: true, versioned: false };
-    const { edit, id, lease, path, send, sql } = await serveForm(t, "guard.db", work, { route });
+    const { edit, id, lease, path, send, sql } = await serveHandler(t, work, { route });
     await sql("INSERT INTO notes SELECT $1 || '-' || generate_series(1, 100)", id);
 
     const position = (await send("GET", path, lease())).headers[POSITION];

@@ -1,7 +1,7 @@
 // Every option that widens or narrows what a route accepts is off until its owner sets it.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { UPDATE, serveForm, serveNotes } from "../support/notes.js";
+import { UPDATE, serveHandler, serveNotes } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { POSITION, serveProducts } from "../support/products.js";
 import { CREATE, PREVIEW, serve } from "../support/service.js";
@@ -72,7 +72,7 @@ export default function defaults() {
       return other && [(await send("POST", `/notes/${other}`, headers("inner"), {})).result];
     };
     const route = { versioned: false };
-    const { id, lease, path, send, sql } = await serveForm(t, "guard.db", work, { route });
+    const { id, lease, path, send, sql } = await serveHandler(t, work, { route });
     const shared = lease("note/**");
     const headers = (name) => ({ ...shared, "idempotency-key": `${name}-${id}` });
     await sql("INSERT INTO notes VALUES ($1, 'a')", `${id}-other`);

@@ -1,7 +1,7 @@
 // Handlers that write nothing in the guard's transaction, and may have written past it.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FORMS, notesPool, serveForm, serveNotes } from "../support/notes.js";
+import { notesPool, serveHandler, serveNotes } from "../support/notes.js";
 import { POSITION } from "../support/products.js";
 import { PREVIEW, newKey } from "../support/service.js";
 
@@ -15,7 +15,7 @@ async function serveEscape(t, sql, route) {
     await pool.query(APPEND, [id]);
     await db.query(sql.replace("ID", `'${id}'`));
   };
-  return serveForm(t, "guard.db", work, { route });
+  return serveHandler(t, work, { route });
 }
 
 export default function escapes() {
@@ -38,7 +38,7 @@ export default function escapes() {
 
     const edits = [(id) => service.sql(APPEND, id)];
     const work = async (db, id) => void (await db.query("SELECT FROM notes"), await edits.pop()?.(id));
-    const service = await serveForm(t, "guard.db", work, { route: { positions: true } });
+    const service = await serveHandler(t, work, { route: { positions: true } });
     const { lease, path, send } = service;
     const read = async () => (await send("GET", path, lease())).headers["ringfence-read-position"];
     const save = async (position) =>
@@ -53,7 +53,7 @@ export default function escapes() {
     const pool = await notesPool();
     const work = async (_db, id) => void (await pool.query(APPEND, [id]));
     const route = { positions: true };
-    const { id, lease, path, send, text } = await serveForm(t, "guard.db", work, { route });
+    const { id, lease, path, send, text } = await serveHandler(t, work, { route });
     const key = newKey();
     for (let attempt = 0; attempt < 2; attempt++) {
       const position = (await send("GET", path, lease())).headers[POSITION];
@@ -78,15 +78,13 @@ export default function escapes() {
     });
   }
 
-  for (const form of FORMS) {
-    test(`${form}: a handler that sends no statement succeeds`, async (t) => {
-      const { edit } = await serveForm(t, form, async () => {}, { route: { previews: true } });
-      const key = newKey();
-      assert.equal((await edit("agent", {}, PREVIEW)).json.refused, null);
-      assert.equal((await edit("agent", {}, key)).outcome, "200 created: a");
-      assert.equal((await edit("agent", {}, key)).outcome, "200 replayed: a");
-    });
-  }
+  test(`a handler that sends no statement succeeds`, async (t) => {
+    const { edit } = await serveHandler(t, async () => {}, { route: { previews: true } });
+    const key = newKey();
+    assert.equal((await edit("agent", {}, PREVIEW)).json.refused, null);
+    assert.equal((await edit("agent", {}, key)).outcome, "200 created: a");
+    assert.equal((await edit("agent", {}, key)).outcome, "200 replayed: a");
+  });
 
   test("without a row to compare, a handler that sends no statement is unknown", async (t) => {
     const options = { resource: "notes/new", action: "create", protected: true, creates: true };

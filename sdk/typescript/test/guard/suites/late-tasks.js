@@ -3,16 +3,15 @@ import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
-import { FORMS, UPDATE, notesPool, serveForm } from "../support/notes.js";
+import { UPDATE, notesPool, serveHandler } from "../support/notes.js";
 
 const READ = "SELECT text FROM notes WHERE id = $1";
 
 /** Serves a handler that writes and then fails on request. `later(task)` calls `task(db)` in its context. */
-async function serveListener(t, form, options) {
+async function serveListener(t, options) {
   let resume;
-  const service = await serveForm(
+  const service = await serveHandler(
     t,
-    form,
     async (db, id, { fails }) => {
       resume = AsyncResource.bind((task) => task(db));
       await (db.$client ?? db).query(UPDATE, [id, "b"]);
@@ -34,40 +33,38 @@ async function inTransaction(db, work) {
 }
 
 export default function lateTasks() {
-  for (const form of FORMS) {
-    test(`${form}: after a rejected write, a task can read but not write`, async (t) => {
-      const { edit, id, later, text } = await serveListener(t, form);
-      assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
+  test(`after a rejected write, a task can read but not write`, async (t) => {
+    const { edit, id, later, text } = await serveListener(t, form);
+    assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
 
-      const read = async (db) => (await db.query(READ, [id])).rows[0].text;
-      assert.equal(await later(read), "a");
-      assert.deepEqual(await later((db) => inTransaction(db, (tx) => Promise.all([read(tx), read(tx)]))), [
-        "a",
-        "a",
-      ]);
+    const read = async (db) => (await db.query(READ, [id])).rows[0].text;
+    assert.equal(await later(read), "a");
+    assert.deepEqual(await later((db) => inTransaction(db, (tx) => Promise.all([read(tx), read(tx)]))), [
+      "a",
+      "a",
+    ]);
 
-      const update = `UPDATE notes SET text = 'late' WHERE id = '${id}'`;
-      for (const sql of [
-        update,
-        `WITH x AS (${update}) SELECT`,
-        `DO $$ BEGIN ${update}; END $$`,
-        `COMMIT; ${update}`,
-      ]) {
-        await assert.rejects(
-          later((db) => db.query(sql)),
-          /not committed/,
-          sql,
-        );
-        await assert.rejects(
-          later((db) => inTransaction(db, (tx) => tx.query(sql))),
-          /not committed/,
-          sql,
-        );
-      }
-      assert.equal(await text(id), "a");
-      assert.equal((await edit("person")).outcome, "200 plain: b");
-    });
-  }
+    const update = `UPDATE notes SET text = 'late' WHERE id = '${id}'`;
+    for (const sql of [
+      update,
+      `WITH x AS (${update}) SELECT`,
+      `DO $$ BEGIN ${update}; END $$`,
+      `COMMIT; ${update}`,
+    ]) {
+      await assert.rejects(
+        later((db) => db.query(sql)),
+        /not committed/,
+        sql,
+      );
+      await assert.rejects(
+        later((db) => inTransaction(db, (tx) => tx.query(sql))),
+        /not committed/,
+        sql,
+      );
+    }
+    assert.equal(await text(id), "a");
+    assert.equal((await edit("person")).outcome, "200 plain: b");
+  });
 
   test("a task leaves a transaction that it has not begun as it is", async (t) => {
     const { edit, id, later, text } = await serveListener(t, "redirection");
@@ -84,7 +81,7 @@ export default function lateTasks() {
 
   test("a task reads through an ORM with the settings of `prepare`, and never writes", async (t) => {
     const prepare = (db) => db.query("SELECT set_config('app.tenant', 'acme', true)");
-    const { edit, later } = await serveListener(t, "guard.db", { prepare, open: (pool) => drizzle(pool) });
+    const { edit, later } = await serveListener(t, { prepare, open: (pool) => drizzle(pool) });
     for (const fails of [true, false]) {
       await edit("agent", { fails });
       const { rows } = await later((db) => db.execute("SELECT current_setting('app.tenant') AS tenant"));

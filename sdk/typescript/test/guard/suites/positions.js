@@ -254,7 +254,7 @@ export default function positions() {
   });
 
   test("Drizzle's changes are checked", (t) =>
-    assertChecksPositions(t, "guard.db", { open: (pool) => drizzle(pool) }, (db, id) =>
+    assertChecksPositions(t, { open: (pool) => drizzle(pool) }, (db, id) =>
       db.transaction((tx) => tx.execute(`UPDATE notes SET text = 'agent' WHERE id = '${id}'`)),
     ));
 

@@ -10,7 +10,7 @@ import {
   assertChecksPositions,
   assertStopsAtCommit,
   notesPool,
-  serveForm,
+  serveHandler,
 } from "../support/notes.js";
 import { newKey } from "../support/service.js";
 
@@ -35,7 +35,7 @@ export default function sequelize() {
       if (fails) throw new Error("no");
     }
 
-    const { edit, text } = await serveForm(t, "redirection", work, { route: { versioned: false } });
+    const { edit, text } = await serveHandler(t, work, { route: { versioned: false } });
     const key = newKey();
     assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
     assert.equal((await edit("agent", {}, key)).outcome, "200 created: b");
@@ -57,14 +57,12 @@ export default function sequelize() {
 
   test("Sequelize's changes are checked against read positions", async (t) => {
     const orm = await connect(t);
-    await assertChecksPositions(t, "redirection", {}, (_db, id) =>
-      orm.query(UPDATE, { bind: [id, "agent"] }),
-    );
+    await assertChecksPositions(t, {}, (_db, id) => orm.query(UPDATE, { bind: [id, "agent"] }));
   });
 
   test("Sequelize stops at its commit if its changes are stale", async (t) => {
     const orm = await connect(t);
-    await assertStopsAtCommit(t, "redirection", {}, (_db, id) =>
+    await assertStopsAtCommit(t, {}, (_db, id) =>
       orm.transaction((transaction) => orm.query(UPDATE, { bind: [id, "agent"], transaction })),
     );
   });

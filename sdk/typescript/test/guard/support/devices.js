@@ -85,7 +85,7 @@ export async function serveDevices(
   { framework = EXPRESS, route, work = remove, open, setup, ...options } = {},
 ) {
   const pool = options.pool ?? (await devicesPool());
-  const settings = { pool, jwks: issuer.jwks, agent: () => "bot", redirect: false, onError() {}, ...options };
+  const settings = { pool, jwks: issuer.jwks, agent: () => "bot", onError() {}, ...options };
   const guard = await Guard.connect(settings);
   t.after(() => guard.close());
 
@@ -103,7 +103,7 @@ export async function serveDevices(
   });
   const app = framework.create();
   const routes = framework.guardRoutes(app, guard);
-  routes.post("/devices/:id", { ...ROUTE, summary: true, previews: true, commits: true, ...route }, handler);
+  routes.post("/devices/:id", { ...ROUTE, summary: true, previews: true, ...route }, handler);
   setup?.(routes, handler);
   const url = await listen(t, app, framework);
 

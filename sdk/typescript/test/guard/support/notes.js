@@ -1,5 +1,6 @@
 // An application with protected tables, whose handlers know nothing of the guard. `X-User` names the caller.
 import assert from "node:assert/strict";
+import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import express from "express";
 import { Guard } from "ringfence/guard";
@@ -15,20 +16,25 @@ const TABLES = `
 export const EDIT = { resource: "note/{id}", action: "edit", protected: true };
 export const UPDATE = "UPDATE notes SET text = $2 WHERE id = $1";
 
-/** Each framework's ordinary handler for `work(id, body)`, and its way to run `work(path)` before all routes. */
+/** Runs work outside every request, as another process would. */
+export const outside = AsyncResource.bind((work) => work());
+
+const requests = new AsyncLocalStorage();
+
+/** Each framework's ordinary handler for `work(request, id, body)`, and its way to run `work(path)` before all routes. */
 const STYLES = {
   Express: {
     handler: (work) => (req, res, next) =>
-      void work(req.params.id, req.body).then((body) => res.json(body), next),
+      void work(req, req.params.id, req.body).then((body) => res.json(body), next),
     before: (app, work) => app.use(express.json(), (req, _res, next) => work(req.url).then(() => next())),
   },
   Fastify: {
-    handler: (work) => (request) => work(request.params.id, request.body),
+    handler: (work) => (request) => work(request, request.params.id, request.body),
     before: (app, work) => app.addHook("onRequest", (request) => work(request.url)),
   },
   Hono: {
     handler: (work) => async (c) =>
-      c.json(await work(c.req.param("id"), c.req.method === "GET" || (await c.req.json()))),
+      c.json(await work(c, c.req.param("id"), c.req.method === "GET" || (await c.req.json()))),
     before: (app, work) => app.use((c, next) => work(c.req.path).then(next)),
   },
 };
@@ -41,7 +47,10 @@ function agentOf(request) {
 let database;
 export const notesPool = () => (database ??= postgres.createDatabase(TABLES));
 
-/** Serves `GET` and `PUT /notes/:id`, and inserts the note `id` with the text "a". Other options go to the guard. */
+/**
+ * Serves `GET` and `PUT /notes/:id`, and inserts the note `id` with the text "a". Other options go to the guard.
+ * `work(id, body, db)` is the handler. Within it, `sql` uses that database too, and otherwise it is a person's.
+ */
 export async function serveNotes(t, { framework = EXPRESS, route, work, before, setup, ...options } = {}) {
   const shared = await notesPool();
   const { pool = shared } = options;
@@ -57,13 +66,21 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
   t.after(() => guard.close());
   const grants = localGrants(guard);
 
-  const sql = (query, ...values) => shared.query(query, values);
+  function sql(query, ...values) {
+    const request = requests.getStore();
+    return request
+      ? guard.db(request, pool).query(query, values)
+      : outside(() => shared.query(query, values));
+  }
   const text = async (id) => (await sql("SELECT text FROM notes WHERE id = $1", id)).rows[0]?.text;
   const id = randomUUID();
   await sql("INSERT INTO notes VALUES ($1, 'a')", id);
 
   const style = STYLES[framework.name];
-  const handler = (work) => style.handler(async (...call) => (await work(...call, pool)) ?? {});
+  const handler = (work) =>
+    style.handler(
+      async (request, ...call) => (await requests.run(request, work, ...call, guard.db(request, pool))) ?? {},
+    );
   const app = framework.create();
   style.before(app, async (path) => void (await before?.(path)));
   app.get(
@@ -72,9 +89,9 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
   );
   const routes = framework.guardRoutes(app, guard);
   routes.etag("/notes/:id", "note/{id}");
-  work ??= async (id, body) => void (await pool.query(UPDATE, [id, body.text]));
+  work ??= async (id, body, db) => void (await db.query(UPDATE, [id, body.text]));
   routes.put("/notes/:id", { ...EDIT, ...route }, handler(work));
-  setup?.(routes, handler);
+  setup?.(routes, handler, app);
   const url = await listen(t, app, framework);
 
   async function send(method, path, given, body) {
@@ -109,23 +126,20 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
     send,
     sql,
     text,
+    url,
   };
 }
 
-/** The ways in which a handler reaches the guard's transaction. */
-export const FORMS = ["guard.db", "guard.pool", "redirection"];
-
 /** Serves a handler that responds with `work(db, id, body)`. `edit` calls it as a person or as an agent. */
-export async function serveForm(t, form, work, { route, open, ...options } = {}) {
+export async function serveHandler(t, work, { route, open, usual, ...options } = {}) {
   const pool = options.pool ?? (await notesPool());
-  const usual = open?.(pool) ?? pool;
+  usual ??= open?.(pool) ?? pool;
   const handler = async (req, res) => {
-    const { guard } = service;
-    const db = form === "guard.db" ? guard.db(req, usual, open) : form === "guard.pool" ? guard.pool : usual;
+    const db = service.guard.db(req, usual, open);
     res.json((await work(db, req.params.id, req.body)) ?? {});
   };
-  const setup = (routes) => routes.post("/notes/:id", { ...EDIT, commits: true, ...route }, handler);
-  const service = await serveNotes(t, { redirect: form === "redirection", setup, ...options });
+  const setup = (routes) => routes.post("/notes/:id", { ...EDIT, ...route }, handler);
+  const service = await serveNotes(t, { setup, ...options });
   const { etag, id, lease, path, send, text } = service;
 
   async function edit(caller, body = {}, headers) {
@@ -138,10 +152,10 @@ export async function serveForm(t, form, work, { route, open, ...options } = {})
 }
 
 /** Checks a driver whose `update(db, id)` sets the text "agent". It changes another note than the one in the URL. */
-export async function assertChecksPositions(t, form, options, update) {
+export async function assertChecksPositions(t, options, update) {
   const work = async (db, id) => void (await update(db, `${id}-other`));
-  const route = { positions: true, versioned: false };
-  const { edit, id, lease, path, send, sql, text } = await serveForm(t, form, work, { ...options, route });
+  const route = { positions: true, versioned: false, ...options.route };
+  const { edit, id, lease, path, send, sql, text } = await serveHandler(t, work, { ...options, route });
   const read = async () => (await send("GET", path, lease())).headers["ringfence-read-position"];
   async function save(position) {
     const { result } = await edit("agent", {}, { ...lease("note/**"), "ringfence-read-position": position });
@@ -155,10 +169,10 @@ export async function assertChecksPositions(t, form, options, update) {
 }
 
 /** Does the same for an `update` that commits, after which the handler removes a file. */
-export async function assertStopsAtCommit(t, form, options, update) {
+export async function assertStopsAtCommit(t, options, update) {
   const removedIn = new Set();
   let attempts = 0;
-  await assertChecksPositions(t, form, options, async (db, id) => {
+  await assertChecksPositions(t, options, async (db, id) => {
     const attempt = ++attempts;
     const removeFile = () => removedIn.add(attempt);
     await update(db, id, removeFile);

@@ -94,7 +94,7 @@ export async function serveProducts(t, { framework = EXPRESS, route, before, mou
   let checkouts = 0;
   own.on("acquire", () => checkouts++);
   const agent = (request) => (request.headers ?? request.req.header())["x-user"];
-  const settings = { agent, redirect: false, unguarded: ["POST /products"], onError() {}, ...options };
+  const settings = { agent, unguarded: ["POST /products"], onError() {}, ...options };
   const guard = await Guard.connect({ pool: own, jwks: issuer.jwks, ...settings });
   t.after(() => guard.close());
 

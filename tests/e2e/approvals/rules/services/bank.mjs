@@ -10,7 +10,7 @@ const TRANSFER =
   "UPDATE accounts SET cents = cents + CASE id WHEN $1 THEN 1 ELSE -1 END * $2 WHERE id IN ($1, $3)";
 
 const pool = new Pool({ connectionString: process.env.DATABASE_URL });
-const guard = await Guard.connect({ pool, tenant: process.env.TENANT, redirect: false });
+const guard = await Guard.connect({ pool, tenant: process.env.TENANT });
 const app = express().use(express.json());
 const routes = guardRoutes(app, guard);
 const common = { protected: true, versioned: false };

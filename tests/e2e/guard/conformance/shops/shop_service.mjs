@@ -7,7 +7,7 @@ const { Pool } = require("pg");
 const { Guard, guardRoutes } = require("ringfence/express");
 
 const pool = new Pool({ connectionString: process.env.DATABASE_URL });
-const guard = await Guard.connect({ pool, agent: () => "bot-pricing", unguarded: [], redirect: false });
+const guard = await Guard.connect({ pool, agent: () => "bot-pricing" });
 const app = express().use(express.json());
 const routes = guardRoutes(app, guard);
 const product = { resource: "product/{id}", protected: true };

@@ -1,0 +1,110 @@
+/**
+ * The mark of a request's statements. The server gives each request one, and an adapter then supplies the framework's
+ * request, from which the option `agent` tells an agent. A WebSocket's messages have the mark of its handshake.
+ */
+import { Server as HttpServer, type IncomingMessage, type ServerResponse } from "node:http";
+import { Server as HttpsServer } from "node:https";
+import type { Duplex } from "node:stream";
+import type { Pool } from "pg";
+import { type Mark, patchDrivers, withMark } from "../database/marks.js";
+import { patchPrisma } from "../database/prisma.js";
+import type { RequestHead, UndeclaredRoutes } from "./undeclared.js";
+
+type Emit = (this: unknown, event: string | symbol, ...parameters: unknown[]) => boolean;
+
+const byRequest = new WeakMap<object, RequestMark>();
+/** The open guards of the process. */
+const guards = new Set<UndeclaredRoutes>();
+/** The pools of the guards that have not seen a request yet. */
+const starting = new Set<Pool>();
+let areServersPatched = false;
+
+export class RequestMark implements Mark {
+  /** The framework's request for each guard that serves it. */
+  readonly #claims = new Map<UndeclaredRoutes, unknown>();
+  #isAgent = false;
+  #hasEnded = false;
+
+  private constructor(
+    private readonly head: RequestHead,
+    private readonly raw: object,
+    private readonly response: { writableEnded: boolean } | undefined,
+  ) {}
+
+  /** `raw` is the server's request. Without a `response`, the mark lasts until `end`. */
+  static of(raw: object, { method, url, headers }: RequestHead, response?: ServerResponse): RequestMark {
+    // An application can load a driver between its guard's start and its first request.
+    for (const pool of starting) patchLibraries(pool);
+    starting.clear();
+
+    if (!byRequest.has(raw)) byRequest.set(raw, new RequestMark({ method, url, headers }, raw, response));
+    return byRequest.get(raw)!;
+  }
+
+  /** Returns the mark of a server's or a framework's request. */
+  static find(request: unknown): RequestMark | undefined {
+    return byRequest.get(request as object);
+  }
+
+  claim(guard: UndeclaredRoutes, request: object): this {
+    this.#claims.set(guard, request);
+    byRequest.set(request, this);
+    return this;
+  }
+
+  readonly end = (): void => {
+    this.#hasEnded = true;
+  };
+
+  isSet(): boolean {
+    if (this.#hasEnded || this.response?.writableEnded) return false;
+    const claims =
+      this.#claims.size > 0 ? [...this.#claims] : [...guards].map((each) => [each, this.raw] as const);
+    if (claims.some(([guard]) => guard.isListed(this.head))) return false;
+
+    // The function `agent` may send a statement itself.
+    const isAgent = () => claims.some(([guard, request]) => guard.isAgent(this.head.headers, request));
+    return (this.#isAgent ||= withMark(undefined, isAgent));
+  }
+}
+
+/** Marks the statements of agents' requests from now on. Returns the function that ends this for one guard. */
+export function markRequests(guard: UndeclaredRoutes, pool: Pool): () => void {
+  if (!areServersPatched) for (const { prototype } of [HttpServer, HttpsServer]) patchServer(prototype);
+  areServersPatched = true;
+
+  patchLibraries(pool);
+  starting.add(pool);
+  guards.add(guard);
+  return () => void guards.delete(guard);
+}
+
+function patchLibraries(pool: Pool): void {
+  patchDrivers(pool);
+  patchPrisma();
+}
+
+/** A library such as `ws` takes an upgrade from the server itself, so no framework sees it. */
+function patchServer(server: object): void {
+  const prototype = server as { emit: Emit };
+  const { emit } = prototype;
+  prototype.emit = function (event, ...parameters) {
+    const dispatch = () => emit.call(this, event, ...parameters);
+    if ((event !== "request" && event !== "upgrade") || guards.size === 0) return dispatch();
+
+    const [request, output] = parameters as [IncomingMessage, unknown];
+    const mark = RequestMark.of(
+      request,
+      request,
+      event === "request" ? (output as ServerResponse) : undefined,
+    );
+    if (event === "upgrade") markEvents(output as Duplex, mark);
+    return withMark(mark, dispatch);
+  };
+}
+
+/** The mark outlasts the socket, because the work on a last message can end after it. */
+function markEvents(socket: { emit: Emit }, mark: Mark): void {
+  const { emit } = socket;
+  socket.emit = (...call) => withMark(mark, () => emit.apply(socket, call));
+}

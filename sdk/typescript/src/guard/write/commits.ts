@@ -1,0 +1,99 @@
+/** A handler's own commits, and the end of a write that fails after one. */
+import type { ClientBase } from "pg";
+import { queueReceipt } from "../cluster/receipts.js";
+import { FinalRejection, Rejection } from "../common/rejection.js";
+import { type GuardResponse, encodeRejection, withOutcome } from "../common/response.js";
+import { asRejection } from "../database/database.js";
+import { type Mark, withMark } from "../database/marks.js";
+import type { Committer } from "../database/session.js";
+import type { Attempt } from "./attempt.js";
+import type { Outcome, Settings } from "./execution.js";
+import type { OperationRecord } from "./records.js";
+
+const AGENT: Mark = { isSet: () => true };
+
+/** The response of a handler that has failed, or the error that has ended its write. */
+export type Failure = { response: GuardResponse } | { error: unknown };
+
+/** Fails the commit at which a preview ends. */
+export class PreviewEnd extends Error {
+  constructor() {
+    super("this request is a preview, which ends at the handler's commit");
+  }
+}
+
+/** Runs the option `prepare`. Its transaction has no admitted write yet, so it cannot change a protected row. */
+export function prepareTransaction(db: ClientBase, { prepare }: Settings, { request }: Attempt): unknown {
+  return prepare && withMark(AGENT, () => prepare(db, request));
+}
+
+export class HandlerCommits implements Committer {
+  /** Whether a commit has been sent. */
+  hasCommitted = false;
+
+  constructor(
+    private readonly db: ClientBase,
+    private readonly attempt: Attempt,
+    private readonly record: OperationRecord,
+    private readonly settings: Settings,
+    /** The checks that the database cannot make. */
+    private readonly check?: () => Promise<void>,
+  ) {}
+
+  async prepare(): Promise<(() => Promise<void>) | undefined> {
+    const state = await this.record.prepareCommit();
+    if (state === undefined) return undefined;
+    await this.check?.();
+    if (this.attempt.preview) throw new PreviewEnd();
+
+    return async () => {
+      this.hasCommitted = true;
+      // With `CHAIN`, a pooler leaves the connection to this write.
+      await this.db.query("COMMIT AND CHAIN");
+      await prepareTransaction(this.db, this.settings, this.attempt);
+      await this.record.continueWrite(state);
+    };
+  }
+
+  /** Records the failure in a new transaction on `db`. Returns `undefined` if nothing was committed after all. */
+  async fail(db: ClientBase, failure: Failure): Promise<Outcome | undefined> {
+    const error = "error" in failure ? failure.error : undefined;
+    if (error instanceof FinalRejection) return this.fail(db, { response: encodeRejection(error) });
+
+    const response = "response" in failure ? failure.response : undefined;
+    const rejection = asRejection(error, this.attempt);
+    const status = rejection ? undefined : clientStatus(response ?? error);
+    const state = await this.record.failCommitted(db, status, response);
+    if (state === null) return undefined;
+    if (state === "succeeded") {
+      const detail =
+        "the write has committed, but its response was lost; retry with the same idempotency key";
+      return { error: new Rejection("outcome_uncertain", detail) };
+    }
+
+    const decision =
+      state === "failed"
+        ? ({ stage: "completed", state, status } as const)
+        : ({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" } as const);
+    await queueReceipt(db, this.settings.receiptKey, this.attempt, decision);
+    if (rejection) return { error: this.halfApplied(rejection) };
+    return response && status ? { response: withOutcome(response, "created"), stored: true } : failure;
+  }
+
+  /** A client sends a rejected write again, which would repeat the part that has committed. */
+  halfApplied(cause: Rejection): Rejection {
+    const detail =
+      `the handler committed a part of this write, and the rest was rejected (${cause.code}); read its resources ` +
+      "in a new run before you write again. If the route has no effect outside the database, its owner can " +
+      "declare it `atomic`";
+    const members = { resource: this.attempt.resource, state: "unknown", applied: "unknown" };
+    return new Rejection("outcome_unknown", detail, { ...members, cause: cause.toJSON() });
+  }
+}
+
+/** Returns the 4xx of a response, or of an error from which the framework makes one. */
+function clientStatus(ending: unknown): number | undefined {
+  const members = Object(ending) as { status?: unknown; statusCode?: unknown };
+  const status = [members.status, members.statusCode].find((each) => typeof each === "number");
+  return status !== undefined && status >= 400 && status < 500 ? status : undefined;
+}
