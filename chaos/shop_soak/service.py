@@ -64,10 +64,10 @@ def create_app(settings: Settings) -> tuple[FastAPI, Declaration, Declaration]:
     if not settings.is_guarded:
         return FastAPI(), undeclared, undeclared
 
-    guard = Guard(settings.dsn, agent=agent, unguarded=[])
+    guard = Guard(settings.dsn, agent=agent)
     app = FastAPI(lifespan=guard.lifespan)
     install(app)
-    writes = partial(guarded, guard, protected=True, positions=True, commits=True)
+    writes = partial(guarded, guard, protected=True, positions=True)
     return app, partial(etag, guard, direct=True), writes
 
 

@@ -24,7 +24,7 @@ engine = create_async_engine(
     # Without prepared statements, the service also works behind PgBouncer.
     async_creator=lambda: psycopg.AsyncConnection.connect(DATABASE_URL, prepare_threshold=None),
 )
-guard = Guard(DATABASE_URL, unguarded=[])
+guard = Guard(DATABASE_URL)
 
 
 class Base(DeclarativeBase):

@@ -16,7 +16,7 @@ from starlette.routing import Route
 
 DATABASE_URL = "postgresql:///orders"
 SELECT_CART = "SELECT items, version FROM carts WHERE id = %(cart)s"
-guard = Guard(DATABASE_URL, unguarded=[])
+guard = Guard(DATABASE_URL)
 declined: set[str] = set()
 
 

@@ -17,7 +17,7 @@ def agent(request: Request) -> str | None:
     return user if user.startswith("bot-") else None
 
 
-guard = Guard(DATABASE_URL, agent=agent, unguarded=[])
+guard = Guard(DATABASE_URL, agent=agent)
 
 
 @app.before_request
@@ -33,9 +33,7 @@ def read(id: int) -> dict[str, int]:
 
 
 @app.put("/products/<int:id>")
-@guarded(
-    guard, "shop/products/{id}", "edit", database=db.session, protected=True, positions=True, commits=True
-)
+@guarded(guard, "shop/products/{id}", "edit", database=db.session, protected=True, positions=True)
 def edit(id: int) -> dict[str, int]:
     price = Price.model_validate(request.get_json())
     db.get_or_404(Product, id).cents = price.cents

@@ -16,7 +16,7 @@ DATABASE_URL = "postgresql+psycopg:///notes"
 engine = create_engine(DATABASE_URL)
 Base.metadata.create_all(engine)
 
-guard = Guard(DATABASE_URL, unguarded=[])
+guard = Guard(DATABASE_URL)
 app = FastAPI(lifespan=guard.lifespan)
 install(app)
 

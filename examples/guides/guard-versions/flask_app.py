@@ -11,7 +11,7 @@ from models import Base, Note
 app = Flask(__name__)
 app.config["SQLALCHEMY_DATABASE_URI"] = "postgresql+psycopg:///notes"
 db = SQLAlchemy(app, model_class=Base)
-guard = Guard(app.config["SQLALCHEMY_DATABASE_URI"], unguarded=[])
+guard = Guard(app.config["SQLALCHEMY_DATABASE_URI"])
 
 
 @app.put("/v1/notes/<id>")

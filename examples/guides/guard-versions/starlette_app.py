@@ -12,7 +12,7 @@ DATABASE_URL = "postgresql:///notes"
 STORE = """INSERT INTO notes (id, version, text) VALUES (%s, %s, %s)
     ON CONFLICT (id) DO UPDATE SET version = excluded.version, text = excluded.text"""
 pool = ConnectionPool(DATABASE_URL, open=True)
-guard = Guard(DATABASE_URL, unguarded=[])
+guard = Guard(DATABASE_URL)
 
 
 @guarded(guard, "note/{id}", "edit", database=pool.connection)

@@ -11,7 +11,7 @@ from .models import Release
 
 IMMUTABLE = re.compile(r"sha256:[0-9a-fA-F]{64}|[0-9a-fA-F]{40}|[0-9]+\.[0-9]+\.[0-9]+")
 
-guard = Guard(connect, unguarded=[])
+guard = Guard(connect)
 
 
 def validate_pointer(body: Any) -> dict[str, str]:

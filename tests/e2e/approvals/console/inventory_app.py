@@ -200,7 +200,6 @@ guard_router(
     app,
     models=models,
     database=open_session,
-    commits=True,
     summary=True,
     direct={
         "/products/{id}": "shop/product/{id}",

@@ -31,7 +31,7 @@ class Change(BaseModel):
 
 
 Db = Annotated[Connection, Depends(connect)]
-guard = Guard(DSN, unguarded=[])
+guard = Guard(DSN)
 app = FastAPI(lifespan=guard.lifespan)
 install(app)
 

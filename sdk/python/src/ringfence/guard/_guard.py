@@ -74,8 +74,8 @@ class Guard:
         agent: Shares the `protected` routes with people. It takes the framework's authenticated request, and
             returns the name of the calling agent's account, or `None` for a person. In FastAPI, it can be a
             dependency. The service then starts without the cluster, and agents get 503 until it is reached.
-        unguarded: The write routes that agents may use without the guard, such as `"POST /login"`. With this
-            list, even an empty one, the adapters refuse an agent's write to any other undeclared route.
+        unguarded: The routes through which agents may write without the guard, such as `"POST /login"`. Any
+            other undeclared write route refuses them, and their statements cannot change a protected row.
         on_rollback: A plain function to call after the guard has rolled back a handler's work, as for an
             error, a late rejection or a preview. It takes the framework's request, and runs in the handler's
             context, so it can drop the events that the handler has queued in memory.
@@ -96,7 +96,7 @@ class Guard:
         retention: Duration = timedelta(days=1),
         key_refresh: Duration = 300,
         agent: Callable[..., Any] | None = None,
-        unguarded: Sequence[str] | None = None,
+        unguarded: Sequence[str] = (),
         on_rollback: Callable[[Any], object] | None = None,
     ) -> None:
         require_source(database)
@@ -109,7 +109,7 @@ class Guard:
                 "`on_rollback` is not a plain function; pass a `def` that takes the request"
             )
         self._agent = agent
-        self._unguarded = None if unguarded is None else UnguardedRoutes(unguarded)
+        self._unguarded = UnguardedRoutes(unguarded)
         self._starter = Starter(self._start)
         self._readers = LinkPool(database)
         self._id = secrets.token_hex(16)

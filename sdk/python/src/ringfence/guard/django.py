@@ -15,7 +15,6 @@ from django.utils.deprecation import MiddlewareMixin
 from django.utils.module_loading import import_string
 from typing_extensions import Unpack
 
-from .._common.log import guard_log as log
 from ..errors import ConfigurationError
 from ._common import messages
 from ._common.messages import Response
@@ -25,11 +24,12 @@ from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
 from ._django.etags import arrival_headers, read_value
-from ._django.gaps import warn_of_other_deletions, warn_of_websockets
-from ._django.messages import from_native, hide_version, read_request, request_among, to_native
+from ._django.gaps import warn_of_other_deletions
+from ._django.marks import mark_requests
+from ._django.messages import from_native, hide_version, read_request, render_error, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
-from ._django.positions import accept_arrival, add_position, databases_with_positions, environment_of
-from ._django.router import PrimaryRouter, has_routers, route_reads
+from ._django.positions import accept_arrival, add_position, environment_of, limit_caching_of
+from ._django.router import PrimaryRouter, route_reads
 from ._django.screening import refuser_of, screen, screeners_of, screening_of
 from ._django.tests import support_tests
 from ._django.view_sets import Selector, ViewSets
@@ -40,17 +40,17 @@ from ._django.views import (
     endpoints,
     is_rest_framework,
     reads_of,
-    writes_of,
 )
 from ._guard import Guard
+from ._protection.caching import limit_caching
 from ._protection.etags import TaggedRead
 from ._protection.positions import require_arrival
 from ._route import siblings
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, wants_position
 from ._web.discovery import discovery_document
-from ._web.screening import require_screened, warn_unless_listed
-from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
+from ._web.screening import require_screened
+from ._web.startup import Endpoint, answer_lookup, checking
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._write.write import Write
 
@@ -67,7 +67,6 @@ __all__ = [
     "start",
 ]
 
-_CONDITIONAL_GET = "django.middleware.http.ConditionalGetMiddleware"
 _UNGUARDED = object()
 
 
@@ -100,6 +99,7 @@ def guarded(
         raise ConfigurationError("methods is a string; pass a list of names")
     allowed = [method.upper() for method in methods]
     support_tests(guard, using)
+    mark_requests()
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         endpoint = Endpoint(guard, route, handler, using)
@@ -132,7 +132,7 @@ def guarded(
                 return from_native(native, run(write))
 
             db, request = Django(using), read_request(native, params, route.form)
-            request.account = account
+            request.account, request.render_error = account, functools.partial(render_error, native)
             if native.resolver_match:  # A test can call the view without any middleware.
                 request.declared.is_shared = _is_shared(native, route)
                 require_screened(guard, request, screening_of(native))
@@ -184,7 +184,7 @@ def guard_router(
     `using`. Handlers that you have decorated stay as they are.
 
     Args:
-        guard: A guard with `unguarded`.
+        guard: The guard.
         routers: Routers with all their view sets, or lists of URL patterns that include routers.
         exclude: The view sets, or pairs such as `(Products, "delete")`, to leave closed. List those that
             act outside the database. To open a search, list it both here and in `unguarded`.
@@ -195,11 +195,6 @@ def guard_router(
             the handlers do. A bulk write then waits only if a row that it changes needs approval.
         using: The database.
     """
-    if not guard._unguarded:
-        raise ConfigurationError(
-            "agents could write through the views that `guard_router` leaves out; "
-            "create the guard with `unguarded=[]`"
-        )
     view_sets = ViewSets(routers, exclude, options or {}, direct, summary, using)
     view_sets.guard(functools.partial(guarded, guard, using=using))
     guard._services.uses_positions = True
@@ -208,7 +203,7 @@ def guard_router(
 def etag(
     guard: Guard, resource: str | None, *, using: str = DEFAULT_DB_ALIAS, direct: bool = False
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Add the version of a protected resource to a view's successful reads.
+    """Add the version of a protected resource to an agent's reads of a view.
 
     `resource` is a format string over the URL parameters. The application must call `start`.
     `direct` declares that the view shows all of the resource, which then gets its own read position.
@@ -217,13 +212,10 @@ def etag(
     guard._services.uses_positions |= direct
     read = TaggedRead(resource, functools.partial(read_value, using), using, direct)
 
-    def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str]:
+    def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str] | None:
         if request.method not in ("GET", "HEAD"):
-            return {}
-        if has_routers():
-            route_reads(is_agents=wants_position(request.headers) or not _is_person(guard, request))
-        # This middleware would send a browser 304 for a page on which only other rows have changed.
-        if _CONDITIONAL_GET in settings.MIDDLEWARE and _is_person(guard, request):
+            return None
+        if not wants_position(request.headers):
             return {}
         return arrival_headers(request, read, params) if read.has_etag else {}
 
@@ -243,24 +235,17 @@ def etag(
     return decorate
 
 
-def _is_person(guard: Guard, request: object) -> bool:
-    try:
-        return guard._agent is not None and guard._agent(request) is None
-    except Exception as error:
-        # A public page must not fail because its reader has no credentials.
-        log.debug("a read is treated as an agent's, because `agent` raised %s", type(error).__name__)
-        return False
-
-
-def _tagged(response: HttpResponse, headers: dict[str, str]) -> HttpResponse:
-    if response.status_code < 300:
-        for name, value in headers.items():
-            response.setdefault(name, value)
+def _tagged(response: HttpResponse, headers: dict[str, str] | None) -> HttpResponse:
+    if headers is None:
+        return response
+    for name, value in headers.items() if response.status_code < 300 else ():
+        response.setdefault(name, value)
+    limit_caching(response.headers)
     return response
 
 
 class LookupMiddleware(MiddlewareMixin):
-    """Answers lookups, sends read positions and enforces `unguarded`. Put this last in `MIDDLEWARE`."""
+    """Answers lookups, sends read positions and checks undeclared routes. Put this last in `MIDDLEWARE`."""
 
     def process_request(self, request: HttpRequest) -> HttpResponse | None:
         """Refuse an agent's read for which no position could be taken."""
@@ -275,6 +260,7 @@ class LookupMiddleware(MiddlewareMixin):
             screen(request, callback)
             return _refusal_of(request)
         if request.method != "GET" or LOOKUP_HEADER not in request.headers:
+            screen(request, callback)
             return None
         answer = answer_lookup(
             request.headers,
@@ -290,6 +276,7 @@ class LookupMiddleware(MiddlewareMixin):
             return refusal
 
         add_position(request, response)
+        limit_caching_of(request, response)
         match = request.resolver_match
         if (
             OUTCOME_HEADER in response
@@ -348,38 +335,20 @@ def _start() -> None:
     warn_of_unreadable(get_resolver())
     warn_of_closed_parts(get_resolver(), [guard for guard, _ in by_database])
     warn_of_other_deletions(get_resolver())
-    warn_unless_listed(endpoint for endpoint, _ in found)
-    if databases_with_positions(get_resolver()):
-        _require_middleware("uses read positions")
     if screeners_of(get_resolver()):
-        _require_middleware("has `unguarded`")
-        warn_of_websockets()
-    else:
-        _warn_of_unguarded_actions()
+        _require_middleware()
 
     for guard in dict.fromkeys(guard for guard, _ in by_database):
         guard.start()
 
 
-def _require_middleware(reason: str) -> None:
+def _require_middleware() -> None:
     classes = (import_string(name) for name in settings.MIDDLEWARE)
     if not any(isinstance(each, type) and issubclass(each, LookupMiddleware) for each in classes):
         raise ConfigurationError(
-            f"the guard {reason}, but does not see the project's other views; "
+            "the guard does not see the project's other views, so agents could write through them; "
             'put "ringfence.guard.django.LookupMiddleware" last in MIDDLEWARE'
         )
-
-
-def _warn_of_unguarded_actions() -> None:
-    """A `ModelViewSet` inherits write actions, which are easy to overlook beside the guarded ones."""
-    writes = [
-        each for each in writes_of(get_resolver(), "/") if each[0].lower() in getattr(each[3], "actions", ())
-    ]
-    guarded_classes = {callback.cls for _, _, view, callback in writes if endpoint_of(view)}
-    for method, template, view, callback in writes:
-        is_served = method.lower() in callback.cls.http_method_names
-        if is_served and callback.cls in guarded_classes and not endpoint_of(view):
-            log.warning("%s %s is not guarded, unlike other actions of its view set", method, template)
 
 
 def _require_async_support(callback: Any) -> None:

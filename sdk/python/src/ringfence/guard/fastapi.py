@@ -24,7 +24,6 @@ from ._fastapi.routing import flatten
 from ._guard import Guard
 from ._protection.etags import etag
 from ._route.route import Route, RouteOptions
-from ._route.unguarded import UnguardedRoutes
 from ._web.startup import Endpoint
 
 if TYPE_CHECKING:
@@ -53,7 +52,6 @@ def guard_router(
     *routers: fastapi.FastAPI | fastapi.APIRouter,
     models: "ProtectedModels",
     database: Any,
-    commits: bool = False,
     summary: bool = False,
     exclude: Collection[str] = (),
     options: Mapping[str, Mapping[str, Any]] | None = None,
@@ -67,13 +65,12 @@ def guard_router(
     that the guard's `unguarded` lists.
 
     Args:
-        guard: The guard. Without `unguarded`, it gets an empty list.
+        guard: The guard.
         routers: An application with all its routes, on which this calls `install`, and whose lifespan then
             starts the guard. Or routers that no application has included yet.
         models: The result of `protect_models`.
         database: The dependency that opens the handlers' session. If they pass `Depends` options such as
             `scope`, pass the same `Depends(…)`. The guard resolves it only for agents.
-        commits: Whether the handlers commit.
         summary: Whether approvers see what each write changes. This promises that a rollback undoes all that
             the handlers do.
         exclude: The routes to leave closed, such as `"POST /products/{id}/image"`. List those that act
@@ -88,8 +85,7 @@ def guard_router(
         raise ConfigurationError(f"invalid database={database!r}; pass the dependency that opens a session")
 
     fastapi_patches.wrap_dependencies()
-    Routers(guard, routers, models, database, commits, summary, exclude, options or {}, direct or {}).guard()
-    guard._unguarded = guard._unguarded or UnguardedRoutes([])
+    Routers(guard, routers, models, database, summary, exclude, options or {}, direct or {}).guard()
     guard._services.uses_positions = True
 
     for app in routers:
@@ -99,7 +95,7 @@ def guard_router(
 
 
 def install(app: fastapi.FastAPI) -> None:
-    """Add lookups, discovery, `x-ringfence` in OpenAPI, the check of `unguarded`, and the guard's errors.
+    """Add lookups, discovery, `x-ringfence` in OpenAPI, checks of undeclared routes, and the guard's errors.
 
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
@@ -146,7 +142,7 @@ async def _checking_routers(app: fastapi.FastAPI) -> AsyncIterator[None]:
 
 
 async def _check(endpoint: Endpoint, route: Any, scope: Any) -> None:
-    if endpoint.guard._unguarded and endpoint.guard._agent:
+    if endpoint.guard._agent:
         fastapi_patches.wrap_dependencies()
 
     # A FastAPI application can also mount Starlette's routes.

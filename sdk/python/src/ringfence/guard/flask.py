@@ -10,8 +10,10 @@ from typing import Any
 
 import flask
 from typing_extensions import Unpack
+from werkzeug.datastructures import EnvironHeaders
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import Rule
+from werkzeug.wsgi import ClosingIterator, get_path_info
 
 from ..errors import ConfigurationError
 from ._common.headers import move_if_match
@@ -27,9 +29,11 @@ from ._common.messages import (
 )
 from ._common.rejection import Json, Rejection
 from ._database.drivers import is_scoped_session, outage_response
+from ._database.marks import in_request
 from ._database.request_state import tracking_request
 from ._flask.restful import represent
 from ._guard import Guard
+from ._protection.caching import limit_caching
 from ._protection.etags import etag, read_of
 from ._protection.positions import ARRIVAL, arrive, require_arrival
 from ._route import siblings
@@ -40,13 +44,13 @@ from ._web.discovery import ReadRoute, discovery_document
 from ._web.screening import (
     SCREENING,
     Screening,
+    mark_on_arrival,
+    one_per_guard,
     refuser_among,
     require_screened,
-    screeners_among,
-    warn_of_websockets,
-    warn_unless_listed,
 )
 from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
+from ._web.streams import marked_chunks
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._write.write import Write
 
@@ -112,7 +116,7 @@ def guarded(
 
 
 def install(app: flask.Flask) -> None:
-    """Check the views' databases, serve lookups and discovery, enforce `unguarded`, and handle `Rejection`.
+    """Check the databases and undeclared routes, serve lookups and discovery, and handle `Rejection`.
 
     Call this after registering the views and blueprints, so that an unsupported set-up stops the server.
     """
@@ -147,12 +151,9 @@ def install(app: flask.Flask) -> None:
     app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
     _serve_lookups(app, endpoints)
-    _track_writes(app)
-
-    warn_unless_listed(endpoints)
-    warn_of_websockets(_template(rule) for rule in app.url_map.iter_rules() if rule.websocket)
-    if screeners := screeners_among(endpoints):
-        _screen_writes(app, screeners)
+    screeners = one_per_guard(endpoints)
+    _track_requests(app, screeners)
+    _screen_requests(app, screeners)
 
 
 def _one_per_database(endpoints: list[Endpoint]) -> Iterator[Endpoint]:
@@ -164,19 +165,32 @@ def _one_per_database(endpoints: list[Endpoint]) -> Iterator[Endpoint]:
             yield endpoint
 
 
-def _track_writes(app: flask.Flask) -> None:
+def _track_requests(app: flask.Flask, screeners: list[Endpoint]) -> None:
     """Wrap the whole request, because a teardown function can commit after all of Flask's request signals."""
     plain_app = app.wsgi_app
 
     def wsgi_app(environ: Any, start_response: Any) -> Any:
-        is_read = environ["REQUEST_METHOD"] in READ_METHODS
-        with nullcontext() if is_read else tracking_request("HTTP_RINGFENCE_GRANT" in environ):
-            return plain_app(environ, start_response)
+        method, names = environ["REQUEST_METHOD"], list(EnvironHeaders(environ).keys())
+        mark = mark_on_arrival(lambda: screeners, method, get_path_info(environ), names)
+        has_grant = "HTTP_RINGFENCE_GRANT" in environ
+
+        def end() -> None:
+            mark.has_ended = True
+
+        try:
+            with in_request(mark), nullcontext() if method in READ_METHODS else tracking_request(has_grant):
+                body = plain_app(environ, start_response)
+        except BaseException:
+            end()
+            raise
+        if not mark.applies():
+            return body
+        return ClosingIterator(marked_chunks(mark, body), [end, getattr(body, "close", bool)])
 
     app.wsgi_app = wsgi_app  # type: ignore[method-assign]
 
 
-def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:
+def _screen_requests(app: flask.Flask, screeners: list[Endpoint]) -> None:
     """Wrap the dispatch, which follows the hooks that authenticate the request."""
     plain_dispatch = app.dispatch_request
 
@@ -191,10 +205,13 @@ def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:
 
     def dispatch() -> Any:
         request = flask.request
-        if request.method in READ_METHODS or request.endpoint is None:
+        is_file = request.method in READ_METHODS and str(request.endpoint).rpartition(".")[2] == "static"
+        if request.endpoint is None or is_file:
             return plain_dispatch()
 
-        declared = _declared(app, request.endpoint, request.method)
+        declared = (
+            None if request.method in READ_METHODS else _declared(app, request.endpoint, request.method)
+        )
         headers = {name.lower(): value for name, value in request.headers}
         screening = Screening(screeners, declared, request.method, request.path, headers)
         request.environ[SCREENING] = screening
@@ -268,7 +285,7 @@ def _tag_read(app: flask.Flask, **_: object) -> None:
     request = flask.request
     if request.method not in ("GET", "HEAD") or not (read := read_of(_view(app, request.endpoint, "GET"))):
         return
-    headers = read.headers(request.view_args or {})
+    headers = read.headers(request.view_args or {}) if wants_position(request.headers.keys()) else {}
 
     @flask.after_this_request
     def tag(response: flask.Response) -> flask.Response:
@@ -276,6 +293,16 @@ def _tag_read(app: flask.Flask, **_: object) -> None:
             for name, value in headers.items():
                 response.headers.setdefault(name, value)
         return response
+
+
+@flask.request_finished.connect
+def _limit_caching(app: flask.Flask, response: flask.Response, **_: object) -> None:
+    """This follows the application's own `after_request` functions, which may set a lifetime."""
+    request = flask.request
+    if request.method in ("GET", "HEAD") and (
+        app.extensions.get(_POSITION_READERS) or read_of(_view(app, request.endpoint, "GET"))
+    ):
+        limit_caching(response.headers)
 
 
 @flask.request_started.connect
@@ -333,7 +360,7 @@ def _read_request(form: bool, account: str | None, arguments: Json | None = None
     native = flask.request
     params = native.environ.get(_MATCHED, {}) | (native.view_args or {}) | (arguments or {})
     request = Request(native.method, native.path, dict(native.headers), params, b"", native.args)
-    request.account, request.native = account, native
+    request.account, request.native, request.render_error = account, native, _render_error
     request.received_at = native.environ.get(RECEIVED_AT, request.received_at)
     request.body = b"" if form else native.get_data()
     # Once a hook has parsed a form, the body is empty, although the view can still read the form.
@@ -344,6 +371,11 @@ def _read_request(form: bool, account: str | None, arguments: Json | None = None
         ]
         request.form = form_of([*native.form.items(multi=True), *files])
     return request
+
+
+def _render_error(error: Exception) -> Response:
+    """Raise the error again if the application has no handler for it."""
+    return _from_native(flask.current_app.handle_user_exception(error))
 
 
 def _from_native(result: Any) -> Response:

@@ -25,7 +25,7 @@ __all__ = ["etag", "guarded", "install"]
 
 
 def install(app: Starlette) -> None:
-    """Serve lookups and discovery, enforce `unguarded`, respond to a `Rejection`, and check the set-up."""
+    """Serve lookups and discovery, respond to a `Rejection`, and check the set-up and undeclared routes."""
     asgi.install(app, list, asgi.check_factory)
 
 

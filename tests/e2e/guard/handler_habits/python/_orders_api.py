@@ -16,9 +16,9 @@ def agent(request: Request) -> str | None:
     return _orders.agent(request)
 
 
-guard = Guard(_orders.DATABASE_URL, jwks=_orders.JWKS, agent=agent, unguarded=[])
-shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, commits=True))
-checked = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=True, commits=True))
+guard = Guard(_orders.DATABASE_URL, jwks=_orders.JWKS, agent=agent)
+shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True))
+checked = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=True))
 app = FastAPI(lifespan=guard.lifespan if IS_GUARDED else None)
 if IS_GUARDED:
     install(app)
@@ -56,7 +56,7 @@ def controller(cls: Any) -> Any:
 
 def add_indirect_routes(connect: Callable[..., Any], edit_on: Callable[[int, Any], JSONResponse]) -> None:
     """Add the habits that differ in how the handler gets its connection."""
-    through = if_guarded(guarded(guard, RESOURCE, "edit", database=connect, protected=True, commits=True))
+    through = if_guarded(guarded(guard, RESOURCE, "edit", database=connect, protected=True))
 
     class Orders:
         def __init__(self, db: Annotated[Any, Depends(connect)]) -> None:

@@ -24,8 +24,8 @@ settings.configure(
     SECRET_KEY="test",
 )
 django.setup()
-guard = Guard(connect, jwks=_orders.JWKS, agent=_orders.agent, unguarded=[])
-shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, commits=True))
+guard = Guard(connect, jwks=_orders.JWKS, agent=_orders.agent)
+shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True))
 
 
 def sql(query: str) -> Any:

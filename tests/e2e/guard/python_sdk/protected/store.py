@@ -83,7 +83,7 @@ class Store:
     """A test sets `before`, `handler` and `after`. Each takes the handler's session and a second one."""
 
     def __init__(self, dsn: str, person: psycopg.Connection[Any]) -> None:
-        self.dsn, self.person, self.guard = dsn, person, Guard(dsn, agent=agent_of, unguarded=[])
+        self.dsn, self.person, self.guard = dsn, person, Guard(dsn, agent=agent_of)
         self.engine = create_engine(url_of(dsn), poolclass=NullPool)
         self.before: Step = lambda db, second: None
         self.after: Step = lambda db, second: None
@@ -117,7 +117,7 @@ class Store:
 
     @contextmanager
     def serving(self, stack: str, **options: Any) -> Iterator[None]:
-        with STACKS[stack](self, {"commits": True, "previews": True} | options) as self.http:
+        with STACKS[stack](self, {"previews": True} | options) as self.http:
             yield
 
     @contextmanager

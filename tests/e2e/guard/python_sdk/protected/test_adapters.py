@@ -25,7 +25,7 @@ from guard.sql.support import error_of
 
 from .support import Note
 
-OPTIONS = {"resource": "note/{id}", "action": "edit", "protected": True, "commits": True}
+OPTIONS = {"resource": "note/{id}", "action": "edit", "protected": True}
 
 
 def save(db, note, text):

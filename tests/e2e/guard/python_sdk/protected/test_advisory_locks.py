@@ -63,7 +63,7 @@ async def test_an_unlock_takes_effect_at_the_real_commit(write, note):
                 await run(step)
             assert not is_free(note), steps
 
-        assert await write(script, commits="commit" in steps) == (200, "created")
+        assert await write(script, atomic="commit" in steps) == (200, "created")
         assert is_free(note)
 
 
@@ -90,7 +90,7 @@ async def test_a_handler_that_recovers_before_its_unlock_keeps_its_connection(wr
         raise KeyError
 
     with pytest.raises(KeyError):
-        await write(script, commits=True)
+        await write(script)
     assert is_free(note)
     assert await write(lambda run: run(UPDATE)) == (200, "created")
 
@@ -106,12 +106,10 @@ def test_an_unlock_after_a_forbidden_rollback_leaves_no_lock(note, shared_dsn):
         wait_until("the lock is free", lambda: is_free(note))
 
 
-def test_a_lock_on_a_second_connection_is_reported(note, shared_dsn, caplog):
-    def handler(write):
-        second.execute(LOCK.format(id=note.id))
-        write.db.execute(UPDATE.format(id=note.id))
-        second.execute(UNLOCK.format(id=note.id))
+async def test_an_unlock_after_a_real_commit_takes_effect_with_the_rows(write, note):
+    async def script(run):
+        for step in (LOCK, UPDATE, "commit", HIDDEN_UNLOCK):
+            await run(step)
+        assert is_free(note) and note.text == "agent"
 
-    with psycopg.connect(shared_dsn, autocommit=True) as second:
-        assert result(note.write(note.headers(), handler)) == (200, "created")
-    assert "advisory lock on a second connection" in caplog.text
+    assert await write(script) == (200, "created")

@@ -38,7 +38,7 @@ def write(guard, db, note):
                 return {"error": "own"}, status
             return {}
 
-        route = Route("note/{id}", "edit", **{"protected": True, "commits": True, **options})
+        route = Route("note/{id}", "edit", **{"protected": True, **options})
         request = note.request(headers)
         if inspect.iscoroutinefunction(db.commit):
             return result(await guard.execute_async(db, route, request, handler))
@@ -51,7 +51,7 @@ def write(guard, db, note):
 async def test_a_caught_lock_timeout_can_be_retried_with_the_same_key(write, person, note):
     assert await write(UPDATE) == (503, "busy")
     assert await write(UPDATE, 200) == (503, "busy")
-    assert await write(UPDATE, commits=False) == (503, "busy")
+    assert await write(UPDATE, atomic=True) == (503, "busy")
 
     person.rollback()
     assert (await write(UPDATE), note.text) == ((200, "created"), "agent")
@@ -72,7 +72,7 @@ async def test_a_handler_keeps_its_own_errors(write, person):
 
 async def test_a_caught_rejection_of_a_statement_is_the_response(write, make_note):
     other = make_note()
-    for options in ({}, {"status": 200}, {"commits": False}, {"protected": False}):
+    for options in ({}, {"status": 200}, {"atomic": True}, {"protected": False}):
         assert await write(UPDATE.format(id=other.id), **options) == (403, "out_of_scope")
     assert other.text == "old"
 

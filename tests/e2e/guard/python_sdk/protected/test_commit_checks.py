@@ -52,8 +52,8 @@ class Handler:
             await self.sql(EDIT)
         self.removed.append("file")
 
-    async def write(self, script, commits=True):
-        route = Route("note", "edit", protected=True, positions=True, commits=commits)
+    async def write(self, script, atomic=False):
+        route = Route("note", "edit", protected=True, positions=True, atomic=atomic)
         headers = self._note.headers("note/**", versioned=False) | {"Ringfence-Read-Position": self.position}
         call = (self._db, route, self._note.request(headers))
         if inspect.iscoroutinefunction(self._db.commit):
@@ -79,21 +79,22 @@ async def test_a_stale_handler_stops_at_its_commit(handler, form):
     await handler.assert_stops_only_if_stale(getattr(handler, form))
 
 
-@pytest.mark.parametrize("db", ["psycopg", "autocommit", "async psycopg"], indirect=True)
-async def test_a_shared_handlers_block_is_checked_without_the_option(handler):
-    await handler.assert_stops_only_if_stale(handler.block, commits=False)
+@pytest.mark.parametrize("db", ["psycopg", "autocommit", "async session"], indirect=True)
+@pytest.mark.parametrize("form", ["commit", "block"])
+async def test_the_commit_of_an_atomic_route_is_checked_too(handler, form):
+    await handler.assert_stops_only_if_stale(getattr(handler, form), atomic=True)
 
 
 @pytest.mark.parametrize("db", ["autocommit"], indirect=True)
-@pytest.mark.parametrize("commits", [True, False])
-async def test_a_stale_handler_stops_at_a_statement_that_would_commit(handler, commits):
+@pytest.mark.parametrize("atomic", [True, False])
+async def test_a_stale_handler_stops_at_a_statement_that_would_commit(handler, atomic):
     async def script():
         for query in (EDIT, "INSERT INTO notes DEFAULT VALUES"):
             with suppress(Exception):
                 await handler.sql(query)
                 handler.removed.append("file")
 
-    await handler.assert_stops_only_if_stale(script, commits=commits)
+    await handler.assert_stops_only_if_stale(script, atomic=atomic)
 
 
 @pytest.mark.parametrize("db", ["session"], indirect=True)
@@ -144,7 +145,7 @@ async def test_a_stale_change_that_the_handler_rolls_back_is_not_checked(handler
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("db", ["psycopg"], indirect=True)
-async def test_a_handler_that_commits_each_of_2000_rows_takes_64_locks(handler, guard, db, note):
+async def test_an_atomic_handler_that_commits_each_of_2000_rows_takes_64_locks(handler, guard, db, note):
     async def script():
         [(before,)] = db.execute(LOCKS)
         for number in numbers:
@@ -154,4 +155,4 @@ async def test_a_handler_that_commits_each_of_2000_rows_takes_64_locks(handler, 
     numbers = note.sql("""WITH added AS (INSERT INTO notes (text) SELECT '' FROM generate_series(1, 2000)
         RETURNING id) SELECT array_agg(id) FROM added""")
     handler.position = guard.read_position()
-    assert (await handler.write(script), len(handler.removed)) == (CREATED, 2000)
+    assert (await handler.write(script, atomic=True), len(handler.removed)) == (CREATED, 2000)

@@ -16,7 +16,7 @@ from guard.sql.support import PREVIEW
 
 from .support import Note, result
 
-ROUTE = Route("note/{id}", "edit", protected=True, commits=True)
+ROUTE = Route("note/{id}", "edit", protected=True)
 
 
 async def script(db, note):
@@ -92,7 +92,7 @@ def test_hooks_run_once_after_the_real_commit(note, engine, has_read):
             event.listen(db, "after_commit", lambda _: seen.append(note.text))
             if has_read:
                 db.get(Note, note.id)
-            return result(note.write(headers, handler, db=db, commits=True, previews=True))[1], seen
+            return result(note.write(headers, handler, db=db, previews=True))[1], seen
 
     seen, headers = [], note.headers()
     assert write(headers | PREVIEW) == ("previewed", [])

@@ -23,7 +23,7 @@ from .store import PATH, RESOURCE, models
 DEFAULTS = {
     "conflicts": "human",
     "versioned": True,
-    **dict.fromkeys(("creates", "previews", "escape", "alone", "form", "protected", "commits"), False),
+    **dict.fromkeys(("creates", "previews", "escape", "alone", "form", "protected", "atomic"), False),
     **dict.fromkeys(("positions", "disregards_independent", "summary"), False),
     **dict.fromkeys(("validate", "command", "business_key", "effect", "idle_timeout", "add_actions")),
     **dict.fromkeys(("command_headers", "ignore", "further_actions", "covers"), ()),
@@ -33,7 +33,7 @@ POSITIONS = PROTECTED | {"positions": True, "versioned": False}
 # Each option, with those that it needs or implies.
 SETTINGS = [
     {},
-    *({name: True} for name in ("previews", "escape", "alone", "form", "protected", "commits")),
+    *({name: True} for name in ("previews", "escape", "alone", "form", "protected", "atomic")),
     *({name: str} for name in ("validate", "command", "business_key")),
     *({name: ("other",)} for name in ("command_headers", "ignore", "covers")),
     {"conflicts": "reread"},
@@ -73,7 +73,7 @@ def test_a_decorator_sets_only_the_options_that_it_gets(guard, adapter):
         assert options_of(endpoint_of(view).route) == DEFAULTS | options
 
 
-@pytest.mark.parametrize("options", [{}, {"commits": True}, {"summary": True}])
+@pytest.mark.parametrize("options", [{}, {"atomic": True}, {"summary": True}])
 def test_guard_router_sets_only_the_options_that_it_gets(guard, options):
     (app := fastapi.FastAPI()).api_route(PATH, methods=["GET", "PUT"])(lambda: None)
     on_fastapi.guard_router(guard, app, models=models, database=lambda: None, **options)
@@ -90,7 +90,7 @@ def test_a_handler_that_commits_does_not_run_before_its_approval(store):
 
     calls, app = [], fastapi.FastAPI()
     app.put(PATH)(lambda: calls.append(1))
-    on_fastapi.guard_router(store.guard, app, models=models, database=open_session, commits=True)
+    on_fastapi.guard_router(store.guard, app, models=models, database=open_session)
     with TestClient(app) as store.http:
         problem = store.put(holding(store.grants, store.headers(), "store/@put/items/1")).json()
     assert (problem["error"], "summary" in problem, calls) == ("approval_required", False, [])

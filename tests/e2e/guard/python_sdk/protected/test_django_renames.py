@@ -58,7 +58,7 @@ class Serializer(serializers.ModelSerializer):
 class Views(viewsets.ModelViewSet):
     queryset, serializer_class = Sold.objects.all(), Serializer
 
-guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"), unguarded=[])
+guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"))
 router = routers.SimpleRouter()
 router.register("sold", Views)
 guard_router(guard, router)

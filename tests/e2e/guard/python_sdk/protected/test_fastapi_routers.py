@@ -94,7 +94,7 @@ class Shop:
         return app
 
     def guard_routers(self, *routers, **options):
-        defaults = {"models": models, "database": self.open_session, "commits": True}
+        defaults = {"models": models, "database": self.open_session}
         guard_router(self.guard, *routers, **defaults | options)
 
 
@@ -297,7 +297,7 @@ def test_a_wrong_argument_names_its_remedy(shop, options, advice):
 
 def test_an_async_handler_that_calls_another_meets_its_rules(shop, shop_dsn, bot):
     engine, app = create_async_engine(url_of(shop_dsn, "asyncpg"), poolclass=NullPool), FastAPI()
-    checked = {"protected": True, "positions": True, "commits": True}
+    checked = {"protected": True, "positions": True}
 
     async def open_session():
         async with AsyncSession(engine) as session:

@@ -116,7 +116,7 @@ class Application:
         function = async_edit if handler == "async" else edit
         function = below(function, trace) if below else function
         if guard == "decorator":
-            checks = {"protected": True, "positions": True, "commits": True}
+            checks = {"protected": True, "positions": True}
             function = guarded(store.guard, RESOURCE, "edit", database=open_session, **checks)(function)
 
         router = APIRouter(route_class=WrappingRoute if extra == "route class" else APIRoute)
@@ -127,9 +127,7 @@ class Application:
         (app := FastAPI()).include_router(router)
 
         if guard == "router":
-            guard_router(
-                store.guard, app, models=models, database=open_session, commits=True, direct={PATH: RESOURCE}
-            )
+            guard_router(store.guard, app, models=models, database=open_session, direct={PATH: RESOURCE})
         elif guard:
             install(app)
         if extra == "telemetry":
@@ -245,7 +243,7 @@ def test_a_person_does_not_commit_in_an_agents_scoped_session(store, is_known_at
             raise HTTPException(400)
 
     database = without_input if is_known_at_startup else with_input
-    guard_router(store.guard, app, models=models, database=database, commits=True)
+    guard_router(store.guard, app, models=models, database=database)
     with TestClient(app) as store.http, ThreadPoolExecutor() as pool:
         agents = pool.submit(store.put, store.headers())
         assert has_written.wait(30)

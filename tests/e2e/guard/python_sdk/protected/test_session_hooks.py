@@ -22,14 +22,14 @@ def commit_price(db, _):
     db.commit()
 
 
-@pytest.mark.parametrize("commits", first_in_ci(True, False))
+@pytest.mark.parametrize("atomic", first_in_ci(False, True))
 @pytest.mark.parametrize("stack", STACKS)
-def test_only_a_successful_write_commits_a_charge_and_runs_its_hooks(store, stack, commits):
+def test_only_a_successful_write_commits_a_charge_and_runs_its_hooks(store, stack, atomic):
     mails = []
     store.listen("before_commit", lambda db: db.add(Entry(text="outbox")))
     store.listen("after_commit", lambda _: mails.append(store.rows()[0][0]))
 
-    with store.serving(stack, commits=commits, summary=True):
+    with store.serving(stack, atomic=atomic, summary=True):
         assert (store.rows(), mails) == ((UNCHANGED, []), []), "the check at startup has committed"
 
         store.before = lambda db, _: db.add(Entry(text="charge"))
@@ -48,7 +48,7 @@ def test_only_a_successful_write_commits_a_charge_and_runs_its_hooks(store, stac
 
 @SESSIONS
 @pytest.mark.parametrize("raises", [False, True])
-def test_a_handlers_error_commits_nothing_but_keeps_the_loaded_objects(store, stack, raises):
+def test_an_atomic_handlers_error_commits_nothing_but_keeps_the_loaded_objects(store, stack, raises):
     def load(db, _):
         db.add(Entry(text="charge"))
         loaded.append(db.get(Item, 2))
@@ -58,7 +58,7 @@ def test_a_handlers_error_commits_nothing_but_keeps_the_loaded_objects(store, st
         return 1 / 0 if raises else 400
 
     loaded, store.handler = [], fail
-    with store.serving(stack), suppress(ZeroDivisionError):
+    with store.serving(stack, atomic=True), suppress(ZeroDivisionError):
         store.before = load
         assert store.put(store.headers()).status_code == 400
     assert store.rows() == (UNCHANGED, [])
@@ -175,7 +175,7 @@ def test_a_change_in_a_second_session_is_rejected_and_never_commits(store, stack
         commit_price(db, second)
 
     store.handler = handler
-    with store.serving(stack):
+    with store.serving(stack, atomic=True):
         for change in CHANGES.values():  # noqa: B007
             with pytest.raises(ConfigurationError, match="table items in a second session"):
                 store.put(store.headers())

@@ -152,10 +152,10 @@ def test_a_handlers_commit_is_not_durable_in_a_dry_run(note, child, grants):
         assert child.text == "old"
 
     headers = holding(grants, note.headers("note/**"), child.resource)
-    problem = json.loads(note.write(headers, handler, summary=True, commits=True).body)
+    problem = json.loads(note.write(headers, handler, summary=True).body)
     assert (problem["covers"], child.text) == ([child.resource], "old")
     approved = approving(grants, headers, problem)
-    assert result(note.write(approved, handler, summary=True, commits=True)) == CREATED
+    assert result(note.write(approved, handler, summary=True)) == CREATED
 
 
 def test_an_old_schema_fails_clearly(dsn, monkeypatch):

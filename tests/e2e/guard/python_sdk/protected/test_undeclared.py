@@ -154,7 +154,7 @@ def test_only_refused_routes_answer_lookups(serve, shared_dsn, session, note):
 
 @ADAPTERS
 def test_a_lookup_on_a_refused_route_holds_for_a_replica_that_guards_it(serve, shared_dsn, session, note):
-    guard = Guard(shared_dsn, agent=agent, unguarded=[])
+    guard = Guard(shared_dsn, agent=agent)
     with local_grants(guard) as grants:
         newer, older = flask.Flask(__name__), serve(guard, session, [])
         newer.post("/other/<id>")(on_flask.guarded(guard, database=session, **OPTIONS)(lambda id: ""))
@@ -171,7 +171,7 @@ def test_a_lookup_on_a_refused_route_holds_for_a_replica_that_guards_it(serve, s
 
 
 def test_no_guard_answers_for_a_refused_route_that_could_become_another_guards(shared_dsn, session, note):
-    with local_grants(guard := Guard(shared_dsn, unguarded=[])) as grants:
+    with local_grants(guard := Guard(shared_dsn)) as grants:
         app = fastapi_app(guard, session, [])
         app.mount("/v2", fastapi_app(Guard(shared_dsn), session, []))
         on_fastapi.install(app)
@@ -205,7 +205,7 @@ def test_a_service_without_the_list_works_as_before_and_warns(serve, guard, sess
 
 @ADAPTERS
 def test_without_an_agent_function_the_headers_decide(serve, shared_dsn, session):
-    client = serve(Guard(shared_dsn, unguarded=[]), session, [])
+    client = serve(Guard(shared_dsn), session, [])
     assert error_of(client.post("/other/a", headers=PREVIEW)) == FORBIDDEN
     assert client.post("/other/a", headers=BOT).is_success
 
@@ -223,7 +223,7 @@ def test_a_routes_own_dependency_authenticates_once(shared_dsn, session, style):
         return account
 
     function = from_dependency if style == "dependency" else lambda r: getattr(r.state, "account", None)
-    client, logins = fastapi_client(Guard(shared_dsn, agent=function, unguarded=[]), session, []), []
+    client, logins = fastapi_client(Guard(shared_dsn, agent=function), session, []), []
     client.app.post("/archive", dependencies=[fastapi.Depends(log_in)])(lambda: logins.append("handler"))
     assert error_of(client.post("/archive", headers=BOT)) == FORBIDDEN
     assert client.post("/archive", headers=ANN).is_success
@@ -251,7 +251,7 @@ def test_the_handler_gets_a_body_that_agent_has_read(shared_dsn, session):
     async def by_body(request):
         return "bot" if await request.body() == b"bot" else None
 
-    client = starlette_client(Guard(shared_dsn, agent=by_body, unguarded=[]), session, calls := [])
+    client = starlette_client(Guard(shared_dsn, agent=by_body), session, calls := [])
     assert [client.post("/other/a", content=body).status_code for body in ("bot", "ann")] == [403, 200]
     assert calls == [b"ann"]
 
@@ -265,11 +265,11 @@ def test_a_list_that_cannot_be_enforced_fails_the_guarded_write(shared_dsn, sess
 
         return wrapper
 
-    app = fastapi_app(Guard(shared_dsn, agent=agent, unguarded=[]), session, [])
+    app = fastapi_app(Guard(shared_dsn, agent=agent), session, [])
     with pytest.raises(ConfigurationError, match="call `install"):
         TestClient(app).put(note.path, headers=note.headers())
 
-    guard = Guard(shared_dsn, agent=lambda _: flask.g.get("account"), unguarded=[])
+    guard = Guard(shared_dsn, agent=lambda _: flask.g.get("account"))
     with local_grants(guard), pytest.raises(ConfigurationError, match="only inside the view"):
         flask_client(guard, session, [], authenticate).put(note.path, headers=note.headers())
 

@@ -144,7 +144,7 @@ def test_a_failed_effect_is_not_repeated(note):
         write.db.commit()
         raise TimeoutError
 
-    headers, options = note.headers(), {"effect": ExternalEffect(60), "commits": True}
+    headers, options = note.headers(), {"effect": ExternalEffect(60)}
     with pytest.raises(TimeoutError):
         note.write(headers, fail, **options)
     assert result(note.write(headers, fail, **options)) == (409, "outcome_unknown")

@@ -54,5 +54,5 @@ def agent(request: HttpRequest) -> str | None:
 router = SimpleRouter(trailing_slash=False)
 for view_set in (Products, Slugs, Offers):
     router.register(view_set.__name__.lower(), view_set, view_set.__name__)
-guard_router(Guard(connect, agent=agent, unguarded=[]), router, direct=True)
+guard_router(Guard(connect, agent=agent), router, direct=True)
 urlpatterns = [*router.urls, discovery]

@@ -8,17 +8,20 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any
 
+from anyio import from_thread
 from starlette import requests, responses
 from starlette.applications import Starlette
 from starlette.background import BackgroundTasks
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers, UploadFile
+from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.middleware.errors import ServerErrorMiddleware
-from starlette.routing import Route, WebSocketRoute
+from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ...errors import ConfigurationError
+from .._common.dual_function import is_in_event_loop
 from .._common.messages import (
     RECEIVED_AT,
     Request,
@@ -33,6 +36,7 @@ from .._common.messages import (
 from .._common.rejection import Json, Rejection
 from .._database.database import resolved
 from .._database.drivers import outage_response
+from .._database.marks import in_request
 from .._database.request_state import tracking_request
 from .._guard import Guard
 from .._protection.etags import read_of
@@ -41,15 +45,18 @@ from .._route.headers import watching
 from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
 from .._route.sharing import READ_METHODS, account_from, is_read
 from .._web.discovery import ReadRoute, discovery_document
-from .._web.screening import SCREENING, warn_of_websockets, warn_unless_listed
+from .._web.screening import SCREENING, mark_on_arrival, one_per_guard
 from .._web.startup import Endpoint, checking, endpoint_of
 from .etags import tagging
 from .lookups import AccountOf, Flatten, LookupMiddleware
 from .positions import PositionMiddleware
-from .screening import Defer, ScreeningMiddleware
+from .screening import Defer, ScreeningMiddleware, path_of
 
 Check = Callable[[Endpoint, Any, Scope], Awaitable[None]]
 """Checks an endpoint's database, given the framework's route and the scope of a request without inputs."""
+
+# The key in a scope for its mark, which a mounted application must not replace.
+_MARK = "ringfence.mark"
 
 
 async def read_request(request: requests.Request, form: bool) -> Request:
@@ -57,7 +64,7 @@ async def read_request(request: requests.Request, form: bool) -> Request:
     result = Request(
         request.method, request.scope["path"], headers, request.path_params, b"", request.query_params
     )
-    result.native = request
+    result.native, result.render_error = request, functools.partial(_render_error, request)
     result.declared.watch_headers = functools.partial(watching, request, None)
     result.received_at = request.scope.get(RECEIVED_AT, result.received_at)
     if form and is_form(headers):
@@ -67,6 +74,18 @@ async def read_request(request: requests.Request, form: bool) -> Request:
     elif not form:
         result.body = await request.body()
     return result
+
+
+def _render_error(request: requests.Request, error: Exception) -> Any:
+    """Call the application's handler for this kind of exception. A handler for all says nothing about it."""
+
+    async def render() -> Response | None:
+        by_kind, by_status = request.scope.get("starlette.exception_handlers", ({}, {}))
+        handler = by_status.get(error.status_code) if isinstance(error, HTTPException) else None
+        handler = handler or next((by_kind[kind] for kind in type(error).__mro__ if kind in by_kind), None)
+        return from_native(await call(handler, request, error)) if handler else None
+
+    return render() if is_in_event_loop() else from_thread.run(render)
 
 
 async def call(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
@@ -244,8 +263,24 @@ class _ArrivalMiddleware:
         self._inner = PositionMiddleware(
             app, owner, flatten, lambda: _guards_with_positions(owner.routes, flatten)
         )
+        # The application's lifespan can still add routes.
+        self._guards = functools.cache(
+            lambda: one_per_guard(each for _, _, each, _ in endpoints(owner.routes, flatten))
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] not in ("http", "websocket") or _MARK in scope:
+            return await self._serve(scope, receive, send)
+
+        names = Headers(scope=scope).keys()
+        mark = scope[_MARK] = mark_on_arrival(self._guards, scope.get("method", "GET"), path_of(scope), names)
+        try:
+            with in_request(mark):
+                await self._serve(scope, receive, send)
+        finally:
+            mark.has_ended = True
+
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         scope.setdefault(RECEIVED_AT, time.monotonic())
         send = await tagging(self._owner.routes, self._flatten, scope, send)
         with tracking(scope) if scope.get("method", "GET") not in READ_METHODS else nullcontext():
@@ -292,17 +327,9 @@ def _check_at_startup(app: Starlette, flatten: Flatten, check: Check) -> None:
                     if not any(hasattr(each, "host") for each in app.routes):
                         require_parameters(endpoint.route, path, re.findall(r"{\*?(\w+)}", path))
                     await check(endpoint, route, scope | {"state": dict(state or {})})
-            warn_unless_listed(endpoint for _, _, endpoint, _ in endpoints(app.routes, flatten))
-            warn_of_websockets(_websockets(app.routes, flatten))
             yield state
 
     app.router.lifespan_context = lifespan
-
-
-def _websockets(routes: Any, flatten: Flatten) -> Iterator[str]:
-    for path, route in templates(routes, flatten):
-        if isinstance(getattr(route, "original_route", route), WebSocketRoute):
-            yield path
 
 
 async def check_factory(endpoint: Endpoint, route: object, scope: Scope) -> None:

@@ -11,6 +11,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from .._common.messages import problem_response
 from .._guard import Guard
+from .._protection.caching import limit_caching
 from .._protection.etags import read_of
 from .._protection.positions import ABSENT, ARRIVAL, arrive
 from .._route.sharing import wants_position
@@ -34,6 +35,8 @@ class PositionMiddleware:
         if scope["type"] != "http" or ARRIVAL in scope or not self._readers():
             return await self._app(scope, receive, send)
         method, headers = scope["method"], Headers(scope=scope)
+        if method in ("GET", "HEAD"):
+            send = _limiting_caches(send)
         if not wants_position(headers):
             return await self._app(scope, receive, send)
 
@@ -59,3 +62,13 @@ class PositionMiddleware:
             await send(message)
 
         await self._app(scope, receive, send_with_position)
+
+
+def _limiting_caches(send: Send) -> Send:
+    async def send_limited(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            message.setdefault("headers", [])
+            limit_caching(MutableHeaders(scope=message))
+        await send(message)
+
+    return send_limited

@@ -1,4 +1,4 @@
-"""The middleware that keeps agents from the undeclared routes of a Starlette or FastAPI application."""
+"""The middleware that keeps agents from writing through the undeclared routes of an ASGI application."""
 
 import functools
 from collections import deque
@@ -13,12 +13,14 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Match
+from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from .._common.messages import problem_response
 from .._database.database import resolved
+from .._database.marks import mark_cleanup, request_mark
 from .._route.sharing import READ_METHODS
-from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among, screeners_among
+from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among
 from .._web.startup import Endpoint, endpoint_of
 from .lookups import AccountOf, Flatten, is_lookup, look_up
 
@@ -58,23 +60,45 @@ class ScreeningMiddleware:
         self._defer = defer
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or (scope["method"] in READ_METHODS and not is_lookup(scope)):
+        if scope["type"] not in ("http", "websocket"):
             return await self._app(scope, receive, send)
 
         scope[_GUARDS] = one_per_guard([*scope.get(_GUARDS, ()), *self._guards()])
+        if scope["type"] == "websocket":
+            await self._screen_websocket(scope)
+            return await self._app(scope, receive, send)
         if is_lookup(scope):
             answer = await look_up(scope, receive, functools.partial(self._refuser, scope), self._account_of)
             return await (answer or self._app)(scope, receive, send)
 
-        screeners = screeners_among(scope[_GUARDS])
-        if not screeners or not (target := self._find(self._owner.routes, dict(scope))):
+        try:
+            await self._screen(scope, receive, _noting_response(send))
+        finally:
+            mark_cleanup()
+
+    async def _screen_websocket(self, scope: Scope) -> None:
+        """`agent` takes a request, so it gets the GET that opens the connection."""
+
+        async def receive() -> Message:
+            return {"type": "http.request"}
+
+        if target := self._find(self._owner.routes, dict(scope)):
+            screening = Screening(scope[_GUARDS], None, "GET", path_of(scope), Headers(scope=scope))
+            await self._ask(screening, {**target.scope, "type": "http", "method": "GET"}, receive)
+
+    async def _screen(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if not scope[_GUARDS] or not (target := self._find(self._owner.routes, dict(scope))):
             return await self._app(scope, receive, send)
 
-        method = scope["method"]
-        screening = Screening(screeners, target.declared, method, _path_of(scope), Headers(scope=scope))
-        screening.view = target.scope.get("endpoint")
+        method, view = scope["method"], target.scope.get("endpoint")
+        if method in READ_METHODS and isinstance(view, StaticFiles):
+            return await self._app(scope, receive, send)
+
+        declared = None if method in READ_METHODS else target.declared
+        screening = Screening(scope[_GUARDS], declared, method, path_of(scope), Headers(scope=scope))
+        screening.view = view
         scope[SCREENING] = screening
-        if screening.to_ask and self._defer and getattr(target.route, "dependant", None):
+        if self._defer and getattr(target.route, "dependant", None):
             self._defer(scope, screening)
         elif screening.to_ask:
             receive = await self._ask(screening, target.scope, receive)
@@ -93,7 +117,7 @@ class ScreeningMiddleware:
         target = self._find(self._owner.routes, {**scope, "method": method})
         if not target or target.declared:
             return None
-        return refuser_among(scope[_GUARDS], method, _path_of(scope))
+        return refuser_among(scope[_GUARDS], method, path_of(scope))
 
     async def _ask(self, screening: Screening, scope: Scope, receive: Receive) -> Receive:
         """Return a `receive` with the whole body, which `agent` may have read to check a signature."""
@@ -127,6 +151,18 @@ class ScreeningMiddleware:
         return None
 
 
+def _noting_response(send: Send) -> Send:
+    """End the mark with the response, because its background tasks run next."""
+    mark = request_mark()
+
+    async def send_noted(message: Message) -> None:
+        await send(message)
+        if mark and message["type"] == "http.response.body" and not message.get("more_body"):
+            mark.has_responded = True
+
+    return send_noted
+
+
 async def ask(
     screening: Screening, request: Request, account_of: Callable[[Endpoint], Awaitable[str | None]]
 ) -> None:
@@ -134,7 +170,8 @@ async def ask(
         try:
             screening.note(await account_of(endpoint))
         except Exception as error:
-            screening.note_error(error, await _status_of(error, request))
+            if not screening.ignores(error):
+                screening.note_error(error, await _status_of(error, request))
 
 
 async def _status_of(error: Exception, request: Request) -> int:
@@ -152,7 +189,7 @@ async def _status_of(error: Exception, request: Request) -> int:
     return 500
 
 
-def _path_of(scope: Scope) -> str:
+def path_of(scope: Scope) -> str:
     """Return the path within the outermost application, without the prefix of a proxy."""
     path: str = scope["path"]
     prefix = scope.get("app_root_path", scope.get("root_path", ""))

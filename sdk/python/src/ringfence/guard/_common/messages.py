@@ -81,6 +81,11 @@ class Request:
     """The application's account that is calling. The adapters set this from the guard's `agent`."""
     native: Any = field(default=None, repr=False, compare=False)
     """The framework's own request, which the guard's `on_rollback` then gets instead of this one."""
+    render_error: Callable[[Exception], Any] | None = field(default=None, repr=False, compare=False)
+    """Returns the application's `Response` to a handler's exception, or `None`. The adapters set this.
+
+    The guard calls it only after the handler has committed, to store a 4xx for retries. It may be `async`.
+    """
 
     def __post_init__(self) -> None:
         headers = form_of((name.lower(), value.strip()) for name, value in self.headers.items())

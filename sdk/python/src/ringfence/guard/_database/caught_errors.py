@@ -25,8 +25,13 @@ _YIELDING_ROUTINES = ("ProcessInterrupts", "exec_stmt_raise")
 _WRITE: ContextVar[object] = ContextVar("ringfence_write")
 
 
+def current_write() -> Any:
+    """Return the innermost write of this context. A thread of a handler may lack the context."""
+    return _WRITE.get(None)
+
+
 def is_in_write() -> bool:
-    return _WRITE.get(None) is not None
+    return current_write() is not None
 
 
 @contextmanager
@@ -49,7 +54,9 @@ def raising_caught_errors(
     def note(error: Exception) -> None:
         # A thread of the handler may lack its context.
         is_own_rejection = _WRITE.get(write) is write and raised_rejection(error) is not None
-        if is_own_rejection or (with_lock_conflicts and _is_conflict(error)):
+        # After its commit, a handler waits for locks as it does for a person.
+        is_conflict = with_lock_conflicts and not confinement.has_committed and _is_conflict(error)
+        if is_own_rejection or is_conflict:
             log.debug("the write will fail with SQLSTATE %s, whatever its handler returns", _state_of(error))
             confinement.fail(error)
 

@@ -1,4 +1,4 @@
-"""The statement that runs at a handler's own commit, which is only a savepoint.
+"""The statement that runs at a commit that is only a savepoint, as in autocommit or on an `atomic` route.
 
 The handler may go on to remove a file, so it must stop here if the guard is going to reject its changes.
 """

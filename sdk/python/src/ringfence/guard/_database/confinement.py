@@ -35,8 +35,15 @@ _WRITE = re.compile(
 
 def transaction_ended() -> ConfigurationError:
     return ConfigurationError(
-        "the handler ended the guard's transaction; leave the commit to the guard, and raise to roll back, "
-        "or declare the route with `commits=True`"
+        "the handler ended the guard's transaction; call `commit` or `rollback` on the connection or session "
+        "that the guard uses, or leave the commit to the guard, and raise to roll back"
+    )
+
+
+def commit_forbidden() -> ConfigurationError:
+    return ConfigurationError(
+        "the handler commits inside a transaction that the application or another write has begun; leave the "
+        "commit out, or if the handler has no effect outside the database, declare the route `atomic`"
     )
 
 
@@ -52,6 +59,8 @@ class Confinement:
         """Whether the handler's last advisory unlock could not run, so that its session keeps the lock."""
         self.needs_commit = True
         """Whether the handler has not committed yet, or has written since. Only SQLAlchemy needs this."""
+        self.has_committed = False
+        """Whether the guard has sent a commit of the handler's, so that a rollback cannot undo the write."""
         self.failure: Exception | None = None
         """The first error with which the guard has stopped the handler. The write fails with it."""
 
@@ -75,15 +84,18 @@ class Confinement:
             await result
         self.has_missed_unlock = False
 
+    def require_open(self, is_idle: bool) -> None:
+        self.ended |= is_idle
+        if self.ended:
+            raise transaction_ended()
+
     def check(self, query: str, is_idle: bool) -> None:
         """Raise if a statement of `query` would run after the end of the transaction.
 
         The ending statement itself may run, so that a handler can roll back and then return its own error.
         """
         self.queries += 1
-        self.ended |= is_idle
-        if self.ended:
-            raise transaction_ended()
+        self.require_open(is_idle)
         for statement in _statements(query) if _KEYWORD.search(query) else ():
             if self.ended:
                 raise transaction_ended()

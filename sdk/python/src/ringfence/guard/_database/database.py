@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Any, TypeVar
 
+from .commits import Commits
 from .confinement import Confinement
 
 T = TypeVar("T")
@@ -33,6 +34,10 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
 
 async def resolved(value: Any) -> Any:
     return await value if inspect.isawaitable(value) else value
+
+
+def encoded(parameters: Sequence[object]) -> list[object]:
+    return [json.dumps(each) if isinstance(each, dict | list) else each for each in parameters]
 
 
 def entered(context: Any) -> AbstractAsyncContextManager[Any]:
@@ -74,8 +79,8 @@ class Database(ABC):
         """Return a context manager within which `confinement` checks every query before it is sent."""
 
     @abstractmethod
-    def absorbing_commits(self, confinement: Confinement) -> Any:
-        """Return a context manager within which a commit sets the savepoint to which a rollback returns."""
+    def taking_commits(self, commits: Commits) -> Any:
+        """Return a context manager within which `commits` gets each commit, which a rollback keeps."""
 
     @abstractmethod
     async def require_patchable(self) -> None:
@@ -85,16 +90,13 @@ class Database(ABC):
     async def disconnect(self) -> None:
         """Close the connection on which the handler has run, so that no pool reuses its session."""
 
-    def checking_blocks(self, confinement: Confinement) -> AbstractContextManager[None]:
-        """Return a context manager that checks the changes after each block which would commit for a person.
-
-        It is for a route without `commits`, and for a driver whose other context managers leave that out.
-        """
-        return nullcontext()
-
     def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         """Return a context manager within which a statement fails as it would in a person's request."""
         return nullcontext()
+
+    async def commit_saved_rows(self) -> None:
+        """Commit what a handler that is failing has saved in autocommit. Call this within both of those."""
+        return
 
     def holding_hooks(self, commits: bool) -> AbstractContextManager[None]:
         """Return a context manager within which commit hooks run only for the commit of a write.
@@ -112,8 +114,7 @@ class Database(ABC):
 
     async def value(self, query: str, *parameters: object) -> Any:
         """Return the first column of a query's only row. Dicts and lists are sent as JSON text."""
-        encoded = [json.dumps(each) if isinstance(each, dict | list) else each for each in parameters]
-        return (await self._row(query, encoded))[0]
+        return (await self._row(query, encoded(parameters)))[0]
 
     async def commit(self) -> None:
         if self.in_transaction():

@@ -15,8 +15,8 @@ from .._common.messages import Response, problem_response
 from .._common.rejection import Rejection, from_verdict
 from . import psycopg_patches
 from .database import Database, ErrorListener
+from .marks import Watch
 from .psycopg import Psycopg
-from .second_connections import Watch
 
 SUPPORTED = (
     "a psycopg 3 connection, or a SQLAlchemy or SQLModel session or connection on psycopg 3 or asyncpg"
@@ -81,15 +81,6 @@ def adapt(native: object, is_async: bool) -> Database:
     if database.is_async != is_async:
         raise wrong_style(type(native), database.is_async)
     return database
-
-
-def watch_connections() -> None:
-    """Make the drivers report their statements to the current `Watch`."""
-    psycopg_patches.watch_connections()
-    if "sqlalchemy" in sys.modules:
-        from . import sqlalchemy_patches
-
-        sqlalchemy_patches.watch_connections()
 
 
 def watching_sessions(
@@ -169,7 +160,7 @@ def explain_misuse(error: BaseException) -> None:
     """Replace the SQL functions' advice, which is for their direct callers."""
     if (cause := _driver_error(error)) and getattr(cause, "sqlstate", None) == "RF500":
         message = str(cause).partition("\n")[0]
-        advice = "use READ COMMITTED, and leave the commit to the guard or declare `commits=True`"
+        advice = "use READ COMMITTED, and commit only through the connection or session that the guard uses"
         # An error about a protected table already names its next step.
         raise ConfigurationError(message if ";" in message else f"{message}; {advice}") from error
 

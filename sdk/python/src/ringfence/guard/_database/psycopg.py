@@ -8,15 +8,16 @@ from psycopg.rows import tuple_row
 
 from ...errors import ConfigurationError
 from .._common.overrides import overridden
+from .commits import Commits
 from .confinement import Confinement
 from .database import Database, entered, resolved
 from .psycopg_patches import (
-    Blocks,
     Savepoints,
     confined,
     imitating_autocommit,
     is_idle,
     open_blocks,
+    plain_transaction,
     require_patchable,
 )
 
@@ -25,12 +26,16 @@ class Psycopg(Database):
     def __init__(self, native: Any) -> None:
         super().__init__(native)
         self._expects_autocommit = native.autocommit and not self.in_transaction()
+        self._block: Any = None
+        self._savepoints: Savepoints | None = None
 
     def in_transaction(self) -> bool:
         return not is_idle(self.native)
 
-    def atomic(self) -> Any:
-        return self.native.transaction()
+    @asynccontextmanager
+    async def atomic(self) -> AsyncIterator[None]:
+        async with entered(plain_transaction(self.native)()) as self._block:
+            yield
 
     async def require_patchable(self) -> None:
         require_patchable(self.native)
@@ -39,14 +44,15 @@ class Psycopg(Database):
         return confined(self.native, confinement)
 
     @asynccontextmanager
-    async def absorbing_commits(self, confinement: Confinement) -> AsyncIterator[None]:
-        savepoints = Savepoints(self.native, confinement)
-        await savepoints.set()
-        with overridden(self.native, **savepoints.methods(self.is_async)):
+    async def taking_commits(self, commits: Commits) -> AsyncIterator[None]:
+        self._savepoints = Savepoints(self.native, commits, self._block.savepoint_name)
+        await self._savepoints.begin()
+        with overridden(self.native, **self._savepoints.methods(self.is_async)):
             yield
 
-    def checking_blocks(self, confinement: Confinement) -> AbstractContextManager[None]:
-        return overridden(self.native, **Blocks(self.native, confinement).methods(self.is_async))
+    async def commit_saved_rows(self) -> None:
+        if self._expects_autocommit and self._savepoints:
+            await self._savepoints.commit_saved_rows()
 
     def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         return imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()

@@ -1,4 +1,4 @@
-"""Every change that the guard makes to psycopg, which Django and SQLAlchemy also use."""
+"""The guard's changes to a handler's connection of psycopg, which Django and SQLAlchemy also use."""
 
 import functools
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -13,9 +13,9 @@ from psycopg.rows import tuple_row
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
 from .commit_check import CHECK_COMMIT
+from .commits import Commits
 from .confinement import Confinement, controls_transaction, written_tables
-from .database import ErrorListener, resolved, run_blocking
-from .second_connections import current_watch
+from .database import ErrorListener, encoded, resolved, run_blocking
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 Cursor = psycopg.Cursor[Any] | psycopg.AsyncCursor[Any]
@@ -25,8 +25,8 @@ Method = Callable[..., Any]
 _CONFINEMENT = "x_ringfence_confinement"
 # The attribute of a connection whose handler expects autocommit.
 _AUTOCOMMIT = "x_ringfence_autocommit"
-# The attribute of a connection whose handler relies on its commits.
-_BLOCKS = "x_ringfence_blocks"
+# The attribute of a connection with the `Savepoints` of its handler.
+_SAVEPOINTS = "x_ringfence_savepoints"
 _QUERY_METHODS = ("execute", "executemany", "copy", "stream")
 _STATEMENT = "SAVEPOINT ringfence_statement"
 _SET = "SAVEPOINT ringfence_handler"
@@ -99,14 +99,32 @@ async def _execute(connection: Connection, confinement: Confinement, query: str,
     await confinement.prepare(query, is_idle(connection), functools.partial(_run_unchecked, connection))
     autocommit: _Autocommit | None = getattr(connection, _AUTOCOMMIT, None)
     result = await (autocommit.execute(confinement, query, send) if autocommit else resolved(send()))
-    if blocks := getattr(connection, _BLOCKS, None):
-        await blocks.check_statement(query)
+    if savepoints := getattr(connection, _SAVEPOINTS, None):
+        await savepoints.check_statement(query)
     return result
 
 
 async def _run_unchecked(connection: Connection, statement: str) -> None:
-    kind: Method = psycopg.AsyncCursor if isinstance(connection, psycopg.AsyncConnection) else psycopg.Cursor
-    await resolved(kind(connection).execute(statement, prepare=False))
+    await Unchecked(connection).run(statement)
+
+
+class Unchecked:
+    """Sends the guard's own statements past the handler's cursors."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    async def run(self, statement: str) -> None:
+        await resolved(self._cursor().execute(statement, prepare=False))
+
+    async def value(self, query: str, *parameters: object) -> Any:
+        cursor = await resolved(self._cursor().execute(query, encoded(parameters), prepare=False))
+        return (await resolved(cursor.fetchone()))[0]
+
+    def _cursor(self) -> Any:
+        is_async = isinstance(self._connection, psycopg.AsyncConnection)
+        kind: Method = psycopg.AsyncCursor if is_async else psycopg.Cursor
+        return kind(self._connection, row_factory=tuple_row)
 
 
 class _Autocommit:
@@ -176,87 +194,80 @@ def observing_errors(connection: Connection, listener: ErrorListener) -> Abstrac
     return overridden(connection, wait=wait_async if is_async else wait)
 
 
-@functools.cache
-def watch_connections() -> None:
-    """Wrap the cursors of all connections. Outside an agent's handler, the wrappers do nothing."""
-    log.debug("wrapping psycopg's cursors to find writes through second connections")
-    for kind, names, wrap in (
-        (psycopg.Cursor, ("execute", "executemany", "copy"), _checked),
-        (psycopg.AsyncCursor, ("execute", "executemany"), _checked_async),
-        (psycopg.AsyncCursor, ("copy",), _checked_async_copy),
-    ):
-        for name in names:
-            method = getattr(kind, name)
-            setattr(kind, name, functools.wraps(method)(wrap(method)))
+def plain_transaction(connection: Connection) -> Method:
+    """Return the connection's own `transaction`, even within the handler of another write."""
+    savepoints: Savepoints | None = getattr(connection, _SAVEPOINTS, None)
+    return savepoints.plain_transaction if savepoints else connection.transaction
 
 
-def _checked(method: Method) -> Method:
-    def call(cursor: psycopg.Cursor[Any], *args: object, **options: object) -> object:
-        watch = current_watch()
-        if watch and (query := watch.query_for(cursor.connection, _query_in(cursor, args, options))):
-            with psycopg.Cursor(cursor.connection, row_factory=tuple_row) as own:
-                watch.reject_if_found(own.execute(query, prepare=False).fetchone())
-        return method(cursor, *args, **options)
+class Savepoints:
+    """Stands in for the transaction methods of a connection. A savepoint marks the handler's last commit.
 
-    return call
+    `outer` is the guard's own savepoint, if the application had begun the transaction.
+    """
 
-
-async def _check_async(
-    cursor: psycopg.AsyncCursor[Any], args: tuple[object, ...], options: dict[str, object]
-) -> None:
-    watch = current_watch()
-    if watch and (query := watch.query_for(cursor.connection, _query_in(cursor, args, options))):
-        async with psycopg.AsyncCursor(cursor.connection, row_factory=tuple_row) as own:
-            await own.execute(query, prepare=False)
-            watch.reject_if_found(await own.fetchone())
-
-
-def _checked_async(method: Method) -> Method:
-    async def call(cursor: psycopg.AsyncCursor[Any], *args: object, **options: object) -> object:
-        await _check_async(cursor, args, options)
-        return await method(cursor, *args, **options)
-
-    return call
-
-
-def _checked_async_copy(method: Method) -> Method:
-    @asynccontextmanager
-    async def call(
-        cursor: psycopg.AsyncCursor[Any], *args: object, **options: object
-    ) -> AsyncIterator[object]:
-        await _check_async(cursor, args, options)
-        async with method(cursor, *args, **options) as copy:
-            yield copy
-
-    return call
-
-
-class Blocks:
-    """Stands in for a connection's `transaction()`, and checks the changes where a block would commit."""
-
-    def __init__(self, connection: Connection, confinement: Confinement) -> None:
+    def __init__(self, connection: Connection, commits: Commits, outer: str | None) -> None:
+        self.plain_transaction = plain_transaction(connection)
         self._connection = connection
-        self._confinement = confinement
-        self._plain_transaction: Method = connection.transaction
+        self._commits = commits
+        self._confinement = commits.confinement
+        self._sql = Unchecked(connection)
+        self._outer = [outer] if outer else []
         self._outer_blocks = open_blocks(connection)
-        self._settled_queries = 0
+        self._settled_queries: int | None = None
 
     def methods(self, is_async: bool) -> dict[str, object]:
-        return {"transaction": self._async_block if is_async else self._block, _BLOCKS: self}
+        if is_async:
+            own = {"transaction": self._async_block, "commit": self._commit, "rollback": self._rollback}
+            return {**own, _SAVEPOINTS: self}
+        return {
+            "transaction": self._block,
+            "commit": lambda: run_blocking(self._commit()),
+            "rollback": lambda: run_blocking(self._rollback()),
+            _SAVEPOINTS: self,
+        }
+
+    async def begin(self) -> None:
+        await self._run(_SET)
+        if self._outer:
+            self._settled_queries = None  # A person's handler would also start in that transaction.
 
     async def check_statement(self, query: str) -> None:
         """Check the changes after a write that would have committed by itself."""
-        connection = self._connection
-        commits = connection.autocommit and open_blocks(connection) == self._outer_blocks
-        if commits and connection.pgconn.pipeline_status == PipelineStatus.OFF and written_tables(query):
+        commits = self._connection.autocommit and self._commits.has_own_blocks and self._is_outside_blocks()
+        if commits and not self._is_in_pipeline() and written_tables(query):
             await self._check(f"RELEASE {_CHECK}")
 
-    async def _commit(self) -> None:
-        # A pipeline takes one statement at a time, and reports its errors later.
-        pgconn = self._connection.pgconn
-        is_open = pgconn.transaction_status == TransactionStatus.INTRANS
-        if is_open and pgconn.pipeline_status == PipelineStatus.OFF:
-            await self._check(f"RELEASE {_CHECK}")
+    async def commit_saved_rows(self) -> None:
+        is_open = self._connection.pgconn.transaction_status == TransactionStatus.INTRANS
+        if is_open and await self._commits.prepare(self._sql):
+            await self._commits.commit(self._sql, self._outer)
+
+    async def _commit(self, is_block: bool = False) -> None:
+        if not self._is_outside_blocks():
+            raise psycopg.ProgrammingError("commit() is forbidden within a transaction() block")
+        if self._connection.pgconn.transaction_status == TransactionStatus.INERROR:
+            await self._rollback()  # PostgreSQL does the same with the commit of a failed transaction.
+            return self._confinement.raise_failure()
+
+        self._confinement.require_open(is_idle(self._connection))
+        try:
+            is_real = await self._commits.prepare(self._sql, is_block)
+        except psycopg.Error:
+            if not self._confinement.failure and (is_block or not self._connection.autocommit):
+                await self._run(f"ROLLBACK TO {_SET}")  # A deferred constraint has failed the commit.
+            raise
+
+        if is_real:
+            await self._commits.commit(self._sql, self._outer)
+            await self._run(_SET)
+        elif not self._is_in_pipeline():  # A pipeline takes one statement at a time.
+            await self._check(f"RELEASE {_SET}; {_SET}")
+
+    async def _rollback(self) -> None:
+        # In autocommit mode, the handler takes each of its statements for committed.
+        if not self._connection.autocommit:
+            await self._run(f"ROLLBACK TO {_SET}")
 
     async def _check(self, release: str) -> None:
         self._confinement.raise_failure()
@@ -270,58 +281,51 @@ class Blocks:
 
     @contextmanager
     def _block(self, *args: object, **options: object) -> Iterator[object]:
-        commits = self._would_be_idle()
+        is_outermost, commits = run_blocking(self._begin_block()), False
         try:
-            with self._plain_transaction(*args, **options) as transaction:
+            with self.plain_transaction(*args, **options) as transaction:
                 yield transaction
+                commits = not transaction.force_rollback
         finally:
-            if commits:
-                run_blocking(self._commit())
+            self._end_block(is_outermost)
+        if is_outermost and commits:
+            run_blocking(self._commit(is_block=True))
 
     @asynccontextmanager
     async def _async_block(self, *args: object, **options: object) -> AsyncIterator[object]:
-        commits = self._would_be_idle()
+        is_outermost, commits = await self._begin_block(), False
         try:
-            async with self._plain_transaction(*args, **options) as transaction:
+            async with self.plain_transaction(*args, **options) as transaction:
                 yield transaction
+                commits = not transaction.force_rollback
         finally:
-            if commits:
-                await self._commit()
+            self._end_block(is_outermost)
+        if is_outermost and commits:
+            await self._commit(is_block=True)
 
-    def _would_be_idle(self) -> bool:
-        """Whether a `transaction()` block would begin and commit a real transaction without the guard."""
-        is_outermost = open_blocks(self._connection) == self._outer_blocks
-        is_settled = self._connection.autocommit or self._confinement.queries == self._settled_queries
-        return is_outermost and is_settled
+    async def _begin_block(self) -> bool:
+        """Return whether a `transaction()` block would begin and commit a transaction without the guard."""
+        if not (self._commits.has_own_blocks and self._is_outside_blocks()):
+            return False
+        if not self._connection.autocommit:
+            return self._confinement.queries == self._settled_queries
+
+        # If the block's commit fails, the statements before it must stay.
+        await self._run(_SET)
+        return True
+
+    def _end_block(self, is_outermost: bool) -> None:
+        if is_outermost:
+            self._settled_queries = self._confinement.queries
+
+    def _is_outside_blocks(self) -> bool:
+        return open_blocks(self._connection) == self._outer_blocks
+
+    def _is_in_pipeline(self) -> bool:
+        return bool(self._connection.pgconn.pipeline_status != PipelineStatus.OFF)
 
     async def _run(self, statement: str) -> None:
         log.debug("standing in for the handler's transaction with `%s`", statement)
-        await resolved(self._connection.execute(statement, prepare=False))
+        self._confinement.require_open(is_idle(self._connection))
+        await self._sql.run(statement)
         self._settled_queries = self._confinement.queries
-
-
-class Savepoints(Blocks):
-    """Stands in for all transaction methods of a connection, and turns commits into savepoints."""
-
-    def methods(self, is_async: bool) -> dict[str, object]:
-        if is_async:
-            return super().methods(is_async) | {"commit": self._commit, "rollback": self._rollback}
-        return super().methods(is_async) | {
-            "commit": lambda: run_blocking(self._commit()),
-            "rollback": lambda: run_blocking(self._rollback()),
-        }
-
-    async def set(self) -> None:
-        await self._run(_SET)
-
-    async def _commit(self) -> None:
-        if self._connection.pgconn.transaction_status == TransactionStatus.INERROR:
-            await self._rollback()  # PostgreSQL does the same with the commit of a failed transaction.
-            return self._confinement.raise_failure()
-
-        await self._check(f"RELEASE {_SET}; {_SET}")
-
-    async def _rollback(self) -> None:
-        # In autocommit mode, the handler takes each of its statements for committed.
-        if not self._connection.autocommit:
-            await self._run(f"ROLLBACK TO {_SET}")

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, inspect, text
+from sqlalchemy import Connection, inspect
 from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 from sqlalchemy.orm import Session
 
@@ -12,10 +12,11 @@ from ...errors import ConfigurationError
 from .._common.overrides import overridden
 from .._common.rejection import Rejection
 from . import psycopg_patches
+from .commits import Commits
 from .confinement import Confinement
 from .database import Database
 from .sqlalchemy_hooks import holding_hooks, in_phase
-from .sqlalchemy_patches import Savepoints, confined, require_patchable, roll_back
+from .sqlalchemy_patches import Savepoints, confined, require_patchable, roll_back, row_of
 
 T = TypeVar("T")
 
@@ -51,8 +52,8 @@ class SqlAlchemy(Database):
             psycopg_patches.require_patchable(driver)
 
     @asynccontextmanager
-    async def absorbing_commits(self, confinement: Confinement) -> AsyncIterator[None]:
-        db, savepoints = await self._sync(lambda db: (db, Savepoints(db, confinement)))
+    async def taking_commits(self, commits: Commits) -> AsyncIterator[None]:
+        db, savepoints = await self._sync(lambda db: (db, Savepoints(db, commits)))
         try:
             with overridden(db, **savepoints.methods()):
                 yield
@@ -81,16 +82,13 @@ class SqlAlchemy(Database):
         return int(driver.info.backend_pid) if driver else None
 
     async def _row(self, query: str, parameters: Sequence[object]) -> Any:
-        named = {f"p{number}": value for number, value in enumerate(parameters)}
-        statement = text(query % tuple(f":{name}" for name in named))
-
         def run(db: Session | Connection) -> Any:
             if self.is_pooled and (driver := _psycopg_connection(db)):
                 driver.prepare_threshold = None
             if isinstance(db, Session):
                 # Pending ORM changes must fail here, because a preview never reaches the commit.
                 db.flush()
-            return _connection(db).execute(statement, named).one()
+            return row_of(_connection(db), query, parameters)
 
         return await self._sync(run)
 

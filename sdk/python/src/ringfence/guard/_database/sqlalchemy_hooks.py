@@ -1,7 +1,7 @@
 """Calls a session's commit listeners for an agent's write, and not for the guard's savepoints and records."""
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import Any, Literal
 
 from sqlalchemy.orm import Session
@@ -44,7 +44,7 @@ class CommitHooks:
         self.phase: Phase = "guard"
         self.cleanup = ExitStack()
         self._session, self._has_write = session, has_write
-        self._has_prepared = False
+        self._has_prepared = self._has_announced = False
 
         # The handler may add a listener, which must go into this session's own collection.
         dispatch: Any = session.dispatch
@@ -62,11 +62,20 @@ class CommitHooks:
 
     def prepare(self) -> None:
         """Call `before_commit` for a handler's commit, while the listeners can still see its objects."""
-        self._has_prepared = True
-        # A listener may ignore savepoints, and for a person this would not be one.
-        outermost = {"in_nested_transaction": lambda: False, "get_nested_transaction": lambda: None}
-        with overridden(self._session, **outermost):
+        self._has_prepared, self._has_announced = True, False
+        with self._as_outermost():
             self._before.listeners(self._session)
+
+    def announce(self) -> None:
+        """Call `after_commit` for a handler's real commit."""
+        self._has_announced = True
+        with self._as_outermost():
+            self._after.listeners(self._session)
+
+    def _as_outermost(self) -> AbstractContextManager[None]:
+        """A listener may ignore savepoints, and for a person this would not be one."""
+        outermost = {"in_nested_transaction": lambda: False, "get_nested_transaction": lambda: None}
+        return overridden(self._session, **outermost)
 
     def _is_before_due(self) -> bool:
         is_savepoint = self._session.in_nested_transaction()
@@ -79,7 +88,8 @@ class CommitHooks:
     def _is_after_due(self) -> bool:
         is_savepoint = self._session.in_nested_transaction()
         if self.phase != "committed":
-            return self.phase != "rejected" and self._has_write() and not is_savepoint
+            is_due = self._has_write() and not self._has_announced
+            return self.phase != "rejected" and is_due and not is_savepoint
 
         # The guard's commit has taken the place of the application's next one, unless that had more work.
         if not is_savepoint:
@@ -92,9 +102,13 @@ class CommitHooks:
         return is_due
 
 
+def has_changes(session: Session) -> bool:
+    return bool(session.new or session.dirty or session.deleted)
+
+
 def has_work(session: Session) -> bool:
     """Return whether a commit of the session would change anything."""
-    if session.new or session.dirty or session.deleted:
+    if has_changes(session):
         return True
     is_connected = getattr(session.get_transaction(), "_connections", True)
     return bool(is_connected and session.connection().exec_driver_sql(_HAS_WRITTEN).scalar())

@@ -4,24 +4,27 @@ An async session or connection delegates to a synchronous one, so these patches 
 """
 
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine, event, text
 from sqlalchemy.engine import ExceptionContext
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
 from .commit_check import CHECK_COMMIT
+from .commits import Commits
 from .confinement import Confinement, written_tables
-from .database import ErrorListener, run_blocking
+from .database import ErrorListener, encoded, run_blocking
+from .marks import unmarked
 from .psycopg_patches import is_idle, text_of
-from .second_connections import current_watch
-from .sqlalchemy_hooks import hooks_of, in_phase, require_patchable_hooks
-from .translated_tables import check_translated
+from .sqlalchemy_hooks import has_changes, hooks_of, in_phase, require_patchable_hooks
 
+# A flush can make a listener add further changes. SQLAlchemy's commit has the same limit.
+_MAX_FLUSHES = 100
 # By asyncpg's connection, which has no `__dict__`.
 _ERROR_LISTENERS: dict[object, ErrorListener] = {}
 
@@ -113,33 +116,45 @@ def _listen_to_errors() -> None:
     event.listen(Engine, "handle_error", report)
 
 
-@functools.cache
-def watch_connections() -> None:
-    """Listen to all engines. This affects only an agent's handler."""
+def row_of(connection: Connection, query: str, parameters: Sequence[object]) -> Any:
+    named = {f"p{number}": value for number, value in enumerate(parameters)}
+    return connection.execute(text(query % tuple(f":{name}" for name in named)), named).one()
 
-    def check(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-        # psycopg's cursors have their own check.
-        if connection.dialect.name != "postgresql" or connection.dialect.driver == "psycopg":
-            return
-        watch = current_watch()
-        if watch and (query := watch.query_for(connection.connection.driver_connection, statement)):
-            with closing(connection.connection.cursor()) as own:
-                own.execute(query)
-                watch.reject_if_found(own.fetchone())
 
-    log.debug("listening to SQLAlchemy's engines to find writes through second connections")
-    event.listen(Engine, "before_cursor_execute", check)
-    event.listen(Engine, "before_cursor_execute", check_translated)
+class _Unchecked:
+    """Sends the guard's own statements. On an async connection, it must run in SQLAlchemy's greenlet."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    async def run(self, statement: str) -> None:
+        with closing(self._connection.connection.cursor()) as cursor:
+            cursor.execute(statement)
+
+    async def value(self, query: str, *parameters: object) -> Any:
+        return row_of(self._connection, query, encoded(parameters))[0]
+
+
+def _open_savepoints(connection: Connection) -> list[str]:
+    names: list[str] = []
+    savepoint: Any = connection.get_nested_transaction()
+    while savepoint:
+        require_names("SQLAlchemy", savepoint, "_savepoint", "_previous_nested")
+        names.insert(0, savepoint._savepoint)
+        savepoint = savepoint._previous_nested
+    return names
 
 
 class Savepoints:
     """Stands in for the transaction methods of a session or connection, and for the result of `begin()`."""
 
-    def __init__(self, db: Session | Connection, confinement: Confinement) -> None:
+    def __init__(self, db: Session | Connection, commits: Commits) -> None:
         self._db = db
-        self._confinement = confinement
+        self._commits = commits
+        self._confinement = commits.confinement
         self._plain_begin: Callable[..., object] = db.begin
         self._outer = db.get_nested_transaction()
+        self._outer_names = _open_savepoints(self._connection())
         self._has_committed = False
         self._set()
 
@@ -150,21 +165,53 @@ class Savepoints:
         return self._plain_begin(nested=True) if nested else self
 
     def commit(self) -> None:
-        log.debug("the handler's commit sets a savepoint")
         self._confinement.raise_failure()
         self._prepare()
         with self._outside_blocks():
+            connection, is_real = self._connection(), self._prepare_commit()
             self.end(keep=True)
-
-            # A failed commit leaves the connection usable, so that the handler can release its locks.
-            connection = self._db.connection() if isinstance(self._db, Session) else self._db
-            with connection.begin_nested():
-                connection.exec_driver_sql(CHECK_COMMIT)
+            if not is_real:
+                # A failed commit leaves the connection usable, so that the handler can release its locks.
+                with connection.begin_nested():
+                    connection.exec_driver_sql(CHECK_COMMIT)
+            else:
+                run_blocking(self._commits.commit(_Unchecked(connection), self._outer_names))
+                self._announce(connection)
 
             if isinstance(self._db, Session) and self._db.expire_on_commit:
                 self._db.expire_all()
             self._set()
         self._has_committed, self._confinement.needs_commit = True, False
+
+    def _prepare_commit(self) -> bool:
+        for _ in range(_MAX_FLUSHES):
+            if not (isinstance(self._db, Session) and has_changes(self._db)):
+                break
+            self._db.flush()
+
+        try:
+            return run_blocking(self._commits.prepare(_Unchecked(self._connection())))
+        except DBAPIError:
+            if not self._confinement.failure:
+                self.rollback()  # A deferred constraint has failed the commit.
+            raise
+
+    def _announce(self, connection: Connection) -> None:
+        """Call the listeners of the commit, and those that give each transaction its local settings."""
+        hooks = hooks_of(self._db)
+        try:
+            if hooks:
+                with unmarked():
+                    hooks.announce()
+        finally:
+            dispatch: Any = connection.dispatch
+            dispatch.begin(connection)
+            if isinstance(self._db, Session):
+                dispatch = self._db.dispatch
+                dispatch.after_begin(self._db, self._db.get_transaction(), connection)
+
+    def _connection(self) -> Connection:
+        return self._db.connection() if isinstance(self._db, Session) else self._db
 
     def rollback(self) -> None:
         log.debug("the handler's rollback returns to its savepoint")
@@ -178,7 +225,7 @@ class Savepoints:
     def finish(self) -> None:
         """Keep what the handler has left uncommitted, as a dependency's commit would for a person."""
         db = self._db
-        if isinstance(db, Session) and (self._confinement.needs_commit or db.new or db.dirty or db.deleted):
+        if isinstance(db, Session) and (self._confinement.needs_commit or has_changes(db)):
             self._prepare()
         self.end(keep=True)
 

@@ -1,6 +1,6 @@
 """Stops a protected handler's changes in other sessions, which a dependency would commit unchecked later.
 
-Such a change sends no statement while the handler runs, so `second_connections` cannot see it. A flush would
+Such a change sends no statement while the handler runs, so no mark can stop it. A flush would
 reveal it, but could also fail for a harmless row, such as a log entry that refers to an uncommitted one.
 """
 
@@ -16,8 +16,9 @@ from sqlalchemy.util import greenlet_spawn
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .database import Database
+from .marks import REMEDY, Watch
+from .protected_names import protected_among
 from .request_state import current_request
-from .second_connections import REMEDY, Watch, protected_among
 from .translated_tables import quoted_name
 
 _PROTECTED_NAMES = """
@@ -61,11 +62,10 @@ async def rejecting_pending_changes(
         changes = [change for key, change in _pending_changes(db).items() if key not in earlier]
         try:
             if (table := await _protected_table(changes, watch, transact, db.is_async)) is not None:
-                watch.error = ConfigurationError(
+                raise ConfigurationError(
                     f"the handler changed the protected table {table.fullname} in a second session, "
                     f"whose commit the guard cannot check; {REMEDY}"
                 )
-                raise watch.error
         except Exception:
             # A dependency may commit even after an error.
             for change in changes:

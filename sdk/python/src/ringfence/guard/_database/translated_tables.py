@@ -14,7 +14,8 @@ from sqlalchemy.dialects import postgresql
 from ...errors import ConfigurationError
 from .confinement import written_tables
 from .database import IDENTITY
-from .second_connections import current_watch, protected_among, regclass_of
+from .marks import current_watch
+from .protected_names import protected_among, regclass_of
 
 DECLARED: WeakSet[Table] = WeakSet()
 """The tables of `protect_models`."""
@@ -51,10 +52,11 @@ def check_translated(
             cursor.execute(query)
             row = cursor.fetchone()
         if row and watch.is_own_database(row[0]):
-            watch.error = ConfigurationError(
+            error = ConfigurationError(
                 f"`schema_translate_map` sends a model to {name}, which is not protected; call `migrate` on "
                 "the result of `protect_models` with a connection that has the same map, as in "
                 "`models.migrate(connection.execution_options(schema_translate_map=…))`"
             )
-            raise watch.error
+            watch.fail(error)
+            raise error
     watch.checked_tables |= written

@@ -36,8 +36,7 @@ def warn_of_closed_parts(resolver: URLResolver, guards: list[Guard]) -> None:
         closed.reason
         for template, callback in callbacks(resolver, "/")
         for method, closed in getattr(callback, CLOSED, {}).items()
-        if closed.is_part
-        and not any(each._unguarded and each._unguarded.has(method.upper(), template) for each in guards)
+        if closed.is_part and not any(each._unguarded.has(method.upper(), template) for each in guards)
     }
     for reason in sorted(reasons):
         log.warning("%s, or list it in `exclude` to keep it closed", reason)

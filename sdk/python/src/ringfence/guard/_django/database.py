@@ -9,6 +9,7 @@ from django.db import connections, transaction
 
 from ...errors import ConfigurationError
 from .._database import psycopg_patches
+from .._database.commits import Commits
 from .._database.confinement import Confinement
 from .._database.database import Database, run_blocking
 from .._database.psycopg_patches import is_idle, text_of
@@ -53,8 +54,14 @@ class Django(Database):
 
         return self.native.execute_wrapper(check)
 
-    def absorbing_commits(self, confinement: Confinement) -> Any:
-        return django_patches.absorbing_commits(self.native, confinement, self._expects_autocommit)
+    def taking_commits(self, commits: Commits) -> Any:
+        if commits.mode == "forbidden":
+            return nullcontext()  # Django forbids them itself, also for a person.
+        return django_patches.taking_commits(self.native, commits, self._expects_autocommit)
+
+    async def commit_saved_rows(self) -> None:
+        if self._expects_autocommit:
+            django_patches.commit_saved_rows(self.native)
 
     def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         if not self._expects_autocommit:

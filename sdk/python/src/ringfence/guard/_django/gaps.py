@@ -1,8 +1,5 @@
-"""Warns at startup of routes that the checks, or a rule on deletions, do not cover."""
+"""Warns at startup of routes that a rule on deletions does not cover."""
 
-import sys
-
-from django.conf import settings
 from django.urls import URLResolver
 
 from ..._common.log import guard_log as log
@@ -24,17 +21,4 @@ def warn_of_other_deletions(resolver: URLResolver) -> None:
             "a rule on the action `delete` does not hold %s; add those actions to the rule, or set `action` "
             "to `delete` in `options` of `guard_router`",
             ", ".join(routes.values()),
-        )
-
-
-def warn_of_websockets() -> None:
-    """Channels routes a WebSocket past Django's middleware and views."""
-    # Importing the module would run the project's `asgi.py`, also in a WSGI server.
-    module, _, name = (getattr(settings, "ASGI_APPLICATION", None) or "").rpartition(".")
-    application = getattr(sys.modules.get(module), name, None)
-    if "websocket" in getattr(application, "application_mapping", ()):
-        log.warning(
-            "%s serves WebSockets, whose writes need no grant and are not checked; "
-            "reject agents when they connect to a consumer that writes",
-            settings.ASGI_APPLICATION,
         )

@@ -6,11 +6,18 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from django.core.exceptions import FieldDoesNotExist, ValidationError
+from django.core.exceptions import (
+    BadRequest,
+    FieldDoesNotExist,
+    PermissionDenied,
+    SuspiciousOperation,
+    ValidationError,
+)
 from django.core.files.uploadedfile import UploadedFile
+from django.core.handlers.exception import response_for_exception
 from django.core.signals import request_started
 from django.dispatch import receiver
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, JsonResponse, QueryDict
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, JsonResponse, QueryDict
 from django.http.request import RawPostDataException
 from django.utils.datastructures import MultiValueDict
 
@@ -162,6 +169,15 @@ def from_native(request: Any, response: Any) -> Response:
     if response.streaming:
         require_complete(response.status_code)
     return Response(response.status_code, dict(response.headers), getattr(response, "content", b""), response)
+
+
+def render_error(request: Any, error: Exception) -> Response | None:
+    """Return the response to a view's exception. Django REST framework raises one that it does not handle."""
+    if _is_rest_framework(request):
+        return from_native(request, request.parser_context["view"].handle_exception(error))
+    if isinstance(error, BadRequest | Http404 | PermissionDenied | SuspiciousOperation):
+        return from_native(request, response_for_exception(request, error))
+    return None
 
 
 def _finalize(request: Any, response: Any) -> Any:

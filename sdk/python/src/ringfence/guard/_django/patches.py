@@ -1,13 +1,15 @@
 """Every change that the guard makes to Django and Django REST framework."""
 
 import functools
+import importlib
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal
 
 import psycopg
-from django.db import transaction
+from django.core.handlers.base import BaseHandler
+from django.db import DatabaseError, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.http import HttpRequest
@@ -15,15 +17,17 @@ from django.http import HttpRequest
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
 from .._database.commit_check import CHECK_COMMIT
+from .._database.commits import Commits
 from .._database.confinement import Confinement, controls_transaction, written_tables
-from .._database.psycopg_patches import text_of
+from .._database.database import run_blocking
+from .._database.psycopg_patches import Unchecked, text_of
 
 if TYPE_CHECKING:
     from rest_framework.views import APIView
 
 # The attribute of a connection whose handler expects autocommit.
 _AUTOCOMMIT = "x_ringfence_autocommit"
-# The attribute of a connection whose handler may commit.
+# The attribute of a connection with the `Savepoints` of its handler.
 _SAVEPOINTS = "x_ringfence_savepoints"
 # The attribute of a request with the function to call after its authentication.
 _AUTHENTICATED = "x_ringfence_authenticated"
@@ -51,12 +55,12 @@ def in_test_case(connection: BaseDatabaseWrapper) -> bool:
 class Savepoints:
     """Stands in for the methods of manual transaction management, which Django forbids in `atomic`."""
 
-    def __init__(
-        self, connection: BaseDatabaseWrapper, confinement: Confinement, expects_autocommit: bool
-    ) -> None:
+    def __init__(self, connection: BaseDatabaseWrapper, commits: Commits, expects_autocommit: bool) -> None:
         _wrap_atomic()
         self._connection = connection
-        self._confinement = confinement
+        self._commits = commits
+        self._confinement = commits.confinement
+        self._sql = Unchecked(connection.connection)
         self._expects_autocommit = expects_autocommit
         self._outer_blocks = len(connection.savepoint_ids)
         self._savepoint: str | None = None
@@ -69,7 +73,7 @@ class Savepoints:
             "rollback": self._rollback,
             "set_autocommit": self._set_autocommit,
             # `atomic(durable=True)` fails if it finds an enclosing block here.
-            "atomic_blocks": [],
+            "atomic_blocks": [it for it in vars(self._connection)["atomic_blocks"] if it._from_testcase],
             _SAVEPOINTS: self,
         }
 
@@ -82,9 +86,30 @@ class Savepoints:
     def commit_block(self) -> None:
         """A failed commit leaves the connection usable, so that the handler can release its locks."""
         self._confinement.raise_failure()
-        driver = self._connection.connection
-        with self._connection.wrap_database_errors, driver.transaction():
-            driver.execute(CHECK_COMMIT, prepare=False)
+        if self._commits.has_own_blocks:
+            driver = self._connection.connection
+            with self._connection.wrap_database_errors, driver.transaction():
+                driver.execute(CHECK_COMMIT, prepare=False)
+
+    def prepare_commit(self) -> bool:
+        """Return whether an explicit commit is real. If so, `commit_prepared` must follow."""
+        with self._connection.wrap_database_errors:
+            return run_blocking(self._commits.prepare(self._sql))
+
+    def commit_prepared(self) -> None:
+        connection = self._connection
+        with connection.wrap_database_errors:
+            run_blocking(self._commits.commit(self._sql))
+
+        # A hook that ran now would be part of the guarded write, so it waits for the end, whatever that is.
+        self._commits.hooks = [hook for _, hook, *_ in connection.run_on_commit]
+        if autocommit := getattr(connection, _AUTOCOMMIT, None):
+            autocommit.begin()
+
+    def commit_saved_rows(self) -> None:
+        self._rollback()
+        if not self._connection.needs_rollback and self.prepare_commit():
+            self.commit_prepared()
 
     def execute(self, plain: Callable[..., object], query: object, *arguments: object) -> object:
         """Check a write that would commit by itself, unless `_Autocommit` does."""
@@ -111,16 +136,25 @@ class Savepoints:
             self._set()
 
     def _commit(self) -> None:
-        if self._savepoint:
-            log.debug("the handler's commit sets a savepoint")
-            self._confinement.raise_failure()
+        if len(self._connection.savepoint_ids) > self._outer_blocks:
+            self._connection.validate_no_atomic_block()
+        if not (self._savepoint or self.is_at_depth(0)):
+            return
+
+        try:
+            is_real = self.prepare_commit()
+        except DatabaseError:
+            if not self._confinement.failure:
+                self._rollback()  # A deferred constraint has failed the commit.
+            raise
+
+        if self._savepoint and not is_real:
             self._connection.savepoint_commit(self._savepoint)
-            try:
-                self.commit_block()
-            finally:
+        try:
+            self.commit_prepared() if is_real else self.commit_block()
+        finally:
+            if self._savepoint and not self._confinement.ended:
                 self._set()
-        elif self.is_at_depth(0):
-            self.commit_block()
 
     def _rollback(self) -> None:
         if self._savepoint:
@@ -135,12 +169,16 @@ class Savepoints:
 
 
 @contextmanager
-def absorbing_commits(
-    connection: BaseDatabaseWrapper, confinement: Confinement, expects_autocommit: bool
+def taking_commits(
+    connection: BaseDatabaseWrapper, commits: Commits, expects_autocommit: bool
 ) -> Iterator[None]:
-    savepoints = Savepoints(connection, confinement, expects_autocommit)
+    savepoints = Savepoints(connection, commits, expects_autocommit)
     with overridden(connection, **savepoints.attributes()), connection.execute_wrapper(savepoints.execute):
         yield
+
+
+def commit_saved_rows(connection: BaseDatabaseWrapper) -> None:
+    getattr(connection, _SAVEPOINTS).commit_saved_rows()
 
 
 class _Autocommit:
@@ -163,6 +201,11 @@ class _Autocommit:
         if self._is_manual or self._connection.needs_rollback:
             return False
         return len(self._connection.savepoint_ids) == self._outer_blocks + blocks
+
+    def begin(self) -> None:
+        """Call this in each transaction of the guard."""
+        if not self._is_manual:
+            self.set_constraints("IMMEDIATE")
 
     def set_constraints(self, mode: Literal["DEFERRED", "IMMEDIATE"]) -> None:
         if self._constraints:
@@ -210,7 +253,7 @@ class _Autocommit:
 def imitating_autocommit(connection: BaseDatabaseWrapper, confinement: Confinement) -> Iterator[None]:
     _wrap_atomic()
     autocommit = _Autocommit(connection, confinement)
-    autocommit.set_constraints("IMMEDIATE")
+    autocommit.begin()
     with (
         overridden(connection, set_autocommit=autocommit.set_autocommit, **{_AUTOCOMMIT: autocommit}),
         connection.execute_wrapper(autocommit.execute),
@@ -258,13 +301,20 @@ def _wrap_atomic() -> None:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is None and (committer := _committer_of_block(block.using)):
-            try:
-                committer.commit_block()
-            except Exception as failure:
-                plain_exit(block, type(failure), failure, None)
-                raise
-        plain_exit(block, kind, error, traceback)
+        if kind is not None or not (committer := _committer_of_block(block.using)):
+            return plain_exit(block, kind, error, traceback)
+
+        # Only a durable block is an explicit commit, or most views with two saves could be half applied.
+        savepoints = _savepoints_at(1, block.using) if vars(block)["durable"] else None
+        try:
+            committer.commit_block()
+            is_real = bool(savepoints and savepoints.prepare_commit())
+        except Exception as failure:
+            plain_exit(block, type(failure), failure, None)
+            raise
+        plain_exit(block, None, None, None)
+        if savepoints and is_real:
+            savepoints.commit_prepared()
 
     def mark_for_rollback(using: str | None = None) -> AbstractContextManager[None]:
         if _autocommit_at(0, using):
@@ -278,6 +328,23 @@ def _wrap_atomic() -> None:
         (transaction, "mark_for_rollback_on_error", mark_for_rollback),
     ):
         setattr(target, name, wrapper)
+
+
+@functools.cache
+def around_requests(
+    wrap: Callable[[Callable[..., Any]], object], wrap_async: Callable[[Callable[..., Any]], object]
+) -> None:
+    """Surround all middleware. Under ASGI, a receiver of `request_started` has a context of its own."""
+    require_names("Django", BaseHandler, "get_response", "get_response_async")
+    for name, wrapper in (("get_response", wrap), ("get_response_async", wrap_async)):
+        setattr(BaseHandler, name, wrapper(getattr(BaseHandler, name)))
+
+
+@functools.cache
+def around_consumers(wrap: Callable[[Callable[..., Any]], object]) -> None:
+    """Surround each consumer of Channels, which runs after the middleware that authenticates."""
+    kind = importlib.import_module("channels.consumer").AsyncConsumer
+    kind.__call__ = wrap(kind.__call__)
 
 
 def after_authentication(request: HttpRequest, admits: Callable[[object], bool]) -> None:

@@ -10,6 +10,7 @@ from django.urls import Resolver404, ResolverMatch, URLResolver, get_resolver
 
 from .._common.messages import POSITION_HEADER, version_headers
 from .._common.rejection import Json
+from .._protection.caching import limit_caching
 from .._protection.etags import read_of
 from .._protection.positions import ARRIVAL, READ_POSITION, Arrival, DirectRead, arrive, unavailable
 from .._route.route import WRITE_METHODS
@@ -101,6 +102,11 @@ def add_position(request: HttpRequest, response: HttpResponse) -> None:
             response.setdefault(name, value)
 
 
+def limit_caching_of(request: HttpRequest, response: HttpResponse) -> None:
+    if request.method in ("GET", "HEAD") and databases_with_positions(get_resolver()):
+        limit_caching(response.headers)
+
+
 def _is_of_router(match: ResolverMatch | None) -> bool:
     read = read_of(view_of(match.func, "get")) if match else None
-    return bool(read and not read.is_for_people)
+    return bool(read and not read.is_declared)

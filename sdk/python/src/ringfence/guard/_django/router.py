@@ -38,11 +38,6 @@ class PrimaryRouter:
         return alias
 
 
-def has_routers() -> bool:
-    """Without a router, every read uses the database for writes."""
-    return bool(router.routers)
-
-
 def route_reads(is_agents: bool) -> None:
     """Route the rest of the request, because a template can still read after the view has returned."""
     _request.is_agents = is_agents

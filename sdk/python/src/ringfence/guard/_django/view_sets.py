@@ -213,7 +213,7 @@ class ViewSets:
             if url.view_set in self._direct and url.can_be_direct():
                 views["get"] = _dispatching(url.handler("get"), {})
                 query = functools.partial(read_value, self._using)
-                read = TaggedRead(url.row_resource(), query, self._using, is_direct=True, is_for_people=False)
+                read = TaggedRead(url.row_resource(), query, self._using, is_direct=True, is_declared=False)
                 read.attach(views["get"])
             url.pattern.callback = url.callback_with(views)
             vars(url.pattern.callback)[CLOSED] = url.closed

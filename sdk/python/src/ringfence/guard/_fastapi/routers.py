@@ -38,15 +38,13 @@ class Routers:
         routers: Sequence[fastapi.FastAPI | fastapi.APIRouter],
         models: "ProtectedModels",
         database: Any,
-        commits: bool,
         summary: bool,
         exclude: Collection[str],
         options: Mapping[str, Mapping[str, Any]],
         direct: Mapping[str, str | None],
     ) -> None:
         self._guard, self._models, self._database = guard, models, database
-        self._defaults = {"protected": True, "positions": True, "escape": True, "commits": commits}
-        self._defaults["summary"] = summary
+        self._defaults = {"protected": True, "positions": True, "escape": True, "summary": summary}
 
         # A router can be included twice, and its routes then have two paths.
         self._routes: dict[int, list[Any]] = defaultdict(list)
@@ -75,7 +73,7 @@ class Routers:
 
         # An entry closes every route of its shape, whatever the convertors are.
         _selected("exclude", exclude, writes)
-        closed = {*map(shape_of, [*exclude, *(guard._unguarded.entries if guard._unguarded else [])])}
+        closed = {*map(shape_of, [*exclude, *guard._unguarded.entries])}
         self._left_out = {each for each in writes if shape_of(each) in closed}
         selected = _selected("options", options, writes - self._left_out)
         if unknown := {name for each in options.values() for name in each} - _OPTIONS:
@@ -164,7 +162,7 @@ class Routers:
             lambda query, name: guard._readers.rows(query, name)[0][0],
             guard,
             is_direct=True,
-            is_for_people=False,
+            is_declared=False,
         )
 
 
@@ -231,7 +229,7 @@ def require_protected(routes: Iterable[Any]) -> None:
     views = [view for each in routes if isinstance(view := getattr(each, "endpoint", None), View)]
     pairs = {(each.declared.guard, view.models) for view in views for each in view.operations.values()}
     pairs |= {
-        (read.source, view.models) for view in views if (read := read_of(view)) and not read.is_for_people
+        (read.source, view.models) for view in views if (read := read_of(view)) and not read.is_declared
     }
     for guard, models in pairs:
         try:

@@ -36,8 +36,8 @@ class TaggedRead:
     source: Any
     """The guard, or in Django the database's alias."""
     is_direct: bool
-    is_for_people: bool = True
-    """Whether every read gets an ETag. Otherwise only an agent's direct read does, and people pay nothing."""
+    is_declared: bool = True
+    """Whether the view has `etag`. A read of `guard_router` gets an ETag only if it is direct."""
 
     is_used: ClassVar[bool] = False
     """Whether any view has an ETag. Other applications are spared routing each request twice."""
@@ -48,7 +48,7 @@ class TaggedRead:
 
     @property
     def has_etag(self) -> bool:
-        return self.is_for_people and self.resource is not None
+        return self.is_declared and self.resource is not None
 
     def read_version(self, resource: str) -> int | None:
         return cast(int | None, self.query(VERSION, resource))
@@ -70,8 +70,8 @@ class TaggedRead:
             return None
 
     def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
-        """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
-        if self.resource is None or not self.is_for_people:
+        """Read the version. Without one, an agent can still read, but not write. Blocks."""
+        if self.resource is None or not self.is_declared:
             return {}
         try:
             resource = resource_id(self.resource.format_map(params))
@@ -87,7 +87,7 @@ def read_of(view: object) -> TaggedRead | None:
 
 
 def etag(guard: "Guard", resource: str | None, *, direct: bool = False) -> Callable[[Handler], Handler]:
-    """Add the version of a protected resource to a successful read. Put this below the route's decorator.
+    """Add the version of a protected resource to an agent's read. Put this below the route's decorator.
 
     `resource` is a format string over the path parameters. The application must call `install`.
     `direct` declares that the route shows all of the resource, which then gets its own read position.

@@ -41,7 +41,7 @@ class RouteOptions(TypedDict, total=False):
     business_key: Callable[[Any], str | None]
     effect: ExternalEffect
     protected: bool
-    commits: bool
+    atomic: bool
     idle_timeout: Duration
     further_actions: Sequence[str]
     add_actions: Callable[[Any], Collection[str]]
@@ -99,11 +99,11 @@ class Route:
 
     If the guard has `agent`, people can call the route too. With `effect`, the guard claims for the handler.
     """
-    commits: bool = False
-    """Whether the handler may commit, which only sets the savepoint to which its rollback returns.
+    atomic: bool = False
+    """Whether the handler's commits only set savepoints, so that a failure or a rejection undoes all of them.
 
-    Nothing is durable until the guard commits. A handler that commits a marker and then calls a provider
-    must therefore also have `effect`, or a retry could repeat the call.
+    This promises that the handler has no effect outside the database. Otherwise its commits are real, and a
+    rejection after the first leaves half a write. A route with `summary` needs this for a second commit.
     """
     idle_timeout: Duration | None = None
     """How long the handler may run between two statements. Default: the connection's limit, or 10 s."""

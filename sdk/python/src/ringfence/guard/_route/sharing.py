@@ -35,8 +35,8 @@ def has_guard_header(names: Iterable[str]) -> bool:
 
 
 def wants_position(names: Iterable[str]) -> bool:
-    """The gateway asks with a header that does not get an undeclared POST refused."""
-    return any(name.lower().startswith(("ringfence-", "want-ringfence-read-position")) for name in names)
+    """Whether a read is an agent's. The gateway's header does not get an undeclared POST refused."""
+    return any(name.lower().startswith(("ringfence-", "want-ringfence-")) for name in names)
 
 
 def is_read(method: str, served: Collection[str] | None) -> bool:

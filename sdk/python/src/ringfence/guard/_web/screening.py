@@ -1,14 +1,16 @@
-"""Refuses an agent's write to a route that is neither guarded nor listed in `unguarded`."""
+"""Refuses an agent's write to an undeclared route, and marks the statements of its other requests."""
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.messages import Request
 from .._common.rejection import Rejection
+from .._database.driver_marks import patch_drivers
+from .._database.marks import RequestMark, request_mark
 from .._guard import Guard
-from .._route.sharing import READ_METHODS, has_guard_header
+from .._route.sharing import READ_METHODS, has_guard_header, wants_position
 from .startup import Endpoint
 
 # The key in an ASGI scope or WSGI environment for the request's `Screening`.
@@ -21,9 +23,28 @@ def one_per_guard(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     return list({each.guard: each for each in endpoints}.values())
 
 
-def screeners_among(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
-    """Return one endpoint of each guard that has a list. An adapter calls `agent` through an endpoint."""
-    return [each for each in one_per_guard(endpoints) if each.guard._unguarded]
+def mark_on_arrival(
+    endpoints: Callable[[], Sequence[Endpoint]], method: str, path: str, header_names: Collection[str]
+) -> RequestMark:
+    """Return the mark of a new request. Until `agent` can be called, only the headers show an agent."""
+    mark = RequestMark()
+    if _has_agents_header(method, header_names) and endpoints() and not _is_listed(endpoints(), method, path):
+        _turn_on(mark)
+    return mark
+
+
+def _turn_on(mark: RequestMark | None) -> None:
+    if mark:
+        patch_drivers()
+        mark.is_agents = True
+
+
+def _has_agents_header(method: str, names: Collection[str]) -> bool:
+    return wants_position(names) if method in READ_METHODS else has_guard_header(names)
+
+
+def _is_listed(endpoints: Iterable[Endpoint], method: str, path: str) -> bool:
+    return any(each.guard._unguarded.has(method, path) for each in endpoints)
 
 
 def refuser_among(endpoints: Iterable[Endpoint], method: str, path: str) -> Endpoint | None:
@@ -37,28 +58,11 @@ def refuser_among(endpoints: Iterable[Endpoint], method: str, path: str) -> Endp
         return None
 
     match one_per_guard(endpoints):
-        case [only] if only.guard._unguarded and not only.guard._unguarded.has(method, path):
+        case [only] if not only.guard._unguarded.has(method, path):
             return only
         case [_, _, *_]:
             log.debug("no lookups on %r, because any of several guards may get it in the next release", path)
     return None
-
-
-def warn_unless_listed(endpoints: Iterable[Endpoint]) -> None:
-    if any(not each.guard._unguarded for each in endpoints):
-        log.warning(
-            "the guard has no `unguarded` list, so agents can write through every undeclared route; "
-            'pass the routes that they need, as in `Guard(…, unguarded=["POST /login"])`, or an empty list'
-        )
-
-
-def warn_of_websockets(paths: Iterable[str]) -> None:
-    if found := sorted({*paths}):
-        log.warning(
-            "the guard does not check WebSockets, so agents can write without a grant through %s; "
-            "if a handler there changes rows, refuse the agents' accounts in it",
-            ", ".join(found),
-        )
 
 
 def is_authentication_failure(status: int) -> bool:
@@ -70,9 +74,10 @@ def is_authentication_failure(status: int) -> bool:
 
 
 class Screening:
-    """The decision about one write.
+    """The decision about one request. A read is never refused, but an agent's is marked.
 
-    `declared` is the route's endpoint if it is guarded. Otherwise, `reason` can explain why it is not.
+    `screeners` has one endpoint of each guard, through which the adapter calls `agent`. `declared` is the
+    route's endpoint if it is guarded. Otherwise, `reason` can explain why it is not.
     """
 
     def __init__(
@@ -92,15 +97,24 @@ class Screening:
         self.declared = declared
         self.view: object = None
         """The function or class of the request's route, if the adapter needs it later."""
+        self.is_read = method in READ_METHODS
+        self._mark = request_mark()
         self._route = f"{method} {path}"
         self._reason = reason or "the service's owner must guard the route or list it in `unguarded`"
 
-        if declared:
+        if self.is_read:
+            if _is_listed(screeners, method, path):
+                log.debug("%r is listed in `unguarded`", self._route)
+            elif wants_position(headers):
+                _turn_on(self._mark)
+            else:
+                self.to_ask = [each for each in screeners if each.guard._agent]
+        elif declared:
             # The route refuses by itself. Only `require_screened` needs the account of a grant's sender.
             is_needed = declared.asks_screening or "ringfence-grant" in headers
             if declared.guard in self.guards and declared.guard._agent and is_needed:
                 self.to_ask = [declared]
-        elif any(guard._unguarded and guard._unguarded.has(method, path) for guard in self.guards):
+        elif _is_listed(screeners, method, path):
             log.debug("%r is listed in `unguarded`", self._route)
             if headers.get("ringfence-preview", "false") != "false":
                 detail = "this route does not support `Ringfence-Preview`; the request was not executed"
@@ -113,15 +127,22 @@ class Screening:
     def note(self, account: str | None) -> None:
         if account is not None:
             self.account = account
-            if not self.declared:
+            _turn_on(self._mark)
+            if not (self.declared or self.is_read):
                 self._refuse()
 
     def note_error(self, error: Exception, status: int) -> None:
         """Raise an error of `agent` again, unless its response shows that the caller has no account."""
         if not is_authentication_failure(status):
-            log.error("`agent` failed on %r; with `unguarded`, it must work for every write", self._route)
+            log.error("`agent` failed on %r; it must work for every write", self._route)
             raise error
         log.debug("%r passes, because its caller has not authenticated (%d)", self._route, status)
+
+    def ignores(self, error: Exception) -> bool:
+        """Whether an error of `agent` leaves the request alone. A public page needs no credentials."""
+        if self.is_read:
+            log.debug("%r counts as a person's, because `agent` raised %s", self._route, type(error).__name__)
+        return self.is_read
 
     def ask(self, request: object, status_of: Callable[[Exception], int]) -> bool:
         """Call the synchronous `agent` functions, and return whether the handler may run."""
@@ -129,7 +150,8 @@ class Screening:
             try:
                 self.note(endpoint.account_of(request))
             except Exception as error:
-                self.note_error(error, status_of(error))
+                if not self.ignores(error):
+                    self.note_error(error, status_of(error))
         return self.rejection is None
 
     def _refuse(self) -> None:
@@ -142,12 +164,13 @@ class Screening:
 
 
 def require_screened(guard: Guard, request: Request, screening: Screening | None) -> None:
-    """Fail a guarded write whose caller would have passed an undeclared route in spite of the list."""
-    if not guard._unguarded or request.method in READ_METHODS:
+    """Mark a guarded write's request, and fail it if its caller would have passed an undeclared route."""
+    _turn_on(request_mark())
+    if request.method in READ_METHODS:
         return
     if not screening or guard not in screening.guards:
         raise ConfigurationError(
-            "the guard has `unguarded`, but does not see the application's other routes; "
+            "the guard does not see the application's other routes, so agents could write through them; "
             "call `install(app)`, or in Django, put `LookupMiddleware` last in MIDDLEWARE, "
             "and add `functools.wraps` to each decorator around the view, which otherwise hides it"
         )

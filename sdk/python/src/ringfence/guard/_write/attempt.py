@@ -258,6 +258,8 @@ class Attempt:
             document["check_positions"] = self.route.positions
         if self.disregards_independent:
             document["disregards_independent"] = True
+        if self.route.atomic:
+            document["atomic"] = True
         if self.route.summary:
             document |= {"summary": True, "denied": self.request.headers.get("ringfence-denied")}
         if self.route.protected:

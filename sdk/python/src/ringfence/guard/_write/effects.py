@@ -10,6 +10,7 @@ from ...errors import ConfigurationError
 from .._common.messages import Response, problem_response
 from .._common.rejection import Rejection
 from .._common.spellings import fold
+from .._database.commits import Values
 from .._database.confinement import transaction_ended
 from .._database.database import Database
 from .._route.claim import Claim, Failure, stable_key
@@ -84,6 +85,11 @@ class EffectExecution(Execution):
             detail = "an operation on another spelling of this resource is running; retry with the same key"
             raise Rejection("operation_in_progress", detail)
 
+    async def _before_checks(self, db: Values) -> int | None:
+        # If the handler's commit takes place, the next transaction needs no stand-in.
+        await db.value(_RELEASE, *self._stand_in)
+        return await super()._before_checks(db)
+
     async def _finish(self, response: Response, fields: list[str]) -> None:
         write, db = self._write, self._db
         assert write._claim
@@ -93,7 +99,7 @@ class EffectExecution(Execution):
                 f"the handler of {write.resource} succeeded without `write.claim()`; "
                 "call that before the provider, and resolve this unknown outcome with `Guard.resolve`"
             )
-        if not await db.value(_RELEASE, *self._stand_in):
+        if not (write._confinement.has_committed or await db.value(_RELEASE, *self._stand_in)):
             raise transaction_ended()
         reference = write._claim.reference
         if not await self._store_success(response, fields, reference):
@@ -116,6 +122,16 @@ class EffectExecution(Execution):
             await super()._record(record)
         else:  # The application will probably roll back after the error.
             await self._on_own_connection(record)
+
+    async def _record_partial_write(
+        self, db: Database, error: BaseException, response: Response | None
+    ) -> Any:
+        """The key cannot be freed any more. After the effect has begun, only `Claim` makes a 4xx final."""
+        is_final = self._failure() != "unknown"
+        if self._finished or self._failure() == "no_effect" or (is_final and not _response_of(error)):
+            return await super()._record_partial_write(db, error, response if is_final else None)
+        await self._record_failure(db, error)
+        return "failed" if is_final else "unknown"
 
     async def _record_failure(self, db: Database, error: BaseException) -> None:
         if not (claim := self._write._claim):

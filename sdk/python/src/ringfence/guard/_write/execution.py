@@ -17,19 +17,15 @@ from .._cluster.revocations import Revocations
 from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, Response, split_status, version_headers
 from .._common.rejection import Json, Rejection, from_verdict, is_about_positions
 from .._common.spellings import fold
-from .._database.caught_errors import owning_rejections, raising_caught_errors
+from .._database.caught_errors import current_write, owning_rejections, raising_caught_errors
 from .._database.commit_check import NOTE_ROLE
+from .._database.commits import Commits, Mode, Values
 from .._database.confinement import transaction_ended
 from .._database.connection import Source, transact
 from .._database.database import Database, entered, resolved, run_blocking
-from .._database.drivers import (
-    is_disconnection,
-    raised_rejection,
-    transient_rejection,
-    watch_connections,
-    watching_sessions,
-)
-from .._database.second_connections import Watch, watching
+from .._database.driver_marks import patch_drivers
+from .._database.drivers import is_disconnection, raised_rejection, transient_rejection, watching_sessions
+from .._database.marks import Watch, request_mark, unwatched, watching
 from .._database.setup import DatabaseCheck
 from . import protected_tables as protection
 from .attempt import Attempt
@@ -49,6 +45,9 @@ _COMPLETE = """
 _FINISH = """
     SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
+_FAIL_COMMITTED = """
+    SELECT ringfence.fail_committed(
+        CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea))"""
 _CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
 _NOTE_FAILED_APPROVAL = "SELECT ringfence.note_failed_approval(CAST(%s AS jsonb), CAST(%s AS jsonb))"
 _IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, true)"
@@ -141,14 +140,32 @@ class Execution:
         self._write = Write(attempt, db.native)
         self._verdict: Json | None = None
         self._finished = False
-        self._wrote_nothing = False
         self._replay_fields: Json = {}
         self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
+        self._outer: Execution | None = current_write()
+        self._own_commits = Commits(
+            self._write._confinement,
+            self._commit_mode(),
+            has_own_blocks=attempt.route.protected or attempt.route.atomic,
+            attempt=self._document,
+            before=self._before_checks,
+            after=self._before_commit,
+            is_own_call=lambda: current_write() in (self, None),
+            idle_timeout=_idle_timeout_of(attempt),
+        )
+
+    def _commit_mode(self) -> Mode:
+        outer = self._outer if self._outer and self._outer._db.native is self._db.native else None
+        if self._attempt.route.atomic or self._db.in_test_case():
+            return "savepoint"
+        if outer:
+            return "savepoint" if outer._own_commits.mode == "savepoint" else "forbidden"
+        return "real" if self._commits else "forbidden"
 
     async def run(self) -> Response:
         try:
             # If another handler has made this write, it is still a guarded one.
-            with watching(None), owning_rejections(self):
+            with unwatched(), owning_rejections(self):
                 return await (self._preview() if self._attempt.preview else self._run())
         except ErrorResponse as error:
             return error.response
@@ -197,15 +214,19 @@ class Execution:
             yield
         except Exception as error:
             self._db.has_write = False
+            self._set_mark(has_ended=False)
             if not (rejection := raised_rejection(error)):
                 raise
             # Even if the commit has raised it, nothing was applied.
             self._finished = False
-            if self._wrote_nothing and rejection.code in ("busy", "stale_version"):
-                raise protection.SuspectedBypass(self._attempt.resource) from error
             if "summary" in rejection.problem:
                 self._add_claim_members(rejection)
             raise rejection from error
+
+    def _set_mark(self, has_ended: bool) -> None:
+        """The request's mark ends with its commit, so that hooks and background tasks can write."""
+        if (mark := request_mark()) and self._finished and not (self._outer or self._attempt.preview):
+            mark.has_ended = has_ended
 
     async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
         return await self._db.blocking(lambda: self._services.transact(work))
@@ -359,10 +380,25 @@ class Execution:
             await self._rollback_hook.note_transaction(self._db)
 
         self._finished = self._db.has_write = True
+        self._set_mark(has_ended=True)
         return with_outcome(response, "created")
 
-    async def _check_own_version(self, response: Response) -> None:
-        """Check the version that the handler keeps in its own column, and add it to the response."""
+    async def _before_checks(self, db: Values) -> int | None:
+        return None if self._attempt.route.protected else self._write.version
+
+    async def _before_commit(self, db: Values) -> None:
+        """End a preview at the handler's first commit, and fail a write whose own version is unchecked."""
+        confinement = self._write._confinement
+        try:
+            if not (self._attempt.route.protected or confinement.has_committed):
+                await self._require_checked_version(db)
+            if self._attempt.preview:
+                raise _PreviewEnded
+        except Exception as error:
+            confinement.fail(error)
+            raise
+
+    async def _require_checked_version(self, db: Values) -> None:
         write = self._write
         if self._attempt.route.versioned and not write.version_matched:
             raise ConfigurationError(
@@ -370,7 +406,13 @@ class Execution:
                 "call `write.next_version(current)`, or declare the route with `versioned=False`"
             )
         if write._was_read_early and write.previous_version and not self._attempt.route.effect:
-            await self._services.recent.check_other_spellings(self._db, self._attempt, write.previous_version)
+            await self._services.recent.check_other_spellings(db, self._attempt, write.previous_version)
+
+    async def _check_own_version(self, response: Response) -> None:
+        """Check the version that the handler keeps in its own column, and add it to the response."""
+        write = self._write
+        if not write._confinement.has_committed:
+            await self._require_checked_version(self._db)
         if write.version is not None:
             if write.version != write.previous_version:
                 self._services.warnings.check_version(
@@ -384,67 +426,72 @@ class Execution:
         if not route.protected and not self._verdict.get("is_latest"):
             recent = self._services.recent
             self._write._missable_version = await recent.missable_version(self._db, self._attempt)
-        if route.idle_timeout is not None:
-            await db.value(_IDLE_TIMEOUT, str(round(seconds("idle_timeout", route.idle_timeout) * 1000)))
+        if idle_timeout := self._own_commits.idle_timeout:
+            await db.value(_IDLE_TIMEOUT, idle_timeout)
 
-        commits = db.absorbing_commits(confinement) if route.commits else nullcontext()
         try:
-            async with self._watching_connections(), entered(commits), entered(db.confined(confinement)):
+            async with (
+                self._watching_connections() as watch,
+                entered(db.taking_commits(self._own_commits)),
+                entered(db.confined(confinement)),
+            ):
                 # Dependencies and middleware have run before the lock, so their reads may be out of date.
                 await db.reload()
                 if route.protected and route.effect:
                     self._write.claim()
-                response = await self._call_handler()
-                if response.status >= 400:
-                    raise ErrorResponse(response)
+                return await self._call_handler(watch)
         except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
             raise transaction_ended() from error
-        return response
 
-    async def _call_handler(self) -> Response:
+    async def _call_handler(self, watch: Watch | None) -> Response:
         route, db, confinement = self._attempt.route, self._db, self._write._confinement
         # A handler that serves only agents was written for the guard's transaction.
         is_shared = route.protected and self._attempt.request.account is not None
         self._rollback_hook.is_due = True
-        with (
-            db.imitating_autocommit(confinement) if is_shared else nullcontext(),
-            db.checking_blocks(confinement) if is_shared and not route.commits else nullcontext(),
-            self._attempt.forbidding_header_reads(),
-            accepting_inner_routes(OpenWrite(self._services, self._db, self._write, self._document)),
-        ):
-            return _as_response(await resolved(self._handler(self._write)))
+        with db.imitating_autocommit(confinement) if is_shared else nullcontext():
+            try:
+                with (
+                    watching(watch) if watch else nullcontext(),
+                    self._attempt.forbidding_header_reads(),
+                    accepting_inner_routes(OpenWrite(self._services, db, self._write, self._document)),
+                ):
+                    response = _as_response(await resolved(self._handler(self._write)))
+                if response.status >= 400:
+                    raise ErrorResponse(response)
+            except Exception as error:
+                if is_shared and self._keeps_saved_rows(error):
+                    await db.commit_saved_rows()
+                raise
+
+        # A task that the handler has started would otherwise race the guard's commit.
+        if watch and not confinement.failure:
+            watch.releases_tasks = confinement.has_committed or not (self._attempt.preview or route.summary)
+        return response
+
+    def _keeps_saved_rows(self, error: Exception) -> bool:
+        """Whether the handler has failed by itself, so that a person's request would keep its saved rows."""
+        confinement, attempt = self._write._confinement, self._attempt
+        if self._own_commits.mode != "real" or attempt.preview or attempt.route.summary:
+            return False
+        is_stopped = confinement.failure or confinement.ended or is_disconnection(error)
+        return not (is_stopped or isinstance(error, Rejection | ConfigurationError))
 
     @asynccontextmanager
-    async def _watching_connections(self) -> AsyncIterator[None]:
+    async def _watching_connections(self) -> AsyncIterator[Watch | None]:
         assert self._verdict
+        route, confinement = self._attempt.route, self._write._confinement
+        connection = await self._db.driver_connection()
+        caught_errors = raising_caught_errors(connection, confinement, with_lock_conflicts=route.protected)
         if not self._verdict.get("tracked"):
-            yield
-            return
-
-        route, connection = self._attempt.route, await self._db.driver_connection()
-        caught_errors = raising_caught_errors(
-            connection, self._write._confinement, with_lock_conflicts=route.protected
-        )
-        if not route.protected:
             with caught_errors:
-                yield
+                yield None
             return
 
-        watch_connections()
-        watch = Watch(connection, self._services.database_check.is_own)
-        with watching(watch):
-            async with watching_sessions(watch, self._db, self._on_own_connection):
-                with caught_errors:
-                    yield
-            if watch.has_second_lock:
-                self._services.warnings.report_second_lock(route)
-            # The claim of an effect already keeps a retry from repeating it. Read positions do so only until
-            # the agent reads again, so they excuse only a handler that has used no second connection. After
-            # a dry run, a conflict is a change during the wait for the approval.
-            is_after_dry_run = route.summary and self._attempt.approval
-            is_excused = route.positions and not watch.has_second_statement
-            if not (route.effect or is_excused or is_after_dry_run or self._write._confinement.ended):
-                self._wrote_nothing = await protection.wrote_nothing(self._db, watch)
+        patch_drivers()
+        watch = Watch(connection, self._services.database_check.is_own, confinement.fail)
+        async with watching_sessions(watch, self._db, self._on_own_connection):
+            with caught_errors:
+                yield watch
 
     async def _finish(self, response: Response, fields: list[str]) -> None:
         if not await self._store_success(response, fields):
@@ -478,6 +525,8 @@ class Execution:
 
     async def _after_failure(self, error: Exception) -> None:
         transient = transient_rejection(error)
+        if self._write._confinement.has_committed and await self._after_partial_write(transient or error):
+            return
         if transient and not self._verdict:
             return  # The fence would wait for the same lock or connection.
         if not self._commits:
@@ -496,6 +545,62 @@ class Execution:
             log.warning("a write to %s failed: %s", self._attempt.route.resource, error.__cause__ or error)
             raise _uncertain() from error
 
+    async def _after_partial_write(self, error: Exception) -> bool:
+        """End a write whose handler has committed. Return false if the usual handling applies."""
+        commits, state = self._own_commits, "unknown"
+        response = await self._response_to(error)
+
+        async def record(db: Database) -> None:
+            nonlocal state
+            state = await self._record_partial_write(db, error, response)
+
+        try:
+            await self._record(record)
+        except Exception as failure:  # The record's deadline has the same effect.
+            log.warning("failed to record the failure of a write: %s", type(failure).__name__)
+        if state is None and not commits.is_confirmed:
+            self._write._confinement.has_committed = False
+            return False
+
+        self._rollback_hook.is_due = False
+        if state == "succeeded":
+            return False
+        commits.run_hooks()
+        if isinstance(error, Rejection):
+            log.warning(
+                "a write to %s was rejected after its handler's commit: %s", self._write.resource, error
+            )
+            raise _partly_applied(self._write.resource, error) from error
+        if response:
+            raise ErrorResponse(response) from error
+        return True
+
+    async def _response_to(self, error: Exception) -> Response | None:
+        """Return the application's own response to a failure of its handler, if that is known."""
+        if isinstance(error, ErrorResponse):
+            return error.response
+        render = self._attempt.request.render_error
+        if not render or self._finished or isinstance(error, Rejection | ConfigurationError):
+            return None
+        try:
+            response: Response | None = await resolved(render(error))
+        except Exception:
+            return None  # The framework meets the same error when the exception reaches it.
+        return response
+
+    async def _record_partial_write(
+        self, db: Database, error: BaseException, response: Response | None
+    ) -> Any:
+        """Return the state of the record. A handler's own 4xx is final, and any other ending is unknown."""
+        refusal = response if response and 400 <= response.status < 500 else None
+        _, headers, body = _stored(self._document, refusal)
+        state = await db.value(_FAIL_COMMITTED, self._document, refusal and refusal.status, headers, body)
+        if state == "failed" and refusal:
+            await self._add_receipt(db, "completed", **result_fields(refusal, "failed"))
+        elif state == "unknown":
+            await self._add_receipt(db, "accepted", to_state="unknown", status=409, error="outcome_unknown")
+        return state
+
     async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
         try:
             await self._db.discard_earlier_work()
@@ -513,6 +618,8 @@ class Execution:
         return self._finished
 
     def _recorder(self, error: BaseException) -> Callable[[Database], Coroutine[Any, Any, None]]:
+        if self._write._confinement.has_committed:
+            return lambda db: self._record_partial_write(db, error, None)
         return lambda db: self._record_failure(db, error)
 
     async def _record_failure(self, db: Database, error: BaseException) -> None:
@@ -520,9 +627,7 @@ class Execution:
         await db.value(OBSERVE, self._attempt.grant)
         if self._may_have_applied():
             return
-        if isinstance(error, protection.SuspectedBypass):
-            await self._record_unknown(db, error)
-        elif isinstance(error, Rejection):
+        if isinstance(error, Rejection):
             await self._add_details(db, error)
             if columns := error.problem.get("columns"):
                 await db.value(_NOTE_FAILED_APPROVAL, self._document, columns)
@@ -530,11 +635,6 @@ class Execution:
         else:
             status = getattr(error, "status_code", None)
             await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)
-
-    async def _record_unknown(self, db: Database, error: Rejection) -> None:
-        log.warning("the outcome of a write is unknown: %s", error)
-        if await db.value(protection.RECORD_UNKNOWN, self._document):
-            await self._add_receipt(db, "accepted", to_state="unknown", status=error.status, error=error.code)
 
     async def _add_details(self, db: Database, rejection: Rejection) -> None:
         attempt = self._attempt
@@ -560,6 +660,21 @@ def _as_response(result: Any) -> Response:
     body, status, headers = split_status(result)
     response = Response.json(body, status)
     return Response(status, response.headers | headers, response.body)
+
+
+def _idle_timeout_of(attempt: Attempt) -> str | None:
+    timeout = attempt.route.idle_timeout
+    return None if timeout is None else str(round(seconds("idle_timeout", timeout) * 1000))
+
+
+def _partly_applied(resource: str, cause: Rejection) -> Rejection:
+    """No client sends the write again after this, as it would after the cause."""
+    detail = (
+        f"the handler committed a part of this write, and the rest was rejected ({cause.code}); read its "
+        "resources in a new run before you write again. If the route has no effect outside the database, its "
+        "owner can declare it `atomic`"
+    )
+    return Rejection("outcome_unknown", detail, applied="unknown", resource=resource, cause=cause.problem)
 
 
 def _uncertain() -> Rejection:

@@ -102,6 +102,7 @@ class OpenWrite:
             "its `business_key`": business_key
             and not (is_same_operation and business_key == attempt.business_key),
             "an outer route without `summary`": outer.summary and not route.summary,
+            "`atomic`": route.atomic and not outer.atomic,
             "`alone`": route.alone and not outer.alone,
             "its `command_headers`": _lowercase(route) - _lowercase(outer),
             "its `covers`": not all(

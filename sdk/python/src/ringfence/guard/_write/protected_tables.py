@@ -5,40 +5,16 @@ import json
 from ...errors import ConfigurationError
 from .._common.headers import reject_preconditions
 from .._common.messages import Response, version_headers
-from .._common.rejection import Json, Rejection
+from .._common.rejection import Json
 from .._database.commit_check import NOTE_ROLE
 from .._database.database import Database
-from .._database.second_connections import REMEDY, Watch
 from .attempt import Attempt
 
 _CONCLUDE = """
     SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
 RESUME = f"SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb)), {NOTE_ROLE}"
-RECORD_UNKNOWN = "SELECT ringfence.record_unknown(CAST(%s AS jsonb))"
 LEAVE = "SELECT ringfence.leave()"
-_IS_UNCHANGED = """
-    SELECT concat(current_setting('ringfence.subject_state', true),
-        current_setting('ringfence.has_unchecked', true)) = ''"""
-
-
-class SuspectedBypass(Rejection):
-    """Leaves the outcome unknown, because a retry would repeat a write that has bypassed the transaction."""
-
-    def __init__(self, resource: str) -> None:
-        detail = (
-            f"{resource} changed while its handler wrote nothing in the guard's transaction, so the handler "
-            "may have used a second connection; check the resource, record the outcome with `Guard.resolve`, "
-            f"and make the handler {REMEDY}"
-        )
-        super().__init__("outcome_unknown", detail, applied="unknown", resource=resource)
-
-
-async def wrote_nothing(db: Database, watch: Watch) -> bool:
-    if watch.has_own_write:
-        return False
-    # This finds the writes of SQL functions. It also flushes an ORM, whose statements the watch then sees.
-    return bool(await db.value(_IS_UNCHANGED)) and not watch.has_own_write
 
 
 def require_table(attempt: Attempt, verdict: Json) -> None:

@@ -12,6 +12,7 @@ import time
 from ..._common.time import seconds
 from .._common.rejection import Rejection
 from .._common.spellings import fold
+from .._database.commits import Values
 from .._database.database import Database
 from .attempt import Attempt
 
@@ -73,7 +74,7 @@ class RecentWrites:
         version, principal, key = json.loads(row)
         return None if self.committed_by(principal, key) < received_at else int(version)
 
-    async def check_other_spellings(self, db: Database, attempt: Attempt, version: int) -> None:
+    async def check_other_spellings(self, db: Values, attempt: Attempt, version: int) -> None:
         """Ask for a retry if `version` may have been replaced. Only a new read shows if it was."""
         resource, realm = attempt.resource, (attempt.grant["iss"], attempt.grant["tenant"])
         rows = json.loads(await db.value(_SIMILAR, resource, *realm, version, _window_ms(attempt)))

@@ -8,10 +8,6 @@ _LOST_VERSION = (
     "could pass; count with `write.next_version`, or with `ringfence.next_version` in SQL "
     "(see docs/guides/guard-production.md)"
 )
-_SECOND_LOCK = (
-    "the handler of %s (%s) released an advisory lock on a second connection before the guard's commit, so "
-    "the next holder can miss its rows; take the lock on the handler's own connection"
-)
 
 
 class RouteWarnings:
@@ -21,9 +17,6 @@ class RouteWarnings:
     def check_version(self, route: Route, version: int, floor: int) -> None:
         if floor and version <= floor:
             self._warn(_LOST_VERSION, route)
-
-    def report_second_lock(self, route: Route) -> None:
-        self._warn(_SECOND_LOCK, route)
 
     def _warn(self, message: str, route: Route) -> None:
         if (warning := (message, route.resource, route.action)) not in self._reported:

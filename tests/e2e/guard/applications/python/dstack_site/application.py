@@ -18,7 +18,7 @@ parts = ["members.project_id", "volumes_attachments.volume_id", "job_prometheus_
 orm = protect_models(models.BaseModel, prefix="dstack", parts=parts, exclude=["events", "event_targets"])  # +
 agent = lambda user=Depends(Authenticated()): {"bot": "bot"}.get(user.name)  # +
 guard = Guard(settings.get_database_url(), agent=agent, unguarded=READS)  # +
-guard_router(guard, app, models=orm, database=db.get_session, commits=True, exclude=CLOSED)  # +
+guard_router(guard, app, models=orm, database=db.get_session, exclude=CLOSED)  # +
 
 
 @server.register_on_startup_hook  # +

@@ -28,7 +28,7 @@ with app.app_context(), db.engine.begin() as connection:  # +
     connection.exec_driver_sql("SELECT ringfence.protect('billowers', 'bill/{bill_id}')")  # +
 
 guard = Guard(URL, agent=lambda r: None if r.authorization.username else r.view_args["project_id"])  # +
-options = {"database": db.session, "protected": True, "commits": True}  # +
+options = {"database": db.session, "protected": True}  # +
 BillHandler.get = etag(guard, "bill/{bill_id}")(BillHandler.get)  # +
 BillsHandler.post = guarded(guard, "bills/new", "create", versioned=False, **options)(BillsHandler.post)  # +
 BillHandler.put = guarded(guard, "bill/{bill_id}", "edit", **options)(BillHandler.put)  # +

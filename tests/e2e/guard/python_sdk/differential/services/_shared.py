@@ -30,7 +30,7 @@ def _agent(request: Any) -> str | None:
     return user if user.startswith("bot") else None
 
 
-guard = Guard(DATABASE_URL, jwks=json.loads(os.environ.get("JWKS", "{}")), agent=_agent, unguarded=[])
+guard = Guard(DATABASE_URL, jwks=json.loads(os.environ.get("JWKS", "{}")), agent=_agent)
 
 
 def if_guarded(decorator: Callable[[Any], Any]) -> Callable[[Any], Any]:

@@ -15,7 +15,7 @@ from sqlalchemy.util import await_only
 
 engine, async_engine = create_engine(url_for("psycopg")), create_async_engine(url_for("asyncpg"))
 app = FastAPI(lifespan=guard.lifespan if IS_GUARDED else None)
-shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, commits=True))
+shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True))
 
 
 def open_session(request: Request) -> Iterator[Session]:

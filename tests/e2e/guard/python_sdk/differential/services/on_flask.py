@@ -23,7 +23,7 @@ def read(id: int) -> tuple[str, int]:
 
 
 @app.put("/sync/<int:id>")
-@if_guarded(guarded(guard, RESOURCE, "edit", database=db.session, protected=True, commits=True))
+@if_guarded(guarded(guard, RESOURCE, "edit", database=db.session, protected=True))
 def put(id: int) -> tuple[str, int]:
     return "", edit(db.session(), id, request.get_json(), lambda: ask_cache().result())
 

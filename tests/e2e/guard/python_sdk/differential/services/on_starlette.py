@@ -22,7 +22,7 @@ async def open_session(request: Request, call_next: RequestResponseEndpoint) -> 
 
 
 @if_guarded(etag(guard, RESOURCE))
-@if_guarded(guarded(guard, RESOURCE, "edit", database=lambda r: r.state.db, protected=True, commits=True))
+@if_guarded(guarded(guard, RESOURCE, "edit", database=lambda r: r.state.db, protected=True))
 async def item(request: Request) -> Response:
     db, id = request.state.db, request.path_params["id"]
     if request.method == "GET":

@@ -80,6 +80,7 @@ STEPS = {
     "raw": raw,
     "caught_statement": caught_statement,
     "atomic": transaction.atomic(edit),
+    "durable": transaction.atomic(durable=True)(edit),
     "delete": lambda: Note.objects.get().delete(),
     "manual": manual,
     "redundant": redundant,
@@ -105,9 +106,9 @@ def checked(guard, **options):
 
 urlpatterns = [
     path("", read),
-    path("shared", checked(shared_guard, commits=True)),
-    path("plain", checked(shared_guard)),
-    path("agents", checked(agents_guard, commits=True)),
+    path("shared", checked(shared_guard)),
+    path("atomic", checked(shared_guard, atomic=True)),
+    path("agents", checked(agents_guard)),
 ]
 
 
@@ -132,16 +133,14 @@ class CommitChecks(TransactionTestCase):
         return response.get("Ringfence-Outcome") or response.json()["error"], removed
 
     def test_a_stale_view_stops_at_its_commit(self):
-        blocks = ("atomic", "delete", "caught")
-        commits = (*blocks, "manual", "redundant")
-        for route, steps in (("shared", commits), ("agents", commits), ("plain", blocks)):
-            for step in steps:
+        for route in ("shared", "agents", "atomic"):
+            for step in ("atomic", "durable", "delete", "caught", "manual", "redundant"):
                 with self.subTest(route=route, step=step):
                     assert self.put(route, step, is_stale=True) == ("stale_version", [])
                     assert self.put(route, step, is_stale=False) == ("created", ["file"])
 
     def test_a_stale_view_stops_at_a_statement_that_would_commit(self):
-        for route in ("shared", "agents", "plain"):
+        for route in ("shared", "agents", "atomic"):
             for step in ("save", "update", "raw", "caught_statement"):
                 with self.subTest(route=route, step=step):
                     reached.clear()

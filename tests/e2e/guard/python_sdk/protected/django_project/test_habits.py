@@ -160,7 +160,7 @@ urlpatterns = [
     discovery,
     path("<int:id>/async", async_outer),
     path("<int:id>/counter", guarded(guard, "counter/{id}", "edit")(lambda r, write, id: counter(r, id=id))),
-    path("<int:id>/locking", shared(commits=True)(locking)),
+    path("<int:id>/locking", shared()(locking)),
     path("<int:id>/below", shared()(own_etag(plain))),
     path("<int:id>/above", own_etag(shared()(plain))),
     *(path(f"<int:id>/{number}", shared()(plain)) for number in range(20)),

@@ -102,7 +102,7 @@ urlpatterns = [
     path("<int:id>/tags", shared(add_tags)),
     path(
         "<int:id>/commits",
-        guarded(guard, "note/{id}", "tag", protected=True, commits=True, business_key=str)(add_tags),
+        guarded(guard, "note/{id}", "tag", protected=True, business_key=str)(add_tags),
     ),
     path("<int:id>/login", undeclared),
     path("<int:id>/archive", undeclared),

@@ -25,7 +25,7 @@ def agent(request):
 
 
 guard = Guard(connect, agent=agent)
-shared = guarded(guard, "note/{id}", "edit", protected=True, commits=True)
+shared = guarded(guard, "note/{id}", "edit", protected=True)
 BOT = {"Authorization": "bot"}
 hooks = []
 

@@ -13,7 +13,7 @@ from shop.models import Offer, Product
 from test_models import declaring, outdated_by_migrate
 from test_router import BOT, POSITION, BulkRouter, Products
 
-guard = Guard(connect, agent=lambda it: it.headers.get("Authorization"), unguarded=[])
+guard = Guard(connect, agent=lambda it: it.headers.get("Authorization"))
 router = BulkRouter()
 router.register("products", Products)
 urlpatterns = router.urls

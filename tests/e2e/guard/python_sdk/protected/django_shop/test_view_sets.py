@@ -13,7 +13,7 @@ from shop.models import Book, Novel, Product, Stock
 
 POSITION = "Ringfence-Read-Position"
 BOT = {"Authorization": "bot", "Ringfence-Run": "any"}
-guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"), unguarded=[])
+guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"))
 
 
 class Elsewhere:

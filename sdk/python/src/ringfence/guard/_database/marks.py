@@ -1,0 +1,145 @@
+"""Decides which statements get the comment that marks them as an agent's.
+
+The database rejects a marked change of a protected row unless its transaction has an admitted write. A wrong
+mark therefore causes an error, and never moves a statement to another transaction.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+
+from ...errors import ConfigurationError
+
+COMMENT = "/*ringfence:agent*/ "
+REMEDY = "write through the connection or session that the guard uses, or after the commit"
+
+_CONSTRAINT = "ringfence_agent"
+_LOCK_NOT_AVAILABLE = "55P03"
+
+
+@dataclass(eq=False)
+class RequestMark:
+    """The state of one request. A task that outlives the request keeps a copy of its context."""
+
+    is_agents: bool = False
+    """This can become true late, once the request has been authenticated."""
+    has_responded: bool = False
+    has_ended: bool = False
+    """Whether the request's guarded write has committed, or the request has ended."""
+
+    def applies(self) -> bool:
+        return self.applies_to_cleanup() and not self.has_responded
+
+    def applies_to_cleanup(self) -> bool:
+        return self.is_agents and not self.has_ended
+
+
+@dataclass(eq=False)
+class Watch:
+    """One run of a guarded handler. `connection` is the driver's connection that the guard uses."""
+
+    connection: object
+    is_own_database: Callable[[str], bool]
+    fail: Callable[[Exception], None]
+    """Fails the write with an error, even if the handler catches it."""
+    has_ended: bool = False
+    releases_tasks: bool = False
+    """Whether the tasks that the handler has started count as work after its commit."""
+    checked_tables: set[str] = field(default_factory=set)
+
+
+_IS_MARKED: ContextVar[Callable[[], bool]] = ContextVar("ringfence_is_marked", default=lambda: False)
+_REQUEST: ContextVar[RequestMark | None] = ContextVar("ringfence_request_mark", default=None)
+_WATCH: ContextVar[Watch | None] = ContextVar("ringfence_watch", default=None)
+
+
+def is_marked() -> bool:
+    return _IS_MARKED.get()()
+
+
+def request_mark() -> RequestMark | None:
+    return _REQUEST.get()
+
+
+def current_watch() -> Watch | None:
+    watch = _WATCH.get()
+    return watch if watch and not watch.has_ended else None
+
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
+@contextmanager
+def in_request(mark: RequestMark) -> Iterator[None]:
+    with _setting(_REQUEST, mark), _setting(_IS_MARKED, mark.applies):
+        yield
+
+
+def mark_cleanup() -> None:
+    """Mark the rest of this task even after the response, because a dependency may still commit."""
+    if mark := _REQUEST.get():
+        _IS_MARKED.set(mark.applies_to_cleanup)
+
+
+@contextmanager
+def unmarked() -> Iterator[None]:
+    """For the hooks that run after a commit."""
+    with _setting(_IS_MARKED, lambda: False), unwatched():
+        yield
+
+
+def unwatched() -> AbstractContextManager[None]:
+    return _setting(_WATCH, None)
+
+
+@contextmanager
+def watching(watch: Watch) -> Iterator[None]:
+    """Mark the statements of a handler, even if no adapter has seen its request."""
+    is_request_marked = _IS_MARKED.get()
+
+    def applies() -> bool:
+        return not watch.has_ended or (not watch.releases_tasks and is_request_marked())
+
+    try:
+        with _setting(_WATCH, watch), _setting(_IS_MARKED, applies):
+            yield
+    finally:
+        watch.has_ended = True
+
+
+def note_error(connection: object, error: Any) -> None:
+    """Fail the current write if the error of a driver shows that its handler has gone past the guard."""
+    if not (watch := current_watch()):
+        return
+
+    details = getattr(error, "diag", error)
+    if getattr(details, "constraint_name", None) == _CONSTRAINT:
+        problem = str(error).partition("\n")[0]
+    elif _has_timed_out(details) and _session_of(connection) is not _session_of(watch.connection):
+        problem = (
+            "the handler waited for a lock through a second connection, probably for one of its own write; "
+            + REMEDY
+        )
+    else:
+        return
+    failure = ConfigurationError(problem)
+    failure.__cause__ = error
+    watch.fail(failure)
+
+
+def _has_timed_out(details: Any) -> bool:
+    """`NOWAIT` has the same SQLSTATE, and messages are translated."""
+    routine = getattr(details, "source_function", None) or getattr(details, "server_source_function", None)
+    return getattr(details, "sqlstate", None) == _LOCK_NOT_AVAILABLE and routine == "ProcessInterrupts"
+
+
+def _session_of(connection: object) -> object:
+    return getattr(connection, "pgconn", connection)  # A tracing library may have wrapped the connection.
