@@ -28,7 +28,7 @@ def open_ticket(alert: str) -> str:
 
 
 # The file stands for a pager that cannot deduplicate, so an unknown outcome stops the agent.
-@client.once("pager/on-call", "page", slot="{alert}", ttl=TTL_S, no_effect=())
+@client.once("pager/on-call", "page", slot="{alert}", ttl=TTL_S)
 def page_on_call(alert: str) -> str:
     """Page the on-call engineer about an alert."""
     with (STATE / "pages.txt").open("a") as pager:

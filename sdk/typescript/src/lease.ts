@@ -192,7 +192,7 @@ export class TakenLease extends Lease {
    * the step throws `WriteRejected` or `OutcomeUnknown`. After any error, the step can be called again.
    *
    * Throws `StepError` for another input, a name that this attempt has finished, a nested step, a second write, or a
-   * job that has called `resume`.
+   * job that has called `resume`. Also if `work` neither reads nor writes through this package, unless it is `rerunnable`.
    *
    * @example
    * for (const user of users) await lease.step(`notify-${user}`, user, notify);

@@ -16,8 +16,8 @@ use tokio::io::{stdin, stdout};
 
 const NO_GATEWAY: &str = "there would be no tools; set --gateway for the tools of its MCP upstreams, or start the cluster \
     with `ringfence up --gateway FILE`";
-const NO_INTENT_STORE: &str = "--intent-store (RINGFENCE_NOTEBOOK) was removed with the lease and operation tools; finish \
-    its open tasks before you upgrade, and then put the MCP server behind the gateway, or use a job";
+const NO_INTENT_STORE: &str = "--intent-store (RINGFENCE_NOTEBOOK) was removed with the lease and operation tools; see \
+    its task's outcomes with `ringfence op import DIR`, and then put the MCP server behind the gateway, or use a job";
 
 /// Serve the tools of a gateway's MCP upstreams over standard input and output.
 ///

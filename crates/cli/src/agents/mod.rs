@@ -13,6 +13,7 @@ mod run_file;
 mod run_undo;
 pub(crate) mod terms;
 mod undo_report;
+mod upgrade;
 mod wait_notice;
 pub(crate) mod watch;
 mod writer;

@@ -104,6 +104,19 @@ Generate and save the key before the first attempt. A retry with a different key
         #[command(flatten)]
         result: ResultArgs,
     },
+    /// Import the slots of an intent store, so that they do not run again without it.
+    #[command(
+        after_help = "Stop the program, import with its token, and then remove `store` from its calls of `once`. \
+The command can be repeated.
+
+A slot with a result replays it, and one that has started without an ending becomes unknown. A store of the Rust agent \
+or of `ringfence mcp` is not imported: the command prints its task's steps and their outcomes."
+    )]
+    Import {
+        /// Directory of the intent store.
+        #[arg(value_name = "DIR")]
+        store: PathBuf,
+    },
 }
 
 /// Arguments of `op create`.
@@ -250,6 +263,7 @@ pub(crate) async fn run(
             let resolution = ResolveOperation { state: ending.into(), result: result.get(), evidence };
             show(how, &client.api().resolve_operation(operation, &resolution).await?)
         }
+        OpCommand::Import { store } => super::upgrade::run(&store, &client, how).await,
     }
 }
 

@@ -73,7 +73,7 @@ impl StrictJob {
             if is_in_effect && entry.called_in != Some(self.taken.attempt()) {
                 warn!(
                     "the step `{step}`, which this attempt did not call, is still in effect; if it reverses another, run \
-                     it with `undo`, and if it is a fallback for another, make both requests in one step"
+                     it with `undo`, and if it is a fallback for a stale, throttled or unapproved step, check the data"
                 );
             } else if entry.outcome == HistoryOutcome::Lost && !is_made_good(entry, &job.history) {
                 warn!("the step `{step}` was lost in a restore, and this attempt has not made it again");

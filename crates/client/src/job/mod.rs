@@ -21,6 +21,7 @@ mod builder;
 mod history;
 mod lookup;
 mod probes;
+mod refused;
 mod route;
 mod routing;
 mod step_reads;
@@ -53,7 +54,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -85,7 +86,7 @@ pub enum JobError {
     AlreadyWritten(Option<Box<Response<Bytes>>>),
     /// The function of this step returned although its write was not confirmed. The step can run again.
     #[error(
-        "the step `{0}` returned, but its write was not confirmed; return the write's error from the step, and put any fallback inside the same step"
+        "the step `{0}` returned, but its write was not confirmed; return the write's error from the step"
     )]
     Unconfirmed(String),
     /// The write awaits a decision, and has had no effect. Pause the job, or call the step again.
@@ -150,6 +151,9 @@ pub struct StrictJob {
     /// The steps that this attempt is running, or that have returned.
     called: Mutex<BTreeSet<Reason>>,
     reads: step_reads::JobReads,
+    refusals: refused::Refusals,
+    /// The number of reads that the job's own HTTP clients have made.
+    reads_sent: Arc<AtomicU64>,
 }
 
 impl Client {
@@ -215,7 +219,7 @@ impl Client {
         })?;
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
 
-        let job = StrictJob {
+        let mut job = StrictJob {
             id,
             taken,
             http: Box::new(move |request| Box::pin(http(request))),
@@ -226,10 +230,14 @@ impl Client {
             sent_parts: Mutex::default(),
             called: Mutex::default(),
             reads: step_reads::JobReads::default(),
+            refusals: refused::Refusals::default(),
+            reads_sent: Arc::default(),
         };
         if job.taken.attempt() > 1 {
             // A `begin` clears the mark of a stale step, so it is read here.
-            job.settle().await?.history.iter().for_each(|entry| job.reads.note_end(entry));
+            let history = job.settle().await?.history;
+            history.iter().for_each(|entry| job.reads.note_end(entry));
+            job.refusals = refused::Refusals::of(&history);
         }
         Ok(job)
     }
@@ -276,11 +284,16 @@ impl StrictJob {
     /// Runs a function that may make one write, unless an attempt has finished this step. Then it returns that result.
     ///
     /// `arguments` identify the effect, and must be the same in every attempt. The cluster stores the result, which
-    /// must not contain a secret. A retry runs a rejected step again, so send a fallback from within the same step.
+    /// must not contain a secret.
+    ///
+    /// If the service rejects the write and a later step then writes, a retry gets [`JobError::Status`] with that status
+    /// and does not run the function. A write that was stale, was throttled or needed approval is sent again.
     ///
     /// # Errors
     /// Returns the function's error, after which the step can run again under the same key. Fails without running it
-    /// if this attempt has already finished a step of this name, or if the step has run with other arguments.
+    /// if this attempt has already finished a step of this name, or if the step has run with other arguments. Fails
+    /// after running it if it has neither written nor read through the job, because its own request could have failed
+    /// unseen. Use [`Self::rerunnable_step`] for a function without an effect.
     ///
     /// # Cancel safety
     /// If the future is dropped, only a later attempt can finish the job.
@@ -330,6 +343,7 @@ impl StrictJob {
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
+        self.refusals.note_call(&step);
         let HistoryUpdate { entry, result, read_positions, .. } = self.begin_step(begin).await?;
         let Some(entry) = entry else {
             tracing::debug!(%step, "the step has nothing to undo");
@@ -346,7 +360,17 @@ impl StrictJob {
         tracing::debug!(%step, outcome = ?entry.outcome, "the step runs");
         let reads = task.as_ref().map(|task| task.begin_step(self.reads.redone(&entry, is_rerunnable)));
         let mut write = JobWrite::of_step(self, step.clone(), entry, task.clone());
-        let result = function(&mut write).await.and_then(|value| {
+        let reads_before = self.reads_sent.load(Ordering::Relaxed);
+        let returned = match Box::pin(self.replay_refusal(&step)).await {
+            Ok(()) => function(&mut write).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        let result = returned.and_then(|value| {
+            let has_read = self.reads_sent.load(Ordering::Relaxed) > reads_before;
+            if !(is_rerunnable || has_read || write.is_used()) {
+                return Err(empty_step(&step).into());
+            }
+
             // The first attempt gets the result as later ones will, so a value that cannot be replayed fails now.
             let text = serde_json::to_string(&value).map_err(invalid)?;
             self.check_result(&text)?;
@@ -512,6 +536,13 @@ impl StrictJob {
             result => Ok(result?),
         }
     }
+}
+
+fn empty_step(step: &Reason) -> JobError {
+    invalid(format!(
+        "the step `{step}` is not finished, because it has neither read nor written through the SDK; send its request \
+         with the step's `write`, to a guard or the gateway. If it has no effect, run it with `rerunnable_step`"
+    ))
 }
 
 /// Only an undoing step can be without an entry.

@@ -2,13 +2,20 @@
 use super::{JobError, JobWrite, StrictJob, call_of, invalid, require_entry, rerunnable_call};
 use crate::{Client, Http, TakenAssignment, guarded, reads::RunReads, wait::millis};
 use futures_util::future::BoxFuture;
-use reqwest_middleware::RequestBuilder;
+use reqwest_middleware::{Middleware, Next, RequestBuilder};
 use ringfence_protocol::{
     ApprovalId, RunId,
     api::{BeginStep, TakeAssignment},
 };
 use serde::{Serialize, de::DeserializeOwned};
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio_util::task::TaskTracker;
 
 /// Long enough for the lease of a crashed worker to expire.
@@ -129,7 +136,24 @@ impl WorkerBuilder {
             self.routing.as_ref().map(|it| it.iter().map(String::as_str).collect());
         let strict =
             self.client.take_strict(self.id, &self.terms, self.wait, routing.as_deref(), send).await?;
+        let http = http.with(CountReads(Arc::clone(&strict.reads_sent)));
         Ok(Job { strict: Arc::new(strict), http })
+    }
+}
+
+/// Shows a step that its function has used the job's client, which refuses to send a write.
+struct CountReads(Arc<AtomicU64>);
+
+#[async_trait::async_trait]
+impl Middleware for CountReads {
+    async fn handle(
+        &self,
+        request: reqwest::Request,
+        extensions: &mut http::Extensions,
+        next: Next<'_>,
+    ) -> reqwest_middleware::Result<reqwest::Response> {
+        self.0.fetch_add(u64::from(request.method().is_safe()), Ordering::Relaxed);
+        next.run(request, extensions).await
     }
 }
 

@@ -177,6 +177,11 @@ impl<'a> JobWrite<'a> {
         }
     }
 
+    /// Whether this call or an earlier one has tried to make the write.
+    pub(super) fn is_used(&self) -> bool {
+        self.has_written || self.is_unconfirmed || self.entry.outcome == HistoryOutcome::Done
+    }
+
     /// Sets how long [`Self::to_guard`] waits for an approver's decision. Default: no wait.
     pub const fn wait_for_approval(&mut self, wait: Duration) -> &mut Self {
         self.approval_wait = wait;

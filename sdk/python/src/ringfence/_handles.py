@@ -144,6 +144,7 @@ class TakenLease(BaseTakenLease, Lease):
         Raises:
             StepError: The job has resumed, this attempt has already finished the step, the
                 arguments have changed, the function makes a second write, or its result cannot be stored.
+                Also if it neither reads nor writes through the SDK, unless it is `rerunnable`.
             WriteRejected: The function returned, but its write had no effect.
             OutcomeUnknown: The write may have taken effect, or that of the step that undoes it or that it
                 undoes. Let the job fail, so that the next attempt determines the outcome.

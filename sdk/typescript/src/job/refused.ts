@@ -20,12 +20,18 @@ interface Passed {
   writers: string[];
 }
 
+/** Returns a step's last write if it was refused. After a spent key, a replay leaves an empty entry. */
+function refusalOf(entries: HistoryEntry[]): HistoryEntry | undefined {
+  const [last, sent] = [entries.at(-1)!, entries.findLast(({ target }) => target)];
+  if (last.is_finished || last.is_stale || last.resolution || last.undoes || last.tool) return undefined;
+  return sent && isRefused(sent) ? sent : undefined;
+}
+
 function isRefused(entry: HistoryEntry): boolean {
   const { target, outcome, status } = entry;
-  if (!target || outcome !== "not_done" || entry.is_finished) return false;
-  if (entry.is_stale || entry.resolution || entry.undoes || entry.tool) return false;
+  if (outcome !== "not_done" || entry.is_stale || entry.resolution) return false;
   // A run-once function records no status. Its target is an action, without a method.
-  if (!status) return Boolean(entry.operation) && !target.includes(" ");
+  if (!status) return Boolean(entry.operation) && !target!.includes(" ");
   const awaitsApproval = status === APPROVAL_REQUIRED && entry.approval_operation;
   return status >= 400 && status < 499 && !RETRIED.includes(status) && !awaitsApproval;
 }
@@ -42,8 +48,8 @@ function passedRefusals(history: HistoryEntry[]): Map<string, Passed> {
 
   const [ordered, refusals] = [[...steps.values()], new Map<string, Passed>()];
   for (const [index, entries] of ordered.entries()) {
-    const entry = entries.at(-1)!;
-    if (!isRefused(entry)) continue;
+    const entry = refusalOf(entries);
+    if (!entry) continue;
     const later = ordered.slice(index + 1).flat();
     const writes = later.filter((each) => isInEffect(each) && each.attempt >= entry.attempt);
     refusals.set(entry.name!, { entry, writers: writes.map(({ name }) => name!) });

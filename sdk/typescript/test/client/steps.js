@@ -46,11 +46,13 @@ function gate() {
   return [new Promise((resolve) => (open = resolve)), open];
 }
 
+const rerunnable = { rerunnable: true };
+
 describe("a step", { timeout: 120_000 }, () => {
   it("replays the types of its result", async () => {
     const [job, result] = [await newJob(), { at: new Date(), ids: new Set([1n]), nothing: undefined }];
     let first;
-    await job.failAfter(async (lease) => (first = await lease.step("plan", undefined, () => result)));
+    await job.failAfter(async (lease) => (first = await lease.step("plan", undefined, () => result, rerunnable)));
     assert.deepEqual(await job.take((lease) => lease.step("plan", undefined, assert.fail)), first);
     assert.deepEqual([first.at, first.ids], [result.at, result.ids]);
   });
@@ -61,7 +63,7 @@ describe("a step", { timeout: 120_000 }, () => {
       await assert.rejects(lease.step("a", assert.fail), misuse(/needs a name, an input and a function/));
       await assert.rejects(lease.step("a", { f() {} }, assert.fail), misuse(/input\.f is a function/));
       await assert.rejects(
-        lease.step("a", 1, () => new Response()),
+        lease.step("a", 1, () => new Response(), rerunnable),
         misuse(/cannot store/),
       );
 
@@ -112,7 +114,7 @@ describe("a step", { timeout: 120_000 }, () => {
     const [job, [opened, open]] = [await newJob(), gate()];
     await job.failAfter(async (lease, create) => {
       let late;
-      await lease.step("early", null, () => Boolean((late = opened.then(() => create("a")))));
+      await lease.step("early", null, () => Boolean((late = opened.then(() => create("a")))), rerunnable);
       open();
       await assert.rejects(late, StepError);
 
@@ -143,7 +145,7 @@ describe("a step", { timeout: 120_000 }, () => {
       assert.equal(await lease.step("a", null, () => outside(AsyncResource.bind(write))), "200");
 
       await outside(write);
-      assert.equal(await lease.step("compute", null, () => 1), 1);
+      assert.equal(await lease.step("compute", null, () => 1, rerunnable), 1);
     });
   });
 

@@ -117,7 +117,7 @@ class Python:
             return "ignored"
         if "once" in op:
             resource, action = op.get("resource", f"order/{lease.job}/card"), op.get("action", "pay")
-            pay = lease.once(resource, action, slot=lease.job, no_effect=(), approval_wait=0)
+            pay = lease.once(resource, action, slot=lease.job, approval_wait=0)
             return pay(lambda words: self._do(lease, op["effect"]))(op["once"])
         if "refuse" in op:
             raise Refused(op["refuse"])

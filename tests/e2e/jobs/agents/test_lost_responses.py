@@ -14,6 +14,10 @@ EVERY_COPY = [time_out] * 4
 LOST = "has succeeded, but its result is lost"
 
 
+def named(effect):
+    return {"step": "create", "effect": effect}
+
+
 @pytest.fixture
 def product(catalog, order):
     return Product(catalog, order, "guard")
@@ -28,19 +32,12 @@ def creator(take, shop, cleanup):
 
 
 @pytest.mark.parametrize(
-    ("faults", "is_named", "unchecked"),
-    first_in_ci(
-        ([lose_response], False, False),
-        ([lose_response], True, False),
-        (EVERY_COPY, False, False),
-        (EVERY_COPY, False, True),
-        (EVERY_COPY, True, True),
-    ),
+    ("faults", "unchecked"),
+    first_in_ci(([lose_response], False), (EVERY_COPY, False), (EVERY_COPY, True)),
 )
-def test_the_model_gets_the_id_that_the_tool_has_created(creator, product, faults, is_named, unchecked):
+def test_the_model_gets_the_id_that_a_named_step_has_created(creator, product, faults, unchecked):
     product.fail(*faults)
-    create = product.post(90, "copy") | {"unchecked": unchecked}
-    body = [{"step": "create", "effect": create} if is_named else create]
+    body = [named(product.post(90, "copy") | {"unchecked": unchecked})]
     result = creator().call("save", body, reply="a")
     [created] = product.copies
     assert result.text == f'"{created}"'
@@ -48,9 +45,17 @@ def test_the_model_gets_the_id_that_the_tool_has_created(creator, product, fault
 
 
 @pytest.mark.parametrize("fault", first_in_ci(lose_response, time_out))
-def test_the_gateway_replays_the_write_for_the_tool(take, order, fault):
+def test_a_tool_with_another_effect_runs_once_and_the_model_learns_of_its_success(take, order, fault):
     worker, order.network_faults = take(), [fault]
-    result = worker.add("pay")
+    result = worker.call("add", [worker.sql(), worker.post("pay")])
+    assert LOST in result.text and order.rows == ["sql", "pay"]
+    assert not worker.add("ship", result).is_held and worker.finish().unapplied == []
+
+
+@pytest.mark.parametrize("fault", first_in_ci(lose_response, time_out))
+def test_the_gateway_replays_the_write_for_a_named_step(take, order, fault):
+    worker, order.network_faults = take(), [fault]
+    result = worker.call("add", [named(worker.post("pay"))])
     assert result.text == "row 1 pay" and order.rows == ["pay"]
     assert not worker.add("ship", result).is_held and worker.finish().unapplied == []
 
@@ -66,31 +71,34 @@ def test_a_rerun_sends_no_different_write(creator, catalog, product, change):
         "no write": product.get(),
         "exception": {"raise": "bug"},
     }[change]
-    sent = len(catalog.writes)
-    result = worker.call("save", [{"runs": [[product.post(90, "copy") | {"unchecked": True}], [second_run]]}])
+    sent, first_run = len(catalog.writes), product.post(90, "copy") | {"unchecked": True}
+    result = worker.call("save", [named({"runs": [[first_run], [second_run]]})])
 
     [created] = product.copies
     assert catalog.writes[sent:] == [f"/products/{product.id}/copy"] * len(EVERY_COPY)
-    named = f"It has written product/{created}."
-    assert LOST in result.text and result.text.endswith(f"{named} Do not repeat it.")
+    written = f"It has written product/{created}."
+    assert LOST in result.text and result.text.endswith(f"{written} Do not repeat it.")
 
     worker = creator()
     notice = worker.read()
-    assert LOST in notice.text and notice.text.endswith(named)
+    assert LOST in notice.text and notice.text.endswith(written)
     assert worker.finish().unapplied == []
 
 
 @pytest.mark.matrix
 def test_a_rerun_makes_no_different_write_through_the_gateway(take, order):
     worker, order.network_faults = take(), [time_out]
-    result = worker.call("add", [{"runs": [[worker.post("pay")], [worker.post("pay twice")]]}])
+    result = worker.call(
+        "add", [named({"runs": [[worker.post("pay") | {"unchecked": True}], [worker.post("pay twice")]]})]
+    )
     assert result.text.endswith(f"It has written order/{order.name}/rows. Do not repeat it.")
     assert "row 1" not in take().read().text and order.rows == ["pay"]
 
 
 def test_a_rerun_makes_no_second_write(take, order):
     worker, order.network_faults = take(), [lose_response]
-    assert worker.call("add", [worker.post("pay"), worker.post("ship")]).error == "StepError"
+    both = [worker.post("pay"), worker.post("ship")]
+    assert worker.call("add", [named({"runs": [both, both]})]).error == "StepError"
     assert order.rows == ["pay"] and take().finish().error == "Unfinished"
 
 
@@ -117,5 +125,5 @@ def without_replay_header(handle):
 def test_the_result_of_a_rerun_counts_only_after_a_replay(creator, product):
     """Any other success may describe another execution than the one that the lookup has found."""
     product.fail(*EVERY_COPY, without_replay_header)
-    result = creator().call("save", [product.post(90, "copy") | {"unchecked": True}])
+    result = creator().call("save", [named(product.post(90, "copy") | {"unchecked": True})])
     assert LOST in result.text and len(product.copies) == 1

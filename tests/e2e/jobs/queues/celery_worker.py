@@ -38,7 +38,7 @@ def follow_script(lease: ringfence.TakenLease, *attempts: str) -> int:
         raise Ignore
     if "repeat" in steps:
         for _ in range(2):
-            lease.step("same", lambda: None)
+            lease.step("same", lambda: None, rerunnable=True)
     if "pause" in steps:
         lease.pause()
     if "wrap" in steps:

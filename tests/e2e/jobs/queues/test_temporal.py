@@ -216,7 +216,7 @@ async def test_hung_worker_is_replaced_and_its_steps_replay(serve):
         async def number():
             return lease.attempt
 
-        first = await lease.step("number", number)
+        first = await lease.step("number", number, rerunnable=True)
         # This worker ignores Temporal's timeout, and keeps renewing.
         while lease.attempt == 1 and not lease.lost:
             with suppress(asyncio.CancelledError):
@@ -246,7 +246,7 @@ async def test_duplicate_waits_for_the_holder(client, name):
 
 async def test_failed_job_runs_again_only_with_redo(serve, orchestrator):
     def call_steps(lease, steps):
-        return [lease.attempt, *(lease.step(step, lambda: lease.attempt) for step in steps)]
+        return [lease.attempt, *(lease.step(step, lambda: lease.attempt, rerunnable=True) for step in steps)]
 
     start = partial(await serve(call_steps, orchestrator), argument="ab", max_attempts=3)
     assert (await failure(await start(argument="aa"))).cause.type == "StepError"

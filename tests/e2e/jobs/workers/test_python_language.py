@@ -50,7 +50,7 @@ def test_write_in_a_thread_needs_the_context_of_its_step(order, has_lease):
         lease.step("pay", lambda: in_thread(copy_context().run, *write))
 
         in_thread(*write)
-        assert lease.step("compute", lambda: 1) == 1
+        assert lease.step("compute", lambda: 1, rerunnable=True) == 1
     assert order.effects == ["pay"]
 
 
@@ -75,7 +75,7 @@ def test_step_counts_as_running_before_the_cluster_knows_of_it(order, pool):
     with pytest.raises(StepError, match="`a`"):
         order.take().acquire().finish()
     with order.take() as lease:
-        assert lease.step("a", lambda: 1) == 1
+        assert lease.step("a", lambda: 1, rerunnable=True) == 1
 
 
 @pytest.mark.matrix
@@ -121,9 +121,13 @@ def test_arguments_are_compared_by_parameter(order):
 
 @guard_only
 def test_function_that_accepts_the_keyword_rerunnable_gets_it(order):
+    def echo(value):
+        HTTP.get(order.url, auth=ringfence.GuardAuth())
+        return value
+
     with order.take() as lease:
-        assert lease.step("named", lambda rerunnable: rerunnable, rerunnable="yes") == "yes"
-        assert lease.step("any", lambda **options: options, rerunnable=True) == {"rerunnable": True}
+        assert lease.step("named", lambda rerunnable: echo(rerunnable), rerunnable="yes") == "yes"
+        assert lease.step("any", lambda **options: echo(options), rerunnable=True) == {"rerunnable": True}
 
 
 @guard_only
@@ -150,10 +154,10 @@ def test_result_is_replayed_with_its_type_or_rejected_at_once(order):
 
     for _ in range(2):
         with suppress(Crash), order.take() as lease:
-            assert lease.step("quote", quote) == Quote(Decimal(1))
+            assert lease.step("quote", quote, rerunnable=True) == Quote(Decimal(1))
             raise Crash
     with order.take() as lease, pytest.raises(StepError, match="cannot be rebuilt"):
-        lease.step("result", lambda: object())
+        lease.step("result", lambda: object(), rerunnable=True)
 
 
 @pytest.mark.anyio
@@ -178,7 +182,7 @@ async def test_concurrent_steps_share_an_adapter(cluster, tenant, shop, order):
 
         # A task that outlives its step is outside it.
         tasks = []
-        await lease.step("spawn", lambda: tasks.append(asyncio.create_task(comment("e"))))
+        await lease.step("spawn", lambda: tasks.append(asyncio.create_task(comment("e"))), rerunnable=True)
         with pytest.raises(StepError):
             await tasks[0]
     assert len(order.rows) == 4
@@ -207,12 +211,13 @@ async def test_cancelled_step_can_be_called_again(tenant, order, relay, event):
             with suppress(ZeroDivisionError):
                 await interrupt(lease, "a")
         relay.after = cancel
-        task = asyncio.create_task(lease.step("a", lambda: function()))
+        task = asyncio.create_task(lease.step("a", lambda: function(), rerunnable=True))
         with pytest.raises(asyncio.CancelledError):
             await task
-        assert await lease.step("a", lambda: function()) == 7 and function.call_count == 1
+        assert await lease.step("a", lambda: function(), rerunnable=True) == 7
+        assert function.call_count == 1
         with pytest.raises(StepError, match="already called"):
-            await lease.step("a", lambda: function())
+            await lease.step("a", lambda: function(), rerunnable=True)
 
 
 @guard_only

@@ -108,7 +108,7 @@ def test_duplicate_messages_neither_replace_a_worker_nor_strand_its_job(team, co
     with pytest.raises(TimeoutError), client.take(queue.pop(), wait=0) as healthy:
         for _ in range(6):
             deliver()
-        assert healthy.step("draft", lambda: "kept") == "kept"
+        assert healthy.step("draft", lambda: "kept", rerunnable=True) == "kept"
         assert len(queue) == 2 and not attempts
         raise TimeoutError
 

@@ -7,6 +7,8 @@ import httpx
 import pytest
 from ringfence import WriteRejected
 
+from .sdks import needs
+
 pytestmark = pytest.mark.parametrize("kind", ["guard", "transparent"])
 
 
@@ -56,6 +58,7 @@ def rejected(has, driver):
     return rejected
 
 
+@needs("reads")
 def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)
@@ -66,6 +69,7 @@ def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     assert note.text == "first+job"
 
 
+@needs("reads")
 def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note, rejected):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)
@@ -90,7 +94,7 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note,
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
 def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected, retry):
     with order.take() as lease:
-        lease.step("announce", lambda: None)
+        lease.step("announce", lambda: order.send(lease, "announce").close())
         lease.step("draft", note.draft, lease, rerunnable=True)
         note.edit_after(lease)
 
@@ -106,6 +110,7 @@ def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected,
     assert note.text == "edited+job"
 
 
+@needs("reads")
 def test_advice_is_logged_if_the_function_raises(order, note, driver):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)

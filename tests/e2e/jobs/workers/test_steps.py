@@ -118,8 +118,8 @@ def test_delayed_undo_that_arrives_lets_its_original_run_again(shop, order, leas
 @guard_only
 def test_result_is_replayed_only_for_the_same_arguments(order, driver):
     with suppress(Crash), order.take() as lease:
-        lease.step("plan", lambda _: {"items": [1]}, {"a": 1, "b": 2})
-        lease.step("nothing", lambda: None)
+        lease.step("plan", lambda _: {"items": [1]}, {"a": 1, "b": 2}, rerunnable=True)
+        lease.step("nothing", lambda: None, rerunnable=True)
         raise Crash
     with order.take() as lease:
         with pytest.raises(StepError, match="other arguments"):
@@ -135,7 +135,7 @@ def test_invalid_name_is_rejected_before_the_function_runs(has, lease):
         with pytest.raises((StepError, ringfence.InvalidRequest)) as raised:
             lease.step(name, pytest.fail)
         assert raised.value.code == "invalid_field" or not has("error details")
-    assert lease.step("é" * 128, lambda: 1) == 1
+    assert lease.step("é" * 128, lambda: 1, rerunnable=True) == 1
 
 
 @guard_only
@@ -155,8 +155,8 @@ def test_large_or_secret_result_is_rejected_and_the_step_can_run_again(
     credentials = [lease.env()["RINGFENCE_TOKEN"], tenant.orchestrator.token] if has("env") else []
     for result in ("x" * 32767, {"echo": grant}, *credentials):
         with mistake("result", "result"):
-            lease.step("result", lambda result=result: result)
-    assert len(lease.step("result", lambda: "x" * 32766)) == 32766
+            lease.step("result", lambda result=result: result, rerunnable=True)
+    assert len(lease.step("result", lambda: "x" * 32766, rerunnable=True)) == 32766
 
 
 @needs("deferred begin")

@@ -11,7 +11,6 @@ import pytest
 import requests
 import ringfence
 
-from harness.api import HTTP
 from harness.gateway import Gateway, MockUpstream, Reply
 
 from .senders import SENDERS

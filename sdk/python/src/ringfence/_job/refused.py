@@ -25,14 +25,20 @@ _APPROVAL_REQUIRED = 409
 _STATUS_ERRORS = (("httpx", "HTTPStatusError"), ("httpx2", "HTTPStatusError"), ("requests", "HTTPError"))
 
 
+def _refusal_of(entries: list[Entry]) -> Entry | None:
+    """Return a step's last write if it was refused. After a spent key, a replay leaves an empty entry."""
+    last, sent = entries[-1], [each for each in entries if each.target]
+    if last.is_finished or last.is_stale or last.resolution or last.undoes or last.tool:
+        return None
+    return sent[-1] if sent and _is_refused(sent[-1]) else None
+
+
 def _is_refused(entry: Entry) -> bool:
-    if not entry.target or entry.outcome != "not_done" or entry.is_finished:
-        return False
-    if entry.is_stale or entry.resolution or entry.undoes or entry.tool:
+    if entry.outcome != "not_done" or entry.is_stale or entry.resolution:
         return False
     if entry.status is None:
         # A run-once function records no status. Its target is an action, without a method.
-        return bool(entry.operation) and " " not in entry.target
+        return bool(entry.operation) and " " not in str(entry.target)
     awaits_approval = entry.status == _APPROVAL_REQUIRED and entry.approval_operation
     return 400 <= entry.status < 499 and entry.status not in _RETRIED and not awaits_approval
 
@@ -51,7 +57,7 @@ def passed_refusals(history: list[Entry]) -> dict[str, tuple[Entry, set[str]]]:
 
     names, refusals = list(steps), {}
     for index, name in enumerate(names):
-        if _is_refused(refused := steps[name][-1]):
+        if refused := _refusal_of(steps[name]):
             later = (each for other in names[index + 1 :] for each in steps[other])
             writers = {str(it.name) for it in later if _is_in_effect(it) and it.attempt >= refused.attempt}
             refusals[name] = refused, writers

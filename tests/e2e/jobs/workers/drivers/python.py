@@ -62,7 +62,7 @@ class Driver:
             case {"do": "once", "resource": resource, "action": action, "slot": slot}:
                 options = _given(command, "accept")
                 once = lease.once(resource, action, slot=slot, approval_wait=0, **options)
-                return once(self._function)(command["arguments"])
+                return once(lambda arguments: self._function(arguments))(command["arguments"])
             case {"do": "send"}:
                 return describe_response(self._send(lease, command))
             case {"do": "resume"}:

@@ -1,10 +1,9 @@
 // A run-once function that asks a person through LangGraph before it has its effect.
-import { Annotation, Command, interrupt, MemorySaver, START, StateGraph } from "@langchain/langgraph";
+import { Annotation, Command, interrupt, isGraphInterrupt, MemorySaver, START, StateGraph } from "@langchain/langgraph";
 import { Client } from "ringfence";
 
-const refund = new Client().once({ resource: "order/7", action: "refund", slot: "7" }, () =>
-  interrupt("refund?"),
-);
+const options = { resource: "order/7", action: "refund", slot: "7", noEffect: isGraphInterrupt };
+const refund = new Client().once(options, () => interrupt("refund?"));
 const graph = new StateGraph(Annotation.Root({ decision: Annotation() }))
   .addNode("refund", async () => ({ decision: await refund() }))
   .addEdge(START, "refund")
