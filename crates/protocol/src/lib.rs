@@ -22,6 +22,8 @@ extern crate alloc;
 
 pub mod api;
 pub mod claims;
+#[cfg(feature = "json")]
+pub mod credentials;
 mod escape;
 pub mod fence;
 pub mod fingerprint;
