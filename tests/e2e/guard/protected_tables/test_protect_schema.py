@@ -66,8 +66,11 @@ def test_each_table_gets_its_own_template_or_that_of_its_parent(shop):
     assert version(shop, ORDER) == seen + 2
 
 
-def test_a_cascade_into_an_excluded_table_gets_a_warning(shop):
-    warnings = warnings_of(shop, call(parts=["related.tag"], exclude=["log", "taxes"]))
+def test_a_cascade_gets_a_warning_only_if_its_table_is_neither_protected_nor_excluded(shop):
+    assert "cascade to" not in warnings_of(shop, call(parts=["related.tag"], exclude=["log", "taxes"]))
+    shop.execute("DELETE FROM ringfence.excluded_tables")
+    again = "SELECT ringfence.protect(table_name::regclass, template) FROM ringfence.protected_tables"
+    warnings = warnings_of(shop, again)
     assert "cascade to public.taxes," in warnings and "public.remarks" not in warnings
 
 

@@ -30,8 +30,8 @@ _UNPROTECT_DROPPED = """
         AND number NOT IN (SELECT number FROM ringfence.installed_recorders())"""
 # The database can be at an earlier migration than the models, and a model can stand for a view.
 _EXCLUDE = """
-    SELECT ringfence.exclude(oid) FROM unnest(CAST(%s AS text[])) AS name JOIN pg_class ON oid = to_regclass(name)
-    WHERE relkind IN ('r', 'p')"""
+    SELECT ringfence.exclude(oid) FROM unnest(CAST(%s AS text[])) AS name
+    JOIN pg_class ON oid = to_regclass(name) WHERE relkind IN ('r', 'p')"""
 # `protect` rejects these. It accepts a template that follows a renamed column.
 _OTHER_TEMPLATE = """
     SELECT table_name, quote_literal(table_name), template
