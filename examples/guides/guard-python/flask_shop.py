@@ -33,7 +33,7 @@ def read(id: int) -> dict[str, int]:
 
 
 @app.put("/products/<int:id>")
-@guarded(guard, "shop/products/{id}", "edit", database=db.session, protected=True, positions=True)
+@guarded(guard, "shop/products/{id}", "edit", database=db.session, protected=True)
 def edit(id: int) -> dict[str, int]:
     price = Price.model_validate(request.get_json())
     db.get_or_404(Product, id).cents = price.cents

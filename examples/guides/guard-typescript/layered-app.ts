@@ -29,5 +29,5 @@ const app = express().use(express.json(), authenticate);
 app.get("/notes", async (_, res) => res.json((await pool.query("TABLE notes")).rows));
 const editNote = withRequest(async (req, res) => res.json(await rename(req.params.id, req.body.text)));
 const routes = guardRoutes(app, guard);
-routes.put("/notes/:id", { resource: "note/{id}", action: "edit", protected: true, positions: true }, editNote);
+routes.put("/notes/:id", { resource: "note/{id}", action: "edit", protected: true }, editNote);
 app.listen(8080, "127.0.0.1");

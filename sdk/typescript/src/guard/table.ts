@@ -115,6 +115,7 @@ export class RouteTable<Context = void> {
   ): Endpoint<Context> {
     const { engine, retentionMs, defaultIsolation } = this.guard;
     options = this.#withDefaults(options);
+    if (options.protected) options = { ...options, positions: options.positions ?? true };
     const route = publish(method, path, options, WRITE_KINDS, retentionMs);
     const { transaction, alone, idleTimeoutMs, positions } = options;
     if (positions) this.positions.use(this.guard);
@@ -255,13 +256,14 @@ export class RouteTable<Context = void> {
           `GET ${path}: a read without a resource has no ETag; name one, or add \`direct: true\``,
         );
       const matches = matchReads(path, "any");
-      this.positions.use(this.guard, (method, url) => (matches(method, url) ? true : undefined));
+      this.positions.use(this.guard);
+      this.positions.addRead((method, url) => (matches(method, url) ? true : undefined), null, true);
       return () => undefined;
     }
 
     const match = matchReads(path, resource);
-    if (options.direct) this.positions.use(this.guard, match);
-    else this.positions.addPartialRead(match);
+    if (options.direct) this.positions.use(this.guard);
+    this.positions.addRead(match, resource, options.direct);
     this.#reads.push({ path: templateOf(path), resource });
     return match;
   }

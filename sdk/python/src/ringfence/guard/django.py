@@ -24,7 +24,6 @@ from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
 from ._django.etags import arrival_headers, read_value
-from ._django.gaps import warn_of_other_deletions
 from ._django.marks import mark_requests
 from ._django.messages import from_native, hide_version, read_request, render_error, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
@@ -201,15 +200,16 @@ def guard_router(
 
 
 def etag(
-    guard: Guard, resource: str | None, *, using: str = DEFAULT_DB_ALIAS, direct: bool = False
+    guard: Guard, resource: str | None, *, using: str = DEFAULT_DB_ALIAS, direct: bool | None = None
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Add the version of a protected resource to an agent's reads of a view.
 
     `resource` is a format string over the URL parameters. The application must call `start`.
     `direct` declares that the view shows all of the resource, which then gets its own read position.
+    Default: true, unless another read of the resource is declared direct.
     If its URL has a slug instead of the key, pass `None`, and set the response's `Ringfence-Resource`.
     """
-    guard._services.uses_positions |= direct
+    guard._services.uses_positions |= bool(direct)
     read = TaggedRead(resource, functools.partial(read_value, using), using, direct)
 
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str] | None:
@@ -334,7 +334,6 @@ def _start() -> None:
 
     warn_of_unreadable(get_resolver())
     warn_of_closed_parts(get_resolver(), [guard for guard, _ in by_database])
-    warn_of_other_deletions(get_resolver())
     if screeners_of(get_resolver()):
         _require_middleware()
 

@@ -8,7 +8,6 @@ import type { Pool } from "pg";
 import { debugGuard } from "../common/diagnostics.js";
 import { loadedModules, ownerOf } from "../common/modules.js";
 import type { Send } from "./queries.js";
-import { noteStatement } from "./seen-statements.js";
 
 const COMMENT = "/*ringfence:agent*/ ";
 /** The methods through which `pg` reports to a query object, such as a cursor. */
@@ -26,6 +25,8 @@ export interface Mark {
   isSet(): boolean;
   /** Sees the error of a marked statement before its caller does. */
   onError?(this: void, error: unknown): void;
+  /** Sees the text of a marked statement. */
+  onStatement?(text: string): void;
 }
 
 interface Config {
@@ -131,7 +132,7 @@ function inContext(parameter: unknown, onError?: Mark["onError"]): unknown {
 function rewritten(client: object, config: string | Config, isMarked: boolean): string | Config {
   const text = typeof config === "string" ? config : textOf(client, config);
   if (typeof text !== "string") return config;
-  if (isMarked) noteStatement(text);
+  if (isMarked) marks.getStore()?.onStatement?.(text);
   if (typeof config === "string") return isMarked ? COMMENT + text : config;
 
   // A prepared statement keeps its text, so it needs a second name. PostgreSQL compares only 63 bytes of a name.

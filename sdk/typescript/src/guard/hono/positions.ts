@@ -25,7 +25,9 @@ export function carryPositions<E extends Env>(app: Hono<E>, positions: ReadPosit
     if (!isWanted && !isRead(head.method)) return serve();
 
     arrived.add(request);
-    const response = isWanted ? withPosition(positions, head, serve) : (async () => serve())();
+    // The server of Node.js has given its own request the mark.
+    const marked = (rest[0] as { incoming?: object } | undefined)?.incoming ?? request;
+    const response = isWanted ? withPosition(positions, head, marked, serve) : (async () => serve())();
     return response
       .then((original) => (isRead(head.method) ? withVary(original) : original))
       .finally(() => arrived.delete(request));
@@ -35,9 +37,10 @@ export function carryPositions<E extends Env>(app: Hono<E>, positions: ReadPosit
 async function withPosition(
   positions: ReadPositions,
   head: RequestHead,
+  marked: object,
   serve: () => Response | Promise<Response>,
 ): Promise<Response> {
-  const positionFor = await positions.take(head);
+  const positionFor = await positions.take(head, marked);
   if (positionFor instanceof Rejection) {
     const { status, headers, body } = encodeRejection(positionFor);
     return new Response(new Uint8Array(body), { status, headers });

@@ -16,6 +16,7 @@ import { LOOKUP_HEADER } from "../route/lookup.js";
 import type { RequestHead } from "../route/undeclared.js";
 import type { Engine } from "../write/engine.js";
 import { addVary, beforeHeaders, forbidStoring, isRead } from "./caching.js";
+import { type TableCheck, tableCheck } from "./read-tables.js";
 
 /** The gateway asks with a header that does not get an undeclared POST rejected. */
 const WANT_HEADER = "want-ringfence-read-position";
@@ -23,11 +24,11 @@ export const OUTCOME_HEADER = "ringfence-outcome";
 const ABSENT = [404, 410];
 
 const NO_ARRIVALS =
-  "the route has `positions`, but the guard does not see the application's reads; give `guardRoutes` the " +
+  "the route checks positions, but the guard does not see the application's reads; give `guardRoutes` the " +
   "application that you serve, or without an adapter, await `table.readPosition` for every request";
 const SEVERAL_DATABASES =
-  "the routes with `positions` or `direct` use several databases; keep those options for one database, and " +
-  "use versions for the others";
+  "the routes that use read positions are in several databases; in all but one, pass `positions: false` to each " +
+  "protected route, and remove `direct`";
 const UNNAMED =
   "a read is not direct, because neither its URL nor its response names a resource; set the response's " +
   "`Ringfence-Resource` to an ID such as `product/7`";
@@ -46,7 +47,9 @@ const applications = new WeakMap<object, ReadPositions>();
 export class ReadPositions {
   readonly #guards = new Set<Guard>();
   readonly #directReads: Matcher[] = [];
-  readonly #partialReads: Matcher[] = [];
+  readonly #taggedReads: { matches: Matcher; family: string | undefined }[] = [];
+  /** The families of the direct reads, or null for one whose response names its resource. */
+  readonly #directFamilies = new Set<string | null>();
   #hasArrivals = false;
 
   /** `install` makes the application call `isWanted` and `take` before any middleware. */
@@ -61,16 +64,21 @@ export class ReadPositions {
     return this.#guards.size > 0;
   }
 
-  use(guard: Guard, directRead?: Matcher): void {
+  use(guard: Guard): void {
     if (!this.isUsed) this.install?.(this);
     this.#guards.add(guard);
     guard.engine.usesPositions = true;
-    if (directRead) this.#directReads.push(directRead);
   }
 
-  /** Notes a read that has an ETag, and so names its resource, but may not show all of it. */
-  addPartialRead(read: Matcher): void {
-    this.#partialReads.push(read);
+  /** Notes a read of the resources in `template`, or with null, one whose response names its resource. */
+  addRead(matches: Matcher, template: string | null, direct: boolean | undefined): void {
+    const family = template?.replace(/\{[^}]*\}/g, "{}");
+    if (direct) {
+      this.#directReads.push(matches);
+      this.#directFamilies.add(family ?? null);
+    } else {
+      this.#taggedReads.push({ matches, family: direct === false ? undefined : family });
+    }
   }
 
   /** Fails a write whose caller's reads have had no positions. */
@@ -97,15 +105,23 @@ export class ReadPositions {
   }
 
   /** Without a position, a later write would not be checked against this read, so it is rejected. */
-  async take(head: RequestHead, shown = this.#shownBy(head)): Promise<PositionFor | Rejection> {
+  async take(
+    head: RequestHead,
+    request: object,
+    shown = this.#shownBy(head),
+  ): Promise<PositionFor | Rejection> {
     const guards = [...this.#guards];
     const { engine: first } = guards[0]!;
     const { report } = first;
-    let positions;
+    const isGet = head.method === "GET";
+    // A query could select only some fields.
+    const isDirect = isGet && shown !== undefined && !/\?./.test(head.url ?? "");
+    let positions, hasReadAll;
     try {
       positions = await Promise.all(
         guards.map(({ engine }) => evaluate<string>(engine.pool, "ringfence.read_position()")),
       );
+      if (isDirect) hasReadAll = await tableCheck(first, shown === true ? null : shown, request);
     } catch (error) {
       report("failed to take a read position; connect the guard to the primary", error);
       return new Rejection("busy", "the service cannot take a read position from its database; retry later");
@@ -118,10 +134,7 @@ export class ReadPositions {
     }
 
     const position = positions.sort()[0]!;
-    const isGet = head.method === "GET";
-    // A query could select only some fields.
-    const isDirect = isGet && shown !== undefined && !/\?./.test(head.url ?? "");
-    const directFor = isDirect ? await beginDirectRead(first, shown, position) : undefined;
+    const directFor = hasReadAll && (await beginDirectRead(first, shown!, position, hasReadAll));
     return (status, named) => {
       const hasContent = status < 400 || (isGet && ABSENT.includes(status));
       return directFor?.(status, named) ?? (hasContent ? position : undefined);
@@ -130,7 +143,7 @@ export class ReadPositions {
 
   /** Does the same, and adds the position to a response when its status is known. */
   async addTo(res: ServerResponse, head: RequestHead, shown?: Shown): Promise<Rejection | undefined> {
-    const positionFor = await this.take(head, shown);
+    const positionFor = await this.take(head, head, shown);
     if (positionFor instanceof Rejection) return positionFor;
 
     beforeHeaders(res, (status, headers) => {
@@ -145,18 +158,34 @@ export class ReadPositions {
 
   /** If the paths of several resources match, only the framework knows which one the response shows. */
   #shownBy({ method, url }: RequestHead): Shown | undefined {
-    const resources = new Set(this.#directReads.flatMap((resourceOf) => resourceOf(method, url) ?? []));
-    if (resources.has(true) && this.#partialReads.some((matches) => matches(method, url))) return undefined;
+    // An ETag stands for its whole resource, unless the service says that another read shows more.
+    const isWhole = (family?: string) =>
+      family !== undefined && !this.#directFamilies.has(family) && !this.#directFamilies.has(null);
+    const tagged = this.#taggedReads.filter(({ matches }) => matches(method, url));
+    const reads = [
+      ...this.#directReads,
+      ...tagged.filter(({ family }) => isWhole(family)).map(({ matches }) => matches),
+    ];
+
+    const resources = new Set(reads.flatMap((resourceOf) => resourceOf(method, url) ?? []));
+    if (resources.has(true) && tagged.length > 0) return undefined;
     return resources.size === 1 ? [...resources][0] : undefined;
   }
 }
 
 /** Returns a function that gives a response its header, if it turns out to be a direct read. */
-async function beginDirectRead(engine: Engine, shown: Shown, position: string): Promise<PositionFor> {
+async function beginDirectRead(
+  engine: Engine,
+  shown: Shown,
+  position: string,
+  hasReadAll: TableCheck,
+): Promise<PositionFor> {
   if (shown === true) {
     return (status, named) => {
       if (status !== 200) return undefined;
-      if (typeof named === "string" && isResourceId(named)) return `${named}=${position}`;
+      if (typeof named === "string" && isResourceId(named)) {
+        return hasReadAll(named) ? `${named}=${position}` : undefined;
+      }
       engine.warnOnce(UNNAMED);
       return undefined;
     };
@@ -166,7 +195,7 @@ async function beginDirectRead(engine: Engine, shown: Shown, position: string): 
   // `writeHead` cannot wait for a query, so this is asked before the status is known.
   const isAbsent = !versioned && (await hasNoRow(engine, shown));
   return (status) => {
-    const isShown = status === 200 || (isAbsent && ABSENT.includes(status));
+    const isShown = status === 200 ? hasReadAll(shown) : isAbsent && ABSENT.includes(status);
     return isShown ? (versioned ?? `${shown}=${position}`) : undefined;
   };
 }

@@ -7,7 +7,8 @@ import type { Attempt } from "../write/attempt.js";
 export interface PositionOptions<Command> {
   /**
    * Checks every resource that the write changes against the caller's read positions. This needs `protected`, and
-   * makes the version optional. `"direct"` also requires a direct read of the route's own resource. Default: false.
+   * makes the version optional. `"direct"` also requires a direct read of the route's own resource. Default: true
+   * on a protected route without an external effect.
    */
   positions?: boolean | "direct";
   /**
@@ -19,24 +20,25 @@ export interface PositionOptions<Command> {
 
 /** The options of a read that names its resource. */
 export interface ReadOptions {
-  /** Declares that the route shows all of the resource, which then gets its own read position. Default: false. */
+  /**
+   * Declares that the route shows all of the resource, which then gets its own read position. Default: true, unless
+   * another read of the resource is declared direct.
+   */
   direct?: boolean;
 }
 
-type Declaration = PositionOptions<never> & { protected?: boolean; versioned?: boolean; deadlineMs?: number };
+type Declaration = PositionOptions<never> & { protected?: boolean; deadlineMs?: number };
 
 export function wrongPositions(options: Declaration): string | undefined {
   const { positions, disregardsIndependent } = options;
   if (!positions) {
     if (!disregardsIndependent) return undefined;
-    return "`disregardsIndependent` applies to read positions; add `positions: true`";
+    return "`disregardsIndependent` applies to read positions; use it on a protected route that checks them";
   }
   if (positions !== true && positions !== "direct") return '`positions` must be true, false or "direct"';
   if (options.deadlineMs !== undefined)
     return "`positions` checks the rows after the handler, which is too late for an external effect; remove it, and use versions on this route";
   if (!options.protected) return "`positions` checks only protected tables; add `protected: true`";
-  if (options.versioned)
-    return '`positions` makes the version optional; remove `versioned`, and use `positions: "direct"` to require a read of the resource';
   return undefined;
 }
 

@@ -12,6 +12,9 @@ import type { RequestHead, UndeclaredRoutes } from "./undeclared.js";
 
 type Emit = (this: unknown, event: string | symbol, ...parameters: unknown[]) => boolean;
 
+/** A WebSocket can send any number. */
+const MAX_STATEMENTS = 1000;
+
 const byRequest = new WeakMap<object, RequestMark>();
 /** The open guards of the process. */
 const guards = new Set<UndeclaredRoutes>();
@@ -20,6 +23,8 @@ const starting = new Set<Pool>();
 let areServersPatched = false;
 
 export class RequestMark implements Mark {
+  /** The marked statements, which show whether a direct read has read every table of its resource. */
+  readonly statements = new Set<string>();
   /** The framework's request for each guard that serves it. */
   readonly #claims = new Map<UndeclaredRoutes, unknown>();
   #isAgent = false;
@@ -55,6 +60,10 @@ export class RequestMark implements Mark {
   readonly end = (): void => {
     this.#hasEnded = true;
   };
+
+  onStatement(text: string): void {
+    if (this.statements.size < MAX_STATEMENTS) this.statements.add(text);
+  }
 
   isSet(): boolean {
     if (this.#hasEnded || this.response?.writableEnded) return false;

@@ -123,7 +123,7 @@ export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions
 export interface ProtectedOptions {
   /** Lets the guard compare and return the version. The handler takes its database from {@link Guard.db}. */
   protected: true;
-  /** Whether callers must state the version that they expect. Default: true, unless the route `creates` or has `positions`. */
+  /** Whether callers must state the version that they expect. Default: true, unless the route `creates` or checks `positions`. */
   versioned?: boolean;
 }
 

@@ -289,6 +289,7 @@ export class OperationRecord {
       account: this.attempt.account,
       // Other routes compare a version column of their own.
       compare: this.attempt.protection,
+      check_tables: this.attempt.protection,
       check_statements: true,
       positions: this.attempt.positions,
       check_positions: this.attempt.checkPositions,

@@ -13,8 +13,7 @@ from psycopg import sql
 
 from ..._common.log import guard_log as log
 from .._common.overrides import require_names
-from .marks import COMMENT, is_marked, note_error
-from .seen_statements import note_statement
+from .marks import COMMENT, is_marked, note_error, note_statement
 
 Method = Callable[..., Any]
 

@@ -17,6 +17,8 @@ REMEDY = "write through the connection or session that the guard uses, or after 
 
 _CONSTRAINT = "ringfence_agent"
 _LOCK_NOT_AVAILABLE = "55P03"
+# A WebSocket can send any number.
+_MAX_STATEMENTS = 1000
 
 
 @dataclass(eq=False)
@@ -28,6 +30,8 @@ class RequestMark:
     has_responded: bool = False
     has_ended: bool = False
     """Whether the request's guarded write has committed, or the request has ended."""
+    statements: set[str] = field(default_factory=set)
+    """The marked statements, which show whether a direct read has read every table of its resource."""
 
     def applies(self) -> bool:
         return self.applies_to_cleanup() and not self.has_responded
@@ -61,6 +65,11 @@ def is_marked() -> bool:
 
 def request_mark() -> RequestMark | None:
     return _REQUEST.get()
+
+
+def note_statement(text: str | bytes) -> None:
+    if (mark := _REQUEST.get()) and len(mark.statements) < _MAX_STATEMENTS:
+        mark.statements.add(text.decode(errors="replace") if isinstance(text, bytes) else text)
 
 
 def current_watch() -> Watch | None:

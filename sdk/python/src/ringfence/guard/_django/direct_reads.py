@@ -62,7 +62,7 @@ def warn_of_unreadable(resolver: URLResolver) -> None:
             editable[callback.cls] = rows.collection
 
         read = read_of(view_of(callback, "get"))
-        if read and read.is_direct and read.resource:
+        if read and read.counts_as_direct and read.resource:
             readable.add(read.resource.partition("/{")[0])
         elif read and read.is_direct:
             readable.add(rows.collection if rows else getattr(callback, "cls", None))

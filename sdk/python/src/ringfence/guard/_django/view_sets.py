@@ -114,7 +114,7 @@ class _Url:
 
     def declaration(self, action: str, own: Json, summary: bool) -> Json | None:
         """Return the arguments of `guarded`, or `None` if the resource is not known."""
-        derived: Json = {"action": action, "protected": True, "positions": True, "escape": True}
+        derived: Json = {"action": action, "protected": True, "escape": True}
         derived |= {"creates": action == "create", "summary": summary}
         if "resource" in own:
             return derived | own

@@ -44,7 +44,7 @@ class Routers:
         direct: Mapping[str, str | None],
     ) -> None:
         self._guard, self._models, self._database = guard, models, database
-        self._defaults = {"protected": True, "positions": True, "escape": True, "summary": summary}
+        self._defaults = {"protected": True, "escape": True, "summary": summary}
 
         # A router can be included twice, and its routes then have two paths.
         self._routes: dict[int, list[Any]] = defaultdict(list)
@@ -92,8 +92,6 @@ class Routers:
 
     def _marker(self, routes: list[Any]) -> Marker:
         views = {route.path: self._view(routes, route.path) for route in routes}
-        for path, view in views.items():
-            _warn_of_other_action(routes[0], path, view)
 
         @functools.cache
         def repeat(own_path: str, path: str) -> View:
@@ -175,20 +173,6 @@ def _check_row(path: str, resource: str, models: "ProtectedModels") -> None:
             path,
             slugs[0],
             SLUG_REMEDY,
-        )
-
-
-def _warn_of_other_action(route: Any, path: str, view: View) -> None:
-    declared = endpoint_of(getattr(view, "delete", view)) if "DELETE" in route.methods else None
-    if declared and declared.route.action != "delete":
-        selector = f"DELETE {plain(path)}"
-        option = f'pass `options={{"{selector}": {{"action": "delete"}}}}`'
-        log.warning(
-            "%s has the action `%s`, so a rule on `delete` can miss it; "
-            "name that action in your rules, or %s",
-            selector,
-            declared.route.action,
-            option if view.operations else "give its decorator the action `delete`",
         )
 
 

@@ -5,6 +5,7 @@ loaded an older row, and the caller could then overwrite a change that it has no
 """
 
 import functools
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
@@ -15,6 +16,7 @@ from ...names import resource_id
 from .._common.dual_function import copy_of
 from .._common.messages import version_headers
 from .positions import DIRECT_READ, DirectRead
+from .read_tables import RESOURCE_TABLES
 
 if TYPE_CHECKING:
     from .._guard import Guard
@@ -31,16 +33,19 @@ _READ = "x_ringfence_read"
 class TaggedRead:
     resource: str | None
     """A template, or `None` if each response names its resource."""
-    query: Callable[[str, str], Any]
+    query: Callable[[str, str | None], Any]
     """Runs a statement for a resource, and returns its value."""
     source: Any
     """The guard, or in Django the database's alias."""
-    is_direct: bool
+    is_direct: bool | None
+    """`None` if the view does not say."""
     is_declared: bool = True
     """Whether the view has `etag`. A read of `guard_router` gets an ETag only if it is direct."""
 
     is_used: ClassVar[bool] = False
     """Whether any view has an ETag. Other applications are spared routing each request twice."""
+    _direct_families: ClassVar[set[tuple[object, str | None]]] = set()
+    """The source and the family of each read that is declared direct."""
 
     def __post_init__(self) -> None:
         if self.resource is None and not self.is_direct:
@@ -50,21 +55,35 @@ class TaggedRead:
     def has_etag(self) -> bool:
         return self.is_declared and self.resource is not None
 
+    @property
+    def counts_as_direct(self) -> bool:
+        """An ETag stands for its whole resource, unless the service says that another read shows more."""
+        if self.is_direct is not None:
+            return self.is_direct
+        return self._direct_families.isdisjoint({self._family, (self.source, None)})
+
+    @property
+    def _family(self) -> tuple[object, str | None]:
+        return self.source, self.resource and re.sub(r"\{[^}]*\}", "{}", self.resource)
+
     def read_version(self, resource: str) -> int | None:
         return cast(int | None, self.query(VERSION, resource))
 
     def attach(self, view: object) -> None:
         vars(view)[_READ] = self
         TaggedRead.is_used |= self.has_etag
+        if self.is_direct:
+            self._direct_families.add(self._family)
 
     def direct(self, params: Mapping[str, Any], query: str | bytes) -> DirectRead | None:
         """Return the direct read that a GET asks for, if any. A query could select only some fields."""
-        if not self.is_direct or query:
+        if not self.counts_as_direct or query:
             return None
         try:
             resource = None if self.resource is None else resource_id(self.resource.format_map(params))
             read_header = functools.partial(self.query, DIRECT_READ)
-            return DirectRead(resource, self.read_version, read_header, self.resource)
+            read_tables = functools.partial(self.query, RESOURCE_TABLES)
+            return DirectRead(resource, self.read_version, read_header, self.resource, read_tables)
         except (LookupError, ValueError) as error:
             log.warning("failed to fill in %s, so its read is not direct: %r", self.resource, error)
             return None
@@ -86,14 +105,15 @@ def read_of(view: object) -> TaggedRead | None:
     return getattr(view, _READ, None)
 
 
-def etag(guard: "Guard", resource: str | None, *, direct: bool = False) -> Callable[[Handler], Handler]:
+def etag(guard: "Guard", resource: str | None, *, direct: bool | None = None) -> Callable[[Handler], Handler]:
     """Add the version of a protected resource to an agent's read. Put this below the route's decorator.
 
     `resource` is a format string over the path parameters. The application must call `install`.
     `direct` declares that the route shows all of the resource, which then gets its own read position.
+    Default: true, unless another read of the resource is declared direct.
     If its URL has a slug instead of the key, pass `None`, and set the response's `Ringfence-Resource`.
     """
-    guard._services.uses_positions |= direct
+    guard._services.uses_positions |= bool(direct)
 
     read = TaggedRead(resource, lambda query, name: guard._readers.rows(query, name)[0][0], guard, direct)
 

@@ -5,7 +5,8 @@ already loaded, which the response does not show.
 """
 
 import functools
-from collections.abc import Callable, Iterable, Mapping
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -14,9 +15,11 @@ from ...errors import ConfigurationError
 from ...names import is_resource_id
 from .._common.messages import POSITION_HEADER, RESOURCE_HEADER
 from .._common.rejection import Rejection
+from .._database.marks import request_mark
 from .._route.route import Route
 from .._route.sharing import READ_METHODS, has_guard_header
 from .._write.lookup import LOOKUP_HEADER, OUTCOME_HEADER
+from .read_tables import Family, has_read_all
 
 READ_POSITION = "SELECT ringfence.read_position()"
 DIRECT_READ = "SELECT ringfence.direct_read(%s)"
@@ -59,6 +62,14 @@ class DirectRead:
     read_version: Callable[[str], int | None]
     read_header: Callable[[str], str] | None = None
     template: str | None = None
+    read_tables: Callable[[str | None], str] | None = None
+
+    def families(self) -> list[Family]:
+        """Describe the tables of the resource, or of every resource if the response names it. Blocks."""
+        try:
+            return list(json.loads(self.read_tables(self.resource))) if self.read_tables else []
+        except Exception as error:
+            raise unavailable(error) from error
 
     def begin(self) -> VersionedRead | None:
         """Take the version, before any row is loaded. Without it, the position alone decides. Blocks."""
@@ -110,6 +121,7 @@ class Arrival:
     position: str | None = None
     rejection: Rejection | None = None
     versioned: VersionedRead | None = None
+    families: Sequence[Family] = ()
 
     def headers(self, method: str, status: int, sent: Headers, direct: DirectRead | None) -> dict[str, str]:
         """Return the headers to add to `sent`. Blocks for an `ABSENT` status."""
@@ -118,6 +130,9 @@ class Arrival:
             return {}
 
         if method == "GET" and direct and (shown := direct.shown(status, sent)):
+            mark = request_mark()
+            if status == 200 and not has_read_all(self.families, shown, [*mark.statements] if mark else ()):
+                return {POSITION_HEADER: self.position}
             # Middleware can have routed the request elsewhere.
             if status == 200 and self.versioned and self.versioned.resource == shown:
                 if self.versioned.version is None and direct.template:
@@ -142,18 +157,20 @@ def arrive(
     if is_lookup or is_guarded_write:
         return Arrival()
 
+    direct = direct if method == "GET" else None
     try:
         positions = [read() for read in readers]
+        families = direct.families() if direct else ()
     except Rejection as rejection:
         return Arrival(rejection=rejection)
 
     # A client keeps one position for a service, which would conflict with every row of the other database.
     if len({position.partition(".")[0] for position in positions}) > 1:
         raise ConfigurationError(
-            "the routes with `positions` or `direct` use several databases; "
-            "keep those options for one database, and use versions for the others"
+            "the routes that use read positions are in several databases; in all but one, "
+            "pass `positions=False` to each protected route, and remove `direct`"
         )
-    return Arrival(min(positions), versioned=direct.begin() if direct and method == "GET" else None)
+    return Arrival(min(positions), versioned=direct.begin() if direct else None, families=families)
 
 
 def unavailable(error: Exception) -> Rejection:
@@ -166,7 +183,7 @@ def require_arrival(route: Route, headers: Iterable[str], environment: Mapping[s
     """Fail a write whose caller's reads have had no positions."""
     if route.positions and has_guard_header(headers) and ARRIVAL not in environment:
         raise ConfigurationError(
-            "the route has `positions`, but the guard does not see the application's reads; "
+            "the route checks positions, but the guard does not see the application's reads; "
             "call `install(app)`, or in Django, put `LookupMiddleware` last in MIDDLEWARE and route the view "
             "through ROOT_URLCONF; a decorator around the view hides it unless it uses `functools.wraps`"
         )

@@ -119,11 +119,11 @@ class Route:
 
     A name is a path parameter, or else a top-level field of the command. Their rules apply to the write.
     """
-    positions: bool | Literal["direct"] = False
+    positions: bool | Literal["direct"] | None = None
     """Whether to check every resource that the write changes against the caller's read positions.
 
-    This needs `protected`, and makes the version optional. `"direct"` also requires a direct read of the
-    route's own resource.
+    This makes the version optional. `"direct"` also requires a direct read of the route's own resource.
+    Default: true on a protected route without `effect`.
     """
     disregards_independent: bool | Callable[[Any], bool] = False
     """Declares that the command neither sets nor depends on the independent columns. This needs `positions`.
@@ -151,6 +151,8 @@ class Route:
             raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
         placeholders(self)
         check_declaration(self)
+        if self.positions is None:
+            object.__setattr__(self, "positions", self.protected and not self.effect)
         _check_positions(self)
         _check_summary(self)
         if self.creates or self.positions:
@@ -176,7 +178,9 @@ def _check_positions(route: Route) -> None:
             f"invalid disregards_independent={declared!r}; pass a bool, or a `def` that takes the command"
         )
     if declared and not route.positions:
-        raise ConfigurationError("`disregards_independent` applies to read positions; add `positions=True`")
+        raise ConfigurationError(
+            "`disregards_independent` applies to read positions; use it on a protected route that checks them"
+        )
 
 
 def _check_summary(route: Route) -> None:

@@ -263,7 +263,7 @@ class Attempt:
         if self.route.summary:
             document |= {"summary": True, "denied": self.request.headers.get("ringfence-denied")}
         if self.route.protected:
-            document["compare"] = True
+            document |= {"compare": True, "check_tables": True}
             if self.expected and self.expected.etag and not self.expected.versions:
                 # No version matches a weak ETag, but an empty list would match a missing resource.
                 document["expected_versions"] = ["0"]

@@ -21,8 +21,8 @@ from .write import Write
 T = TypeVar("T")
 
 _BATCH_REMEDY = (
-    "declare this route with `positions=True`, and either give that one the option too or move their shared "
-    "work to a plain function"
+    "let both routes check read positions, as a protected route does without `positions=False`, or move "
+    "their shared work to a plain function"
 )
 
 _LACK_OF_COVER = "SELECT ringfence.lack_of_cover(CAST(%s AS jsonb), CAST(%s AS text))::text"
