@@ -4,7 +4,8 @@ import pytest
 
 from ringfence import ConfigurationError
 from ringfence.guard import Guard, Request, Route
-from ringfence.guard._web.screening import Screening, require_screened, screeners_among
+from ringfence.guard._database.marks import RequestMark, in_request, is_marked
+from ringfence.guard._web.screening import Screening, require_screened
 from ringfence.guard._web.startup import Endpoint
 
 LISTED = ("POST /login", "PUT /drafts/{id}", "POST /auth/{*rest}")
@@ -28,7 +29,7 @@ def endpoint(unguarded=LISTED):
 
 
 def passes(caller, route="POST /refunds", headers=None):
-    screening = Screening(screeners_among([endpoint()]), None, *route.split(), headers or {})
+    screening = Screening([endpoint()], None, *route.split(), headers or {})
     return screening.ask(caller, lambda error: error.args[0])
 
 
@@ -54,6 +55,13 @@ def test_an_agent_passes_exactly_the_listed_routes():
         assert passes("bot", route, GRANT), route
     for route in ("PUT /login", "POST /login/a", "PUT /drafts/", "PUT /drafts/1/publish", "POST /authors"):
         assert not passes("bot", route), route
+
+
+@pytest.mark.parametrize("caller", ["bot", None, StatusError(500)])
+def test_a_read_always_passes_and_is_marked_only_for_an_agent(caller):
+    with in_request(RequestMark()):
+        assert passes(caller, "GET /orders")
+        assert is_marked() == (caller == "bot")
 
 
 def test_a_listed_route_does_not_execute_a_preview():

@@ -105,10 +105,7 @@ class Application:
 
     def _agents_headers(self, id: int) -> dict[str, str]:
         login = {"Authorization": "bot"}
-        url = f"{self.service.url}/orders/{id}"
-        # The router leaves the version out unless the reader asks.
-        wanted = {"Want-Ringfence-Read-Position": "true"} if self.service.name == ROUTER else {}
-        read = HTTP.get(url, headers=login | wanted).raise_for_status()
+        read = self.read(f"/orders/{id}")
         return login | {
             "Ringfence-Grant": self._cluster.run().acquire(f"order/{id}")["grant"],
             "Idempotency-Key": str(uuid.uuid4()),

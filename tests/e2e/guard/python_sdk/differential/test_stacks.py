@@ -88,7 +88,7 @@ def serving(stack, dsn, output, **env):
 def write_as_agent(user, kind, url, item, body):
     # With the ETag of the other tenant's reader, only the handler's own setting keeps the agent out.
     owner = next(tenant for tenant, items in ITEMS.items() if item in items)
-    etag = HTTP.get(url, headers={"Authorization": f"bot@{owner}"}).headers["etag"]
+    etag = HTTP.get(url, headers={"Authorization": f"bot@{owner}", "Ringfence-Read": "true"}).headers["etag"]
     headers = {
         "Authorization": user,
         "Ringfence-Grant": grant_for(str(item), mode="o"),

@@ -31,6 +31,7 @@ def client(shared_dsn):
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
     settings.configure(
         DATABASES={"default": database, "sqlite": {"ENGINE": "django.db.backends.sqlite3"}},
+        MIDDLEWARE=["ringfence.guard.django.LookupMiddleware"],
         REST_FRAMEWORK={"UNAUTHENTICATED_USER": None, "DEFAULT_AUTHENTICATION_CLASSES": []},
         ROOT_URLCONF=URLS,
         SECRET_KEY="test",
@@ -61,7 +62,7 @@ def test_only_a_successful_write_commits_but_every_fence_does(client, name, stor
     assert (stored(), committed.count(name)) == (True, 1)
 
 
-def test_lookups_need_the_middleware_and_a_guarded_view(client, name):
+def test_writes_and_lookups_need_the_middleware(client, name):
     def write(client):
         return client.put(f"/v1/items/{name}", "", "application/json", headers=headers).headers
 
@@ -69,12 +70,11 @@ def test_lookups_need_the_middleware_and_a_guarded_view(client, name):
         return Client().get(path, headers=lookup_for(name, method=method)).get("ringfence-guard")
 
     headers = headers_for(name)
-    assert "ringfence-guard" not in write(client)
-    with override_settings(MIDDLEWARE=["ringfence.guard.django.LookupMiddleware"]):
-        guard_id = write(Client())["ringfence-guard"]
-        assert look_up("PUT", "/invoices/1") == look_up("POST", "/function/a") == guard_id
-        for method, path in (("DELETE", "/invoices/1"), ("POST", "/plain/a"), ("POST", "/v1/items/a")):
-            assert look_up(method, path) is None
+    with override_settings(MIDDLEWARE=[]), pytest.raises(ConfigurationError, match="LookupMiddleware"):
+        write(Client())
+    guard_id = write(client)["ringfence-guard"]
+    assert look_up("PUT", "/invoices/1") == look_up("POST", "/function/a") == guard_id
+    assert look_up("POST", "/v1/items/a") is None
 
 
 def test_only_the_declared_methods_are_served_and_discovered(client):
@@ -134,7 +134,10 @@ def test_rest_framework_responds_as_without_the_guard(client, name, stored, atom
             options.pop("body"),
             options.pop("Content-Type"),
         )
-        response = client.generic("POST", url, body, kind, headers={k: v for k, v in options.items() if v})
+        is_sent = {k: v and (path == "guarded" or not k.startswith("Ringfence")) for k, v in options.items()}
+        response = client.generic(
+            "POST", url, body, kind, headers={k: options[k] for k in is_sent if is_sent[k]}
+        )
         sent = {k.lower(): v for k, v in response.headers.items() if not k.startswith(("ringfence", "idem"))}
         return response.status_code, sent, response.content
 
@@ -186,7 +189,5 @@ def test_each_spelling_of_a_model_key_names_the_same_resource(client):
     assert put("07", lease="7").json() == "item/7"
 
 
-def test_startup_warns_of_unguarded_writes_beside_guarded_ones(client, caplog):
-    start()
-    [warning] = [record.getMessage() for record in caplog.records if "not guarded" in record.getMessage()]
-    assert "DELETE /invoices/{pk}" in warning
+def test_an_inherited_action_beside_guarded_ones_is_closed_to_agents(client):
+    assert error_of(client.delete("/invoices/7", headers=headers_for("7", {}))) == (403, "forbidden")

@@ -68,7 +68,8 @@ def test_response_is_as_without_the_guard_and_an_error_rolls_back(protect, name,
         return response.status_code, response.status, sent, response.data
 
     expected = observe(build(lambda view: view))
-    assert (observe(build(protect())), stored()) == (expected, expected[0] < 400)
+    install(app := build(protect()))
+    assert (observe(app), stored()) == (expected, expected[0] < 400)
 
 
 def test_routes_are_discovered(protect):
@@ -84,6 +85,7 @@ def test_form_that_a_hook_has_parsed_is_fingerprinted_or_rejected(protect, name,
     del headers["Content-Type"]
     app.before_request(lambda: request.form.get("csrf"))
     app.post("/<id>")(protect(form=form)(lambda write, id: request.files["file"].read()))
+    install(app)
 
     def post(content):
         return app.test_client().post(
@@ -115,6 +117,7 @@ def test_path_parameter_that_a_preprocessor_takes_is_in_the_command(protect, nam
     app = Flask(__name__)
     app.url_value_preprocessor(lambda _, values: values.pop("account"))
     app.post("/<account>/<id>")(protect()(lambda write, id: {}))
+    install(app)
     client, headers = app.test_client(), headers_for(name, {})
     statuses = [client.post(f"/{account}/{name}", headers=headers).status_code for account in ("a", "a", "b")]
     assert statuses == [200, 200, 422]

@@ -67,12 +67,16 @@ async def test_write_has_the_guards_id_only_if_its_lookup_works(guard, db, name)
     app.mount("/installed", add_route(installed(), guard, db))
     app.mount("/hidden", lambda *arguments: hidden(*arguments))
 
-    for prefix in ("included", "mounted", "installed", "hidden"):
+    for prefix in ("included", "mounted", "installed"):
         path = f"/{prefix}/items/{name}"
         written = await client_of(app).post(path, headers=headers_for(name, {}))
         found = await client_of(app).get(path, headers=lookup_for(name))
-        assert (written.status_code, found.status_code) == (200, 405 if prefix == "hidden" else 200)
-        assert written.headers.get("ringfence-guard") == found.headers.get("ringfence-guard")
+        assert (written.status_code, found.status_code) == (200, 200)
+        assert written.headers["ringfence-guard"] == found.headers["ringfence-guard"]
+
+    # The guard cannot see the routes of this application, so it counts as undeclared.
+    written = await client_of(app).post(f"/hidden/items/{name}", headers=headers_for(name, {}))
+    assert error_of(written) == (403, "forbidden")
 
 
 async def test_middleware_of_a_mounted_application_runs_first(guard, db, name):
@@ -114,12 +118,13 @@ async def test_fence_is_flushed_under_asynchronous_commits(dsn, name):
         assert db.execute("SELECT pg_current_wal_flush_lsn() > %s", [position]).fetchone() == (True,)
 
 
-def test_flask_runs_its_hooks_first_and_skips_an_unguarded_rule(guard, db, name):
-    app = flask.Flask(__name__)
+def test_flask_runs_its_hooks_first_and_skips_an_unguarded_rule(shared_dsn, cleanup, db, name):
+    app, guard = flask.Flask(__name__), Guard(shared_dsn, jwks=JWKS, unguarded=["POST /items/plain"])
     protect = flask_guard.guarded(guard, "item/{id}", "put", database=lambda: nullcontext(db))
     app.post("/items/<id>", endpoint="guarded")(protect(lambda write, id: {}))
     app.post("/items/plain", endpoint="plain")(lambda: {})
     flask_guard.install(app)
+    cleanup.callback(guard.close)
     app.before_request(lambda: ("", 401) if flask.request.path == "/items/private" else None)
 
     for id, status in (("a", 200), ("plain", 405), ("private", 401), ("a/b", 404)):

@@ -135,6 +135,7 @@ def test_flask_view_that_cannot_connect_is_busy(guard, unreachable, name):
     @flask_guard.guarded(guard, "item/{id}", "put", database=lambda: psycopg.connect(unreachable))
     def edit(write: Write, id: str) -> None: ...
 
+    flask_guard.install(app)
     assert app.test_client().put(f"/{name}", headers=headers_for(name)).status_code == 503
 
 

@@ -91,7 +91,7 @@ async def test_resource_must_name_parameters_of_the_path(guard, shared_dsn):
 async def test_service_starts_if_its_database_cannot_be_checked_yet(guard, shared_dsn, caplog):
     await start(service(guard, session(url_of(shared_dsn))))
     await start(service(guard, Annotated[Session, Depends(for_tenant)]))
-    assert all("no `unguarded` list" in message for message in caplog.messages)
+    assert not caplog.messages
     await start(service(guard, supplied_by(lambda: psycopg.connect(f"{shared_dsn} dbname=missing"))))
     assert "first write checks it again" in caplog.text
 

@@ -214,27 +214,50 @@ async def test_application_rollback_undoes_the_write_but_not_the_fence(app, name
     assert stored()
 
 
-@pytest.mark.parametrize("end", ["commit", "rollback"])
 @pytest.mark.parametrize("already_begun", first_in_ci(False, True))
-async def test_handler_cannot_end_the_transaction(app, name, stored, end, already_begun):
-    async def end_and_write():
-        await resolved(getattr(app.db, end)())
+async def test_handler_cannot_write_after_rolling_back_its_admission(app, name, stored, already_begun):
+    async def roll_back_and_write():
+        await resolved(app.db.rollback())
         await app.sql(f"INSERT INTO items VALUES ('{name}', 1)")
 
+    if getattr(app.db, "autocommit", False):
+        pytest.skip("a rollback does nothing in autocommit")
     if already_begun:
         await app.begin()
-    with pytest.raises(Exception, match=r"leave the commit|forbidden within|closed transaction"):
-        await app.put(request_for(name), end_and_write)
+    with pytest.raises(ConfigurationError, match="raise to roll back"):
+        await app.put(request_for(name), roll_back_and_write)
     assert not stored()
 
 
-async def test_handler_that_closes_all_cursors_can_write_but_not_commit(app, name, stored):
+@pytest.mark.parametrize("already_begun", first_in_ci(False, True))
+async def test_handlers_commit_is_real_and_its_later_work_is_fenced(guard, app, name, stored, already_begun):
+    async def commit_and_write(loses_lease):
+        await resolved(app.db.commit())
+        assert stored()
+        if loses_lease:
+            guard.observe(grant_for(name))
+        await app.sql(f"DELETE FROM items WHERE id = '{name}'")
+
+    for loses_lease, expected in ((False, "created"), (True, "outcome_unknown")):
+        if already_begun:
+            await app.begin()
+        response = await app.put(request_for(name), lambda loses=loses_lease: commit_and_write(loses))
+        assert (outcome(response), stored()) == (expected, loses_lease)
+
+
+async def test_handler_that_closes_all_cursors_can_write_but_not_commit_past_the_guard(app, name, stored):
     async def close_and_commit():
         await app.sql("CLOSE ALL")
         await app.sql("SELECT 1")
-        await resolved(app.db.commit())
+        db = getattr(app.db, "sync_session", None) or getattr(app.db, "sync_connection", app.db)
+        if hasattr(db, "pgconn"):
+            await app.sql("COMMIT")
+        elif db is app.db:
+            db.get_transaction().commit()
+        else:
+            await app.db.run_sync(lambda own: own.get_transaction().commit())
 
-    with pytest.raises(Exception, match=r"leave the commit|forbidden within"):
+    with pytest.raises(Exception, match=r"commit only"):
         await app.put(request_for(name), close_and_commit)
     assert not stored()
     await resolved(app.db.rollback())

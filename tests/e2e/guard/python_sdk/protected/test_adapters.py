@@ -25,6 +25,7 @@ from guard.sql.support import error_of
 
 from .support import Note
 
+READER = {"Authorization": "bot", "Ringfence-Read": "true"}
 OPTIONS = {"resource": "note/{id}", "action": "edit", "protected": True}
 
 
@@ -146,15 +147,24 @@ def test_a_replay_needs_the_same_query_and_account(serve, guard, engine, note):
 def test_an_etag_is_never_newer_than_the_content(serve, guard, engine, note):
     client = serve(guard, engine, lambda: note.sql("UPDATE notes SET text = 'person' WHERE id = {id}"))
     for text, status in (("old", 412), ("person", 200)):
-        read = client.get(note.path, headers={"Authorization": "bot"})
+        read = client.get(note.path, headers=READER)
         assert read.json() == {"text": text}
         headers = note.headers() | {"If-Match": read.headers["etag"]}
         assert client.put(f"{note.path}?text=a", headers=headers).status_code == status
-    assert "etag" not in client.get(f"{note.path}?deny").headers
+    assert "etag" not in client.get(f"{note.path}?deny", headers=READER).headers
+
+
+@ADAPTERS
+def test_only_an_agents_read_has_an_etag_and_no_cache_mixes_them_up(serve, guard, engine, note):
+    client = serve(guard, engine)
+    person, agent = (client.get(note.path, headers=headers).headers for headers in ({}, READER))
+    assert not {"etag", "ringfence-version", "cache-control"} & {*person}
+    assert (agent["etag"], agent["cache-control"]) == (note.etag, "no-store, no-transform")
+    assert person["vary"] == agent["vary"] == "Ringfence-Read, Want-Ringfence-Read-Position"
 
 
 def test_a_read_is_served_if_its_version_is_unavailable(engine, note, shared_dsn, caplog):
-    response = fastapi_client(Guard(f"{shared_dsn} dbname=missing"), engine).get(note.path)
+    response = fastapi_client(Guard(f"{shared_dsn} dbname=missing"), engine).get(note.path, headers=READER)
     assert response.status_code == 200 and "etag" not in response.headers and "no ETag" in caplog.text
 
 

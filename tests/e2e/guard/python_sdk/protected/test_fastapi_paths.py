@@ -2,12 +2,10 @@
 
 from typing import Annotated, Any
 
-import flask
 import pytest
-from fastapi import APIRouter, Depends, FastAPI, WebSocket
+from fastapi import APIRouter, Depends, FastAPI
 from fastapi.testclient import TestClient
 from ringfence.guard import DISCOVERY_PATH
-from ringfence.guard import flask as on_flask
 from ringfence.guard.fastapi import guard_router, guarded, install
 
 from .store import BOT, PATH, POSITION, RESOURCE, Item, models, set_price
@@ -174,28 +172,3 @@ def test_each_delete_route_with_another_action_is_reported(store, guard_routers,
         "`sizes._.delete`" in sizes and '{"DELETE /items/{id}/sizes/{size}": {"action": "delete"}}' in sizes
     )
     assert "DELETE /archive/{id} has the action `archive`" in archive
-
-
-@pytest.mark.parametrize("has_socket", [True, False])
-def test_websockets_are_reported_at_startup(router, guard_routers, caplog, has_socket):
-    async def live(socket: WebSocket):
-        await socket.accept()
-        await socket.send_text("hello")
-
-    if has_socket:
-        router.add_api_websocket_route("/live", live)
-    guard_routers(app := including(router, "/items"))
-    with TestClient(app) as http:
-        assert ("without a grant through /items/live" in caplog.text) == has_socket
-        if has_socket:
-            with http.websocket_connect("/items/live") as socket:
-                assert socket.receive_text() == "hello"
-
-
-def test_flask_reports_its_websockets(store, caplog):
-    app, db = flask.Flask(__name__), store.sessions()
-    declare = on_flask.guarded(store.guard, RESOURCE, "edit", database=lambda: db, protected=True)
-    app.put("/items/<id>")(declare(lambda id: ""))
-    app.add_url_rule("/live", "live", lambda: "", websocket=True)
-    on_flask.install(app)
-    assert "without a grant through /live" in caplog.text

@@ -177,12 +177,18 @@ CASES = {
 }
 
 
+def without_vary(response):
+    """The guard adds only this header, and only to reads."""
+    is_read = response.request.method == "GET"
+    return [pair for pair in response.headers.multi_items() if not (is_read and pair[0] == "vary")]
+
+
 def observe(store, application):
     store.person.execute("DELETE FROM entries; UPDATE items SET cents = 100")
     with TestClient(application.app) as http:
         application.trace.clear()
         responses = [http.request(method, path, headers=headers) for method, path, headers in REQUESTS]
-        seen = [(each.status_code, each.headers.multi_items(), each.text) for each in responses]
+        seen = [(each.status_code, without_vary(each), each.text) for each in responses]
         return seen, store.rows(), list(application.trace)
 
 
@@ -243,7 +249,8 @@ def test_a_person_does_not_commit_in_an_agents_scoped_session(store, is_known_at
             raise HTTPException(400)
 
     database = without_input if is_known_at_startup else with_input
-    guard_router(store.guard, app, models=models, database=database)
+    options = {f"PUT {PATH}": {"atomic": True}}
+    guard_router(store.guard, app, models=models, database=database, options=options)
     with TestClient(app) as store.http, ThreadPoolExecutor() as pool:
         agents = pool.submit(store.put, store.headers())
         assert has_written.wait(30)

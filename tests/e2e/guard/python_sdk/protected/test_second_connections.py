@@ -1,31 +1,33 @@
 """Handlers that use a connection other than the guard's."""
 
+import asyncio
 import contextvars
 from contextlib import suppress
 
+import asyncpg
 import psycopg
 import pytest
 from ringfence import ConfigurationError
-from ringfence.guard import Response, Route, migrate
+from ringfence.guard import Route
 from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from ..library.support import url_of
-from .support import SCHEMA, Note, result
+from .support import Note, result
 
 APPEND = "UPDATE notes SET text = text || '!' WHERE id = {id}"
 CREATED = (200, "created")
 
 
 def rejected():
-    return pytest.raises(ConfigurationError, match="through a second connection")
+    return pytest.raises(ConfigurationError, match="outside a guarded write|through a second connection")
 
 
 @pytest.fixture
 def second(shared_dsn):
     with psycopg.connect(shared_dsn, autocommit=True) as connection:
-        connection.execute("SET lock_timeout = '1s'; CREATE TABLE IF NOT EXISTS audit (text text)")
+        connection.execute("SET lock_timeout = '100ms'; CREATE TABLE IF NOT EXISTS audit (text text)")
         yield connection
 
 
@@ -46,7 +48,7 @@ def test_a_handlers_own_session_cannot_write_and_the_key_stays_free(note, engine
         'insert /* a child */ into public."comments"(note_id) values ({id})',
         "WITH gone AS (DELETE FROM ONLY Notes WHERE id = {id}) SELECT 1",
         "SELECT 1; TRUNCATE TABLE audit, comments",
-        "COPY comments (text) FROM '/dev/null'",
+        f"DO $$ BEGIN {APPEND}; END $$",
     ],
 )
 def test_the_write_fails_even_if_the_handler_catches_the_error(note, second, query):
@@ -84,17 +86,14 @@ async def test_an_async_session_writes_only_to_unprotected_tables(note, guard, s
         await engine.dispose()
 
 
-def test_reads_and_writes_elsewhere_pass(note, second, dsn):
+def test_reads_and_writes_to_other_tables_pass(note, second):
     def handler(_):
         second.execute("SELECT 'update notes' FROM notes FOR UPDATE OF notes -- delete from notes")
         second.execute("INSERT INTO audit SELECT text FROM notes")
         with second.cursor().copy("COPY notes TO STDOUT") as copy:
             list(copy)
         second.execute("CREATE TEMPORARY TABLE notes (id int)").execute("INSERT INTO notes VALUES (1)")
-        with psycopg.connect(dsn) as other_database:
-            other_database.execute(SCHEMA).execute("INSERT INTO notes DEFAULT VALUES")
 
-    migrate(dsn)
     assert result(note.write(note.headers(), handler)) == CREATED
 
 
@@ -112,36 +111,53 @@ def test_hooks_and_tasks_write_after_the_commit(note, second, engine):
     assert note.text == "agent!!"
 
 
-@pytest.mark.parametrize("versioned", [True, False])
-def test_a_retry_does_not_repeat_a_write_that_the_guard_cannot_see(guard, note, second, versioned):
-    def handler(write):
-        write.db.execute("SELECT FROM notes")
-        second.execute(f"DO $$ BEGIN {APPEND.format(id=note.id)}; END $$")
+def test_every_way_to_send_a_statement_is_marked(note, second):
+    def copy():
+        with second.cursor().copy("COPY comments (note_id) FROM STDIN") as rows:
+            rows.write_row([note.id])
 
-    headers = note.headers(versioned=versioned)
-    first, retry = (note.write(headers, handler, versioned=versioned) for _ in range(2))
-    assert result(first) == result(retry) == (409, "outcome_unknown")
-    assert b"second connection" in first.body and note.text == "old!"
+    append, etag = APPEND.format(id=note.id), note.etag
+    second.execute(f"CREATE TEMPORARY VIEW own AS SELECT * FROM notes WHERE id = {note.id}")
+    for send in (
+        copy,
+        lambda: second.execute("UPDATE own SET text = 'view'"),
+        lambda: second.execute(query=append.encode()),
+        lambda: second.execute(psycopg.sql.SQL(append), prepare=True),
+        lambda: second.cursor().executemany(append, [()]),
+        lambda: list(second.cursor().stream(f"{append} RETURNING id")),
+    ):
+        with rejected():
+            note.write(note.headers(), lambda _, send=send: send())
+    assert note.etag == etag
 
-    [unknown] = (each for each in guard.unknown() if each.resource == note.resource)
-    guard.resolve(unknown, Response.json({}), evidence="the note has the change")
-    assert result(note.write(headers, handler, versioned=versioned)) == (200, "replayed")
-
-
-def test_a_new_read_position_does_not_repeat_such_a_write(guard, note, second, monkeypatch):
-    def send():
-        headers = note.headers(versioned=False) | key | {"Ringfence-Read-Position": guard.read_position()}
-        hidden = f"DO $$ BEGIN {APPEND.format(id=note.id)}; END $$"
-        return result(note.write(headers, lambda _: second.execute(hidden).close(), positions=True))
-
-    monkeypatch.setattr(guard._services, "uses_positions", True)
-    key = {"Idempotency-Key": f"hidden-write-of-note-{note.id}"}
-    assert send() == send() == (409, "outcome_unknown")
+    # A person does not get the agent's prepared statement.
+    second.execute(psycopg.sql.SQL(append), prepare=True)
     assert note.text == "old!"
 
 
-def test_a_handler_with_nothing_to_save_during_an_edit_blocks_no_later_write(note):
-    assert result(note.write(note.headers(), lambda _: note.sql(APPEND))) == (409, "outcome_unknown")
+@pytest.mark.anyio
+async def test_asyncpg_is_marked_but_not_in_a_task_that_follows_the_handler(guard, note, shared_dsn):
+    async def start_task(_):
+        tasks.append(asyncio.create_task(helper.execute(APPEND.format(id=note.id))))
+
+    route, tasks = Route("note/{id}", "edit", protected=True, versioned=False, positions=False), []
+    options = psycopg.conninfo.conninfo_to_dict(shared_dsn)
+    helper = await asyncpg.connect(database=options.pop("dbname"), **options)
+    db = await psycopg.AsyncConnection.connect(shared_dsn)
+    try:
+        request = note.request(note.headers(versioned=False))
+        with rejected():
+            await guard.execute_async(db, route, request, lambda _: helper.fetch(APPEND.format(id=note.id)))
+        await guard.execute_async(db, route, request, start_task)
+        await tasks[0]
+    finally:
+        await helper.close()
+        await db.close()
+    assert note.text == "old!"
+
+
+def test_a_handler_with_nothing_to_save_during_an_edit_gets_a_plain_conflict(note):
+    assert result(note.write(note.headers(), lambda _: note.sql(APPEND))) == (412, "stale_version")
     assert result(note.write(note.headers())) == CREATED
 
 
@@ -152,5 +168,5 @@ def test_a_conflict_with_a_person_is_not_stored(note, second, query):
         write.db.execute(query.format(id=note.id))
 
     headers = note.headers(versioned=False)
-    assert result(note.write(headers, handler, versioned=False)) == (503, "busy")
-    assert result(note.write(headers, versioned=False)) == CREATED
+    assert result(note.write(headers, handler, versioned=False, positions=False)) == (503, "busy")
+    assert result(note.write(headers, versioned=False, positions=False)) == CREATED

@@ -139,23 +139,33 @@ def test_an_edit_during_the_wait_needs_a_new_approval_even_if_the_handler_saves_
     assert (response.status, json.loads(response.body)["resources"]) == (412, [note.resource])
 
 
-def test_a_dry_run_that_bypasses_its_transaction_is_not_retried(note, grants):
-    headers = holding(grants, note.headers(versioned=False), note.resource)
-    response = note.write(headers, lambda write: note.sql(EDIT), summary=True, versioned=False)
-    assert result(response) == (409, "outcome_unknown")
-
-
-def test_a_handlers_commit_is_not_durable_in_a_dry_run(note, child, grants):
+def test_a_handlers_commit_is_real_only_once_it_is_approved(note, child, grants):
     def handler(write):
         write.db.execute(CASCADE.format(id=note.id))
         write.db.commit()
-        assert child.text == "old"
+        assert child.text is None
 
     headers = holding(grants, note.headers("note/**"), child.resource)
     problem = json.loads(note.write(headers, handler, summary=True).body)
     assert (problem["covers"], child.text) == ([child.resource], "old")
     approved = approving(grants, headers, problem)
     assert result(note.write(approved, handler, summary=True)) == CREATED
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_a_second_commit_needs_atomic(note, grants, atomic):
+    def handler(write):
+        for text in ("first", "second"):
+            write.db.execute("UPDATE notes SET text = %s WHERE id = %s", [text, note.id])
+            write.db.commit()
+
+    headers, options = holding(grants, note.headers(), note.resource), {"summary": True, "atomic": atomic}
+    approved = approving(grants, headers, json.loads(note.write(headers, handler, **options).body))
+    response = note.write(approved, handler, **options)
+    assert (result(response), note.text) == (
+        (CREATED, "second") if atomic else ((409, "outcome_unknown"), "first")
+    )
+    assert atomic or b"`atomic`" in response.body
 
 
 def test_an_old_schema_fails_clearly(dsn, monkeypatch):

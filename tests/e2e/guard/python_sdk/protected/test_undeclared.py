@@ -104,7 +104,7 @@ def session(engine):
 
 
 @ADAPTERS
-def test_agents_write_only_to_guarded_and_listed_routes(serve, shared_dsn, session, note, caplog):
+def test_agents_write_only_to_guarded_and_listed_routes(serve, shared_dsn, session, note):
     guard, calls = Guard(shared_dsn, agent=agent, unguarded=LISTED), []
     with local_grants(guard) as grants, serve(guard, session, calls) as client:
         for route in ("POST archive", "MOVE a", "DELETE login", "POST login/x", "PUT drafts/1/publish"):
@@ -125,7 +125,6 @@ def test_agents_write_only_to_guarded_and_listed_routes(serve, shared_dsn, sessi
 
         headers = note.headers() | {"Ringfence-Grant": grants.issue(note.resource)}
         assert client.put(note.path, headers=headers).headers["ringfence-outcome"] == "created"
-    assert "no `unguarded` list" not in caplog.text
 
 
 def look_up(client, grant, path, method="POST", keys=()):
@@ -147,9 +146,6 @@ def test_only_refused_routes_answer_lookups(serve, shared_dsn, session, note):
         for method in ("POST", "post", "GET", ""):
             assert look_up(client, grant, "/other/login", method) is None
         assert look_up(client, grant, "/missing") is None
-
-    with local_grants(guard := Guard(shared_dsn)) as grants:
-        assert look_up(serve(guard, session, calls), grants.issue(note.resource), "/other/a") is None
 
 
 @ADAPTERS
@@ -197,10 +193,10 @@ def test_a_mounted_application_answers_behind_its_own_login(shared_dsn, session,
 
 
 @ADAPTERS
-def test_a_service_without_the_list_works_as_before_and_warns(serve, guard, session, caplog):
+def test_undeclared_routes_are_closed_by_default(serve, guard, session):
     with serve(guard, session, []) as client:
-        assert client.post("/other/archive", headers=BOT).is_success
-    assert caplog.text.count("no `unguarded` list") == 1
+        assert error_of(client.post("/other/archive", headers=BOT)) == FORBIDDEN
+        assert client.post("/other/archive", headers=ANN).is_success
 
 
 @ADAPTERS

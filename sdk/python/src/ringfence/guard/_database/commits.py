@@ -42,7 +42,11 @@ class Commits:
     confinement: Confinement
     mode: Mode
     has_own_blocks: bool
-    """Whether the handler expects to begin its own transactions, so that an outermost block commits."""
+    """Whether the handler expects to begin its own transactions, so that an outermost block commits.
+
+    Any other was written for the guard's transaction. It is spared the round trip for a first savepoint, so a
+    rollback before its first commit ends its write.
+    """
     attempt: Json
     before: Callable[[Values], Awaitable[int | None]]
     """Runs before the checks, and returns the version that the handler keeps in its own column."""

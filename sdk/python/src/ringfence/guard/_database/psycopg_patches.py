@@ -215,6 +215,7 @@ class Savepoints:
         self._outer = [outer] if outer else []
         self._outer_blocks = open_blocks(connection)
         self._settled_queries: int | None = None
+        self._is_set = False
 
     def methods(self, is_async: bool) -> dict[str, object]:
         if is_async:
@@ -228,7 +229,8 @@ class Savepoints:
         }
 
     async def begin(self) -> None:
-        await self._run(_SET)
+        if self._commits.has_own_blocks:
+            await self._set()
         if self._outer:
             self._settled_queries = None  # A person's handler would also start in that transaction.
 
@@ -255,19 +257,30 @@ class Savepoints:
             is_real = await self._commits.prepare(self._sql, is_block)
         except psycopg.Error:
             if not self._confinement.failure and (is_block or not self._connection.autocommit):
-                await self._run(f"ROLLBACK TO {_SET}")  # A deferred constraint has failed the commit.
+                await self._return_to_savepoint()  # A deferred constraint has failed the commit.
             raise
 
         if is_real:
             await self._commits.commit(self._sql, self._outer)
-            await self._run(_SET)
+            await self._set()
         elif not self._is_in_pipeline():  # A pipeline takes one statement at a time.
-            await self._check(f"RELEASE {_SET}; {_SET}")
+            await self._check(f"RELEASE {_SET if self._is_set else _CHECK}; {_SET}")
+            self._is_set = True
 
     async def _rollback(self) -> None:
         # In autocommit mode, the handler takes each of its statements for committed.
         if not self._connection.autocommit:
+            await self._return_to_savepoint()
+
+    async def _set(self) -> None:
+        await self._run(_SET)
+        self._is_set = True
+
+    async def _return_to_savepoint(self) -> None:
+        if self._is_set:
             await self._run(f"ROLLBACK TO {_SET}")
+        else:
+            self._confinement.ended = True
 
     async def _check(self, release: str) -> None:
         self._confinement.raise_failure()
@@ -311,7 +324,7 @@ class Savepoints:
             return self._confinement.queries == self._settled_queries
 
         # If the block's commit fails, the statements before it must stay.
-        await self._run(_SET)
+        await self._set()
         return True
 
     def _end_block(self, is_outermost: bool) -> None:

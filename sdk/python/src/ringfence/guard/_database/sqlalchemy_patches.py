@@ -156,7 +156,8 @@ class Savepoints:
         self._outer = db.get_nested_transaction()
         self._outer_names = _open_savepoints(self._connection())
         self._has_committed = False
-        self._set()
+        if commits.has_own_blocks:
+            self._set()
 
     def methods(self) -> dict[str, object]:
         return {"begin": self.begin, "commit": self.commit, "rollback": self.rollback, "close": self.close}
@@ -176,12 +177,15 @@ class Savepoints:
                     connection.exec_driver_sql(CHECK_COMMIT)
             else:
                 run_blocking(self._commits.commit(_Unchecked(connection), self._outer_names))
-                self._announce(connection)
 
-            if isinstance(self._db, Session) and self._db.expire_on_commit:
-                self._db.expire_all()
-            self._set()
-        self._has_committed, self._confinement.needs_commit = True, False
+            try:
+                if is_real:
+                    self._announce(connection)
+            finally:
+                if isinstance(self._db, Session) and self._db.expire_on_commit:
+                    self._db.expire_all()
+                self._set()
+                self._has_committed, self._confinement.needs_commit = True, False
 
     def _prepare_commit(self) -> bool:
         for _ in range(_MAX_FLUSHES):
@@ -214,6 +218,10 @@ class Savepoints:
         return self._db.connection() if isinstance(self._db, Session) else self._db
 
     def rollback(self) -> None:
+        if not (self._commits.has_own_blocks or self._has_committed):
+            self._confinement.ended = True
+            return
+
         log.debug("the handler's rollback returns to its savepoint")
         with self._outside_blocks():
             self.end(keep=False)
@@ -224,6 +232,7 @@ class Savepoints:
 
     def finish(self) -> None:
         """Keep what the handler has left uncommitted, as a dependency's commit would for a person."""
+        self._confinement.require_open(is_idle=False)
         db = self._db
         if isinstance(db, Session) and (self._confinement.needs_commit or has_changes(db)):
             self._prepare()

@@ -18,6 +18,7 @@ from ringfence.guard import ExternalEffect, Guard
 from ringfence.guard.django import connect, discovery, etag, guarded, start
 from ringfence.testing import local_grants
 
+READER = {"Ringfence-Read": "true"}
 BOT = {"Authorization": "bot"}
 rollbacks, connects = [], []
 
@@ -191,7 +192,9 @@ class Habits(TransactionTestCase):
     def headers(self, *scopes, versioned=True, **options):
         grant = self.grants.issue(*scopes or [self.resource], **options)
         headers = BOT | {"Ringfence-Grant": grant, "Idempotency-Key": str(uuid.uuid4())}
-        return headers | ({"If-Match": self.client.get(self.url, headers=BOT)["ETag"]} if versioned else {})
+        return headers | (
+            {"If-Match": self.client.get(self.url, headers=BOT | READER)["ETag"]} if versioned else {}
+        )
 
     def needing_approval(self, headers, scope, action, **added):
         claims = jwt.decode(headers["Ringfence-Grant"], options={"verify_signature": False}) | added

@@ -6,7 +6,6 @@ from contextlib import suppress
 from unittest import mock
 
 import pytest
-import test_views
 from asgiref.sync import async_to_sync
 from django.db import DatabaseError, IntegrityError, connection, connections, transaction
 from django.db.models.signals import post_delete
@@ -21,6 +20,7 @@ from ringfence.guard import DISCOVERY_PATH, Guard
 from ringfence.guard.django import connect, discovery, etag, guarded, start
 from ringfence.testing import local_grants
 
+READER = {"Ringfence-Read": "true"}
 BOT, ANN = {"Authorization": "bot"}, {"Authorization": "ann"}
 STANDBY = "test_sharing.Standby"
 MIDDLEWARE = "ringfence.guard.django.LookupMiddleware"
@@ -123,7 +123,7 @@ class Sharing(TransactionTestCase):
 
     def headers(self, scope=None):
         return BOT | {
-            "If-Match": self.client.get(self.url, headers=BOT)["ETag"],
+            "If-Match": self.client.get(self.url, headers=BOT | READER)["ETag"],
             "Ringfence-Grant": self.grants.issue(scope or f"note/{self.note.id}"),
             "Idempotency-Key": str(uuid.uuid4()),
         }
@@ -143,8 +143,6 @@ class Sharing(TransactionTestCase):
         assert "handler" not in events
         assert not any(is_fenced("login", method) for method in ("POST", "post", "GET"))
         assert not is_fenced("missing")
-        with mock.patch.object(guard, "_unguarded", None):
-            assert not is_fenced("archive")
 
     def test_agents_write_only_to_guarded_and_listed_views(self):
         for suffix, expected in (("/archive", ["handler"]), ("/api", ["login", "handler"])):
@@ -163,8 +161,6 @@ class Sharing(TransactionTestCase):
     def test_startup_reports_what_is_missing(self):
         with self.settings(DATABASE_ROUTERS=[STANDBY]):
             assert not self.warnings_at_startup()
-        with self.settings(ROOT_URLCONF="test_views"), local_grants(test_views.guard):
-            assert "no `unguarded` list" in self.warnings_at_startup()
 
         with self.settings(MIDDLEWARE=[]), pytest.raises(ConfigurationError, match=MIDDLEWARE):
             start()

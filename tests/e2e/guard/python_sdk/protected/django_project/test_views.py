@@ -26,6 +26,7 @@ def agent(request):
 
 guard = Guard(connect, agent=agent)
 shared = guarded(guard, "note/{id}", "edit", protected=True)
+READER = {"Ringfence-Read": "true"}
 BOT = {"Authorization": "bot"}
 hooks = []
 
@@ -111,7 +112,7 @@ class Cases:
 
     def headers(self, read=None):
         return BOT | {
-            "If-Match": (read or self.client.get(self.url, headers=BOT))["ETag"],
+            "If-Match": (read or self.client.get(self.url, headers=BOT | READER))["ETag"],
             "Ringfence-Grant": self.grants.issue(f"note/{self.note.id}"),
             "Idempotency-Key": str(uuid.uuid4()),
         }
@@ -130,18 +131,18 @@ class Cases:
             assert self.put(f"{suffix}?text=agent", self.headers()) == (200, "agent")
 
     def test_a_task_that_saves_its_old_copy_does_not_revive_an_etag(self):
-        read = self.client.get(self.url)
+        read = self.client.get(self.url, headers=READER)
         assert self.put("?text=agent", self.headers(read)) == (200, "agent")
         self.note.save(update_fields=["text"])
         assert self.put("?text=late", self.headers(read)) == (412, "old")
 
     def test_an_etag_is_never_newer_than_the_content(self):
-        async def get_async(url):
-            return await self.async_client.get(url)
+        async def get_async(url, headers):
+            return await self.async_client.get(url, headers=headers)
 
         for get, suffix in ((self.client.get, ""), (async_to_sync(get_async), "/async")):
             self.note.save()
-            read = get(f"{self.url}{suffix}?race")
+            read = get(f"{self.url}{suffix}?race", headers=READER)
             assert read.content == b"old"
             assert self.put("?text=agent", self.headers(read)) == (412, "person")
 
@@ -168,7 +169,7 @@ class WithCommits(Cases, TransactionTestCase):
             assert self.put("/catching", self.headers()) == (503, "old")
 
     def test_only_people_write_through_another_alias(self):
-        with pytest.raises(ConfigurationError, match="second connection"):
+        with pytest.raises(ConfigurationError, match="outside a guarded write"):
             self.put("/alias?text=agent", self.headers())
         assert Note.objects.get().text == "old"
         assert self.put("/alias?text=person") == (200, "person")
