@@ -6,6 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from ringfence import ApprovalDenied, ApprovalPending, Busy, Conflict, OutcomeUnknown, Stale
+from ringfence._common.dual import block
+from ringfence._once.intent import Intent, derive_key
+from ringfence._once.upgrade import first_key
 from ringfence.fingerprint import fingerprint
 
 from ..support import RUN_TOKEN, problem
@@ -129,6 +132,21 @@ def test_an_imported_slot_without_an_ending_never_runs(cluster, slot, state, cen
     with pytest.raises(raised):
         slot.call()
     assert cluster.writes == [CLAIM]
+
+
+@pytest.mark.parametrize(
+    ("found", "slot_name"),
+    [
+        ({"items": [{"action": "import_slot"}]}, "Color.RED"),
+        (problem(410, "key_retired"), "Color.RED"),
+        ({"items": [{"action": "charge"}]}, "red"),
+        ({"items": []}, "red"),
+    ],
+)
+def test_an_enum_keeps_the_text_of_its_store_only_in_an_imported_slot(cluster, slot, found, slot_name):
+    cluster.on(f"GET /v1/operations?key={derive_key('charge', 'Color.RED')}", found)
+    intent = Intent(slot.options, "red", slot.request, print, None, stored_slot="Color.RED")
+    assert block(first_key(cluster.session, intent)) == derive_key("charge", slot_name)
 
 
 @pytest.mark.parametrize("refusal", [problem(403, "forbidden"), problem(410, "key_retired")])

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
@@ -11,6 +12,7 @@ from unittest.mock import Mock
 
 import httpx
 import pytest
+import requests
 import ringfence
 from ringfence import OutcomeUnknown, StepError
 
@@ -22,6 +24,7 @@ from leases.python_client.senders import LOST, NO_CERTIFICATES
 from .driver import Crash
 from .marks import guard_only
 from .order import PythonOrder
+from .shop import INVALID
 
 
 @pytest.fixture
@@ -70,7 +73,7 @@ def test_step_counts_as_running_before_the_cluster_knows_of_it(order, pool):
 
     for name, work in (("a", meanwhile), ("late", function)):
         with pytest.raises(ringfence.LeaseLost):
-            lease.step(name, work)
+            lease.step(name, lambda work=work: work(), rerunnable=True)
     assert not function.called and order.client.get_job(order.assignment)["state"] == "reserved"
     with pytest.raises(StepError, match="`a`"):
         order.take().acquire().finish()
@@ -140,6 +143,22 @@ def test_caught_failure_to_pause_does_not_pass_for_a_finish(shop, order):
             order.step(lease, "ship")
         with suppress(OutcomeUnknown):
             lease.pause()
+
+
+@guard_only
+def test_recorded_refusal_reaches_the_handler_of_the_first_attempt(shop, order):
+    for text in (INVALID, ""):
+        with suppress(Crash), order.take() as lease:
+            with pytest.raises(httpx.HTTPStatusError) as raised:
+                lease.step("card", lambda text=text: order.write(lease, "card", text))
+            order.step(lease, "wallet")
+            raise Crash
+    assert order.effects == ["wallet"] and len(shop.front.writes) == 2
+
+    error = raised.value
+    assert isinstance(error, requests.HTTPError) and "has written since" in str(error)
+    assert (error.response.status_code, error.request.method) == (400, "POST")
+    assert type(pickle.loads(pickle.dumps(error))) is ringfence.WriteRejected
 
 
 @dataclass

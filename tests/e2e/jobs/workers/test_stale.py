@@ -92,9 +92,9 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note,
 
 
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
-def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected, retry):
+def test_stale_draft_runs_again_if_it_is_declared_safe_to(has, order, note, rejected, retry):
     with order.take() as lease:
-        lease.step("announce", lambda: order.send(lease, "announce").close())
+        lease.step("announce", lambda: note.draft(lease) and None, rerunnable=not has("reads"))
         lease.step("draft", note.draft, lease, rerunnable=True)
         note.edit_after(lease)
 

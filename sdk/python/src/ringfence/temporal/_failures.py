@@ -27,7 +27,7 @@ def classified_errors() -> Iterator[None]:
         pass
     except Error as error:
         is_final = isinstance(error, ApprovalDenied | AssignmentError | Forbidden | InvalidRequest)
-        if is_final or error.code == "fingerprint_conflict":
+        if is_final or error.code in ("fingerprint_conflict", "key_retired"):
             raise _final(error, type(error)) from error
         raise
 
