@@ -254,7 +254,9 @@ impl<'a> ScenarioContext<'a> {
     }
 
     fn read_request(&self) -> Result<Request<Bytes>, Abort> {
+        // A guard gives its ETags only to agents.
         Request::get(substitute_id(&self.kit.routes.read.path, &self.id))
+            .header("want-ringfence-read-position", "true")
             .body(Bytes::new())
             .map_err(unsendable)
     }

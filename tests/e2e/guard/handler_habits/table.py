@@ -62,12 +62,11 @@ def matches(service: str, patterns: str) -> bool:
 
 EDITED = Result(Rows("new"))
 NUMBERED = Result(Rows(numbers=(1, 2)))
-# In the implicit form, the TypeScript guard moves the helper's statement into its transaction.
-BYPASSED = Difference(
-    "python/* rust/* typescript/express",
+MARKED = Difference(
+    "*",
     ("agent",),
-    Result(Rows(fees=1), 409, "outcome_unknown"),
-    "The guard cannot tell the helper's write from a person's. After a 412, a job would take the fee again.",
+    Result(Rows(), 500, None),
+    "The guard could not check the helper's statement or roll it back, so the database rejects it.",
 )
 ABORTED = Difference(
     "rust/*",
@@ -122,14 +121,8 @@ HABITS = (
         Result(Rows("new"), 422),
         differences=(
             Difference(
-                "*",
-                ("agent",),
-                Result(Rows(), 422),
-                "An error frees the key for a retry, so it must undo the whole write.",
-            ),
-            Difference(
                 "rust/*",
-                ("person",),
+                ("person", "agent"),
                 Result(Rows(), 422),
                 "`Writer` commits its explicit transaction only after a success.",
             ),
@@ -139,21 +132,13 @@ HABITS = (
         "pool_helper",
         "Reads the order. A helper then inserts a fee through the pool, and not the handler's handle.",
         Result(Rows(fees=1)),
-        differences=(
-            Difference(
-                "python/*",
-                ("agent",),
-                Result(Rows(), 500, None),
-                "The guard could not check the statement or roll it back, so it stops it before it is sent.",
-            ),
-            BYPASSED,
-        ),
+        differences=(MARKED,),
     ),
     Habit(
         "pool_function",
         "The same as `pool_helper`, but the helper runs `SELECT take_fee(id)`.",
         Result(Rows(fees=1)),
-        differences=(BYPASSED,),
+        differences=(MARKED,),
     ),
     Habit(
         "delayed_read",

@@ -1,4 +1,4 @@
-"""An agent's request changes no protected row outside a guarded write. `django_project` has Django's cases."""
+"""An agent's request changes no protected row outside a guarded write. Django has its own project."""
 
 import contextvars
 from typing import Annotated

@@ -21,7 +21,7 @@ CREATED = (200, "created")
 
 
 def rejected():
-    return pytest.raises(ConfigurationError, match="outside a guarded write|through a second connection")
+    return pytest.raises(ConfigurationError, match=r"outside a guarded write|through a second connection")
 
 
 @pytest.fixture

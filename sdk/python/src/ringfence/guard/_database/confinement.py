@@ -35,8 +35,8 @@ _WRITE = re.compile(
 
 def transaction_ended() -> ConfigurationError:
     return ConfigurationError(
-        "the handler ended the guard's transaction; commit only with the `commit` method of the connection or "
-        "session that the guard uses, and raise to roll back"
+        "the handler ended the guard's transaction; commit only with the `commit` method of the connection "
+        "or session that the guard uses, and raise to roll back"
     )
 
 
