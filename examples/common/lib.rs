@@ -44,7 +44,7 @@ impl Options {
     }
 }
 
-/// Connects a guard to the cluster. Without a token, it only fetches the keys.
+/// Connects a guard to the cluster. Without a token, it has fixed keys, and learns of no revocation.
 pub async fn guard(
     nodes: &[String],
     token: Option<&str>,
@@ -58,7 +58,7 @@ pub async fn guard(
     let client = Client::builder().nodes(nodes);
     Ok(match token {
         Some(token) => Guard::connect(client.token(token).build()?, tenant, store).await?,
-        None => Guard::new(Verifier::new(Arc::new(cluster::keys(client.build()?).await?), tenant))
+        None => Guard::new(Verifier::new(Arc::new(cluster::fixed_keys(&client.build()?).await?), tenant))
             .with_lookups(store),
     })
 }

@@ -3,7 +3,8 @@
 -- The triggers take a transaction without an admitted write for a person's. An agent could then change a protected row unchecked, through
 -- an undeclared route or a helper with its own connection. So a guard marks each statement of an agent's request, in one of two ways:
 --   - The comment `/*ringfence:agent*/` is among those that begin the query. A tracing library may put its own first.
---   - The setting `ringfence.agent` is `on`. This is for a driver that cannot add a comment.
+--   - `application_name` starts with `ringfence:agent`. This is for a driver that cannot add a comment. A pooler carries that setting
+--     from one server connection to the next, and would leave a custom one behind for a person's statement.
 --
 -- `current_query` copies the whole text, which would make a long INSERT quadratic. So the local setting `ringfence.passed` holds the start
 -- time of the last statement that `check_mark` has passed.
@@ -18,7 +19,7 @@ BEGIN
     IF current_setting('ringfence.passed', true) = started THEN
         RETURN;
     END IF;
-    IF current_setting('ringfence.depth', true) <> '' OR (current_setting('ringfence.agent', true) = 'on'
+    IF current_setting('ringfence.depth', true) <> '' OR (starts_with(current_setting('application_name'), 'ringfence:agent')
         OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
     THEN
         ignored := set_config('ringfence.passed', started, true) IS NULL;

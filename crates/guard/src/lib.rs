@@ -33,7 +33,7 @@
 //! pub(crate) async fn main() -> anyhow::Result<()> {
 //!     tracing_subscriber::fmt().with_env_filter("warn").init();
 //!
-//!     let pool = PgPool::connect(&env::var("DATABASE_URL")?).await?;
+//!     let pool = postgres::sqlx::pool_options().connect(&env::var("DATABASE_URL")?).await?;
 //!     postgres::sqlx::migrate(pool.begin().await?).await?;
 //!     raw_sql("SELECT ringfence.protect_schema('shop')").execute(&pool).await?;
 //!
@@ -153,7 +153,7 @@
 //! # The fence stream
 //!
 //! The cluster publishes an event when a lease is granted or ends, or an approval is withdrawn
-//! (`GET /v1/fences?withdrawals=true`). Pass the events to [`Guard::apply_events`] to reject stale holders even
+//! (`GET /v1/fences?withdrawals=true&policy=true`). Pass the events to [`Guard::apply_events`] to reject stale holders even
 //! before a newer holder writes. `Guard::connect` (feature `cluster`) does this. To do it yourself:
 //!
 //! ```text

@@ -162,6 +162,11 @@ pub enum Reason {
     /// The database has a new timeline, and the grant may be older than that.
     #[error("the database has failed over; retry with the grant of the lease's next renewal")]
     Failover,
+    /// The tenant's policies have changed since the grant was signed.
+    #[error(
+        "the policies have changed since this grant was signed; renew the lease, and retry with the new grant"
+    )]
+    OutdatedPolicy,
     /// The grant lacks a scope that the route covers.
     #[error(
         "the write can change {scope}, which no scope of the grant covers; acquire a lease that includes it"
@@ -349,7 +354,7 @@ impl Reason {
             Self::FingerprintConflict { .. } => ErrorCode::FingerprintConflict,
             Self::OperationInProgress { .. } => ErrorCode::OperationInProgress,
             Self::OutcomeUnknown | Self::OtherCluster(_) => ErrorCode::OutcomeUnknown,
-            Self::Failover => ErrorCode::Busy,
+            Self::Failover | Self::OutdatedPolicy => ErrorCode::Busy,
             Self::ReadPositions { code, .. } => *code,
             Self::Superseded => ErrorCode::InvalidTransition,
             Self::AnswerTooLarge { .. } => ErrorCode::AnswerTooLarge,
@@ -429,13 +434,13 @@ impl From<Refusal> for Problem {
                 // Cap the delay, because most operations finish well before their deadline.
                 problem.retry_after_ms = left_ms.map(|left| left.clamp(100, 1000)).or(problem.retry_after_ms);
             }
+            Reason::Failover | Reason::OutdatedPolicy => problem.field = Some("grant".to_owned()),
             Reason::OutcomeUnknown => problem.state = Some(OperationState::Unknown),
             Reason::Unauthenticated(_)
             | Reason::InvalidPrecondition { .. }
             | Reason::PreconditionRequired(_)
             | Reason::Superseded
             | Reason::OtherCluster(_)
-            | Reason::Failover
             | Reason::Compensation
             | Reason::KeyMissing
             | Reason::KeyInvalid(_)

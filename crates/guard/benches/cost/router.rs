@@ -92,7 +92,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 
 pub(crate) async fn measure() -> Vec<Medians> {
     let url = format!("postgres://?{}", dsn(&fresh_database().await).replace(' ', "&"));
-    let pool = PgPool::connect(&url).await.unwrap();
+    let pool = postgres::sqlx::pool_options().connect(&url).await.unwrap();
     postgres::sqlx::migrate(pool.begin().await.unwrap()).await.unwrap();
     raw_sql(TABLE).execute(&pool).await.unwrap();
 

@@ -98,6 +98,7 @@ impl<S: SharedStore> Connection<S> {
         let mut stream = self.client().target_events(None);
         loop {
             let batch = stream.next().await.map_err(ConnectError::Stream)?;
+            self.guard.unstored.note_policy(&batch.events);
             self.guard.unstored.update(&batch.events, false);
             sender.send(batch).await.ok();
         }

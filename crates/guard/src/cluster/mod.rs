@@ -51,22 +51,20 @@ pub enum ConnectError {
     Client(#[source] BoxError),
 }
 
-/// Fetches the cluster's public keys, now and whenever a grant names an unknown one. Needs no token.
+/// Fetches the cluster's public keys once, for a service that has no token.
+///
+/// A guard with fixed keys learns of no revocation, change of policy or new key. Prefer [`Guard::connect`].
 ///
 /// # Errors
 /// Fails if no node responds with valid keys.
-pub async fn keys(client: Client) -> Result<Keys, KeysError> {
-    Keys::from_source(move || {
-        let client = client.clone();
-        async move {
-            client
-                .ask::<Jwks>(Call::get("/.well-known/jwks.json"))
-                .await
-                .map(|response| response.body)
-                .map_err(FetchError::new)
-        }
-    })
-    .await
+pub async fn fixed_keys(client: &Client) -> Result<Keys, KeysError> {
+    let jwks = fetch_keys(client.clone()).await?;
+    Keys::pinned(jwks.cluster.ok_or(KeysError::NoCluster)?, &jwks)
+}
+
+async fn fetch_keys(client: Client) -> Result<Jwks, FetchError> {
+    let response = client.ask::<Jwks>(Call::get("/.well-known/jwks.json")).await;
+    response.map(|response| response.body).map_err(FetchError::new)
 }
 
 impl Guard {
@@ -99,7 +97,8 @@ impl Guard {
         store: impl SharedStore,
     ) -> Result<Self, ConnectError> {
         let client = build().map_err(ConnectError::Client)?;
-        let keys = Arc::new(keys(client.clone()).await?);
+        let source = client.clone();
+        let keys = Arc::new(Keys::from_source(move || fetch_keys(source.clone())).await?);
         let guard = Self::new(Verifier::new(Arc::clone(&keys), tenant));
         let store = Arc::new(store);
         let (connection, mut tasks) =

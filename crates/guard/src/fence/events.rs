@@ -15,7 +15,8 @@ use ringfence_protocol::{
 const ENDED_LEASE_RETENTION_MS: u64 = 2 * 3_600_000;
 
 impl Guard {
-    /// Records a message of `/v1/fences?withdrawals=true`: [`learn_in`](Self::learn_in), plus withdrawn approvals.
+    /// Records a message of `/v1/fences?withdrawals=true&policy=true`: [`learn_in`](Self::learn_in), plus withdrawn
+    /// approvals and changes of policy.
     ///
     /// # Errors
     /// The store's error. Nothing was recorded; retry with the same events.
@@ -24,6 +25,7 @@ impl Guard {
         mut transaction: S,
         events: &[TargetEvent],
     ) -> Result<(), GuardError<S::Error>> {
+        self.unstored.note_policy(events);
         let (mut fences, mut withdrawals) = (Vec::new(), Vec::new());
         for event in events {
             if let TargetEvent::Fence(fence) = event {

@@ -1,4 +1,6 @@
 //! Revocations that the stream has delivered, and that must take effect even while the store cannot record them.
+//!
+//! The version of the policies is never stored, because each snapshot of the stream has it.
 use crate::{Attempt, Reason, StaleCause};
 use ringfence_protocol::{ApprovalId, Fence, LeaseId};
 use std::{
@@ -10,6 +12,7 @@ use std::{
 struct Revocations {
     leases: BTreeMap<LeaseId, Fence>,
     approvals: BTreeSet<ApprovalId>,
+    policy: u64,
 }
 
 #[derive(Debug, Default)]
@@ -21,7 +24,19 @@ impl Unstored {
         if let Some(&fence) = known.leases.get(&grant.lease) {
             return Some(Reason::StaleFence { fence: grant.fence, newer: StaleCause::End { fence } });
         }
+        if attempt.grant.0.policy < known.policy {
+            return Some(Reason::OutdatedPolicy);
+        }
         known.approvals.contains(&attempt.approval.as_ref()?.0.approval?).then_some(Reason::ApprovalWithdrawn)
+    }
+
+    /// Takes the latest version of the policies from `events`.
+    pub(crate) fn note_policy(&self, events: &[ringfence_protocol::api::TargetEvent]) {
+        for event in events {
+            if let ringfence_protocol::api::TargetEvent::Policy(change) = event {
+                self.0.write().unwrap_or_else(PoisonError::into_inner).policy = change.policy;
+            }
+        }
     }
 
     /// Adds the revocations among `events`, or removes them once they are stored.

@@ -13,6 +13,8 @@
 //!
 //! The idempotency, fence and version checks run in [`Guard::write`](crate::Guard::write), within the write's
 //! transaction. Call it through [`run_to_end`] and return the resulting [`Done`](crate::Done).
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+mod caching;
 mod declarations;
 mod extract;
 mod headers;

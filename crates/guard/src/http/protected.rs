@@ -1,19 +1,23 @@
 //! The layer for an application whose routes people and agents share.
 use super::{
-    GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes,
+    GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes, caching,
     headers::read_positions,
     lookup::{Account, RefusedRoute},
     read_position::{ReadPosition, Shown},
     response::name_resource,
     writer::{Agent, Caller},
 };
-use crate::{Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER};
+use crate::{Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER, postgres::agent_mark};
 use axum::extract::MatchedPath;
 use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header::ETAG, request::Parts};
+use http::{
+    HeaderMap, HeaderValue, Method, StatusCode,
+    header::{ETAG, UPGRADE},
+    request::Parts,
+};
 use ringfence_protocol::{
     Action, ErrorCode, GRANT_HEADER, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER,
     api::Lookup,
@@ -75,7 +79,6 @@ pub struct ProtectLayer {
     agent: Arc<AgentFunction>,
     unguarded: Arc<Vec<(Method, &'static str)>>,
     uses_positions: bool,
-    has_etags_for_people: bool,
 }
 
 impl ProtectLayer {
@@ -120,21 +123,7 @@ impl ProtectLayer {
             let account = agent(head);
             Box::pin(async { account.await.map_err(IntoResponse::into_response) })
         });
-        Self {
-            guard: guard.into(),
-            routes,
-            agent,
-            unguarded: Arc::default(),
-            uses_positions,
-            has_etags_for_people: true,
-        }
-    }
-
-    /// Leaves the reads of people as they are, and saves the query for their version.
-    #[cfg(feature = "sqlx")]
-    pub(super) const fn without_etags_for_people(mut self) -> Self {
-        self.has_etags_for_people = false;
-        self
+        Self { guard: guard.into(), routes, agent, unguarded: Arc::default(), uses_positions }
     }
 
     /// Lets agents use a write route without any check, such as a login, or a search that is a POST.
@@ -166,17 +155,40 @@ impl ProtectLayer {
         } else {
             let (head, body) = request.into_parts();
             let position = self.position_for(&head).await?;
+            let is_read = head.method.is_safe();
+            let is_marked = is_read && self.marks_read(&head).await?;
             let request = Request::from_parts(head, body);
-            let mut response = if request.method().is_safe() {
-                self.read(request, inner).await
-            } else {
-                self.write(request, inner).await?
+            let mut response = match (is_read, is_marked) {
+                (true, true) => agent_mark::marked(self.read(request, inner)).await,
+                (true, false) => self.read(request, inner).await,
+                (false, _) => self.write(request, inner).await?,
             };
             if let Some(position) = position {
                 position.add_to(&mut response).await;
             }
+            if is_read {
+                caching::restrict(response.headers_mut());
+            }
             Ok(response)
         }
+    }
+
+    /// Returns whether a read is an agent's, whose handler must then change no protected row.
+    async fn marks_read(&self, head: &Parts) -> Result<bool, Response> {
+        // A failed login is left to the handler, because the page may be public.
+        if self.is_unguarded(&head.method, head) || !matches!((self.agent)(head.clone()).await, Ok(Some(_))) {
+            return Ok(false);
+        }
+
+        // The socket is served by a task of its own, which no mark reaches.
+        if head
+            .headers
+            .get(UPGRADE)
+            .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        {
+            return Err(undeclared_route(head));
+        }
+        Ok(true)
     }
 
     /// Takes the position of an agent's read before its handler runs. A guarded write gets its own at admission.
@@ -243,7 +255,7 @@ impl ProtectLayer {
     /// Reads the version before the handler reads the rows, so that the content is never older than its `ETag`.
     async fn read(&self, request: Request, inner: impl Inner) -> Response {
         let (head, body) = request.into_parts();
-        if !self.has_etags_for_people && !wants_position(&head) {
+        if !wants_position(&head) {
             return call(inner, Request::from_parts(head, body)).await;
         }
 
@@ -252,8 +264,7 @@ impl ProtectLayer {
         let resource = route.and_then(|route| route.resource_at(head.uri.path())?.parse::<ResourceId>().ok());
         let Some(resource) = resource else { return call(inner, Request::from_parts(head, body)).await };
 
-        let guard =
-            if has_guard_header(&head) { self.guard.after_first_attempt().await } else { self.guard.get() };
+        let guard = self.guard.after_first_attempt().await;
         let version = if let Some(guard) = guard { guard.version_of(resource.clone()).await } else { None };
         let mut response = call(inner, Request::from_parts(head, body)).await;
 
@@ -278,7 +289,7 @@ impl ProtectLayer {
         let Agent { guard, route, .. } = *agent;
         let grant = request.headers().get(GRANT_HEADER).cloned();
         let layer = GuardLayer::new(guard.clone()).with_routes(Routes([route].into()));
-        let response = call(layer.layer(inner), request).await;
+        let response = agent_mark::marked(call(layer.layer(inner), request)).await;
         if response.headers().contains_key(OUTCOME_HEADER) {
             return Ok(response);
         }
@@ -330,19 +341,21 @@ impl ProtectLayer {
                     "the caller is not an agent of this service; send an agent's credential, and {LAYER_ORDER}"
                 ),
             )),
-            (_, None) => {
-                let detail = format!(
-                    "{} {} is not guarded, so agents cannot write to it; the service's owner must guard the route or list it in `unguarded`",
-                    head.method,
-                    matched_path(head).unwrap_or(head.uri.path())
-                );
-                // An agent's job takes this field for a refusal, which no retry changes.
-                let mut problem = Problem::new(ErrorCode::Forbidden, detail);
-                problem.field = Some("route".to_owned());
-                Err(Rejection::from(problem).into_response())
-            }
+            (_, None) => Err(undeclared_route(head)),
         }
     }
+}
+
+fn undeclared_route(head: &Parts) -> Response {
+    let detail = format!(
+        "{} {} is not guarded, so agents cannot write to it; the service's owner must guard the route or list it in `unguarded`",
+        head.method,
+        matched_path(head).unwrap_or(head.uri.path())
+    );
+    // An agent's job takes this field for a refusal, which no retry changes.
+    let mut problem = Problem::new(ErrorCode::Forbidden, detail);
+    problem.field = Some("route".to_owned());
+    Rejection::from(problem).into_response()
 }
 
 fn matched_path(head: &Parts) -> Option<&str> {

@@ -83,7 +83,8 @@ impl Writer {
     ///
     /// `command` is the validated input, which identifies a retry and which approvers see. The guard adds the parameters
     /// of the path and the query. For an agent, the response can be a rejection, or the replay of an earlier response.
-    /// A statement on another connection is not checked, and a rollback undoes only rows. If a statement fails outside a
+    /// An agent's change of a protected row on another connection of a
+    /// [guard's pool](crate::postgres::sqlx::pool_options) fails. A rollback undoes only rows. If a statement fails outside a
     /// savepoint, nothing is saved, and a success of `statements` becomes a 500.
     ///
     /// # Errors
@@ -214,10 +215,11 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
                     Ok(response) if response.status < 400 => note_writes(&mut write).await.map(|()| response),
                     other => other.map_err(Into::into),
                 };
-                Ok(write
-                    .finish(outcome)
-                    .await
-                    .map_or_else(reject, |done| (head.extensions, done).into_response()))
+                let done = write.finish(outcome).await;
+                if done.is_ok() {
+                    crate::postgres::agent_mark::end();
+                }
+                Ok(done.map_or_else(reject, |done| (head.extensions, done).into_response()))
             }
         }
     }

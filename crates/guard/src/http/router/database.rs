@@ -49,6 +49,16 @@ impl Database {
             return Ok(());
         }
 
+        let is_marked = sqlx::query_scalar::<_, bool>(
+            "SELECT starts_with(current_setting('application_name'), 'ringfence:agent')",
+        );
+        if !is_marked.fetch_one(&self.0.pool).await.map_err(failure)? {
+            let cause = "the pool would let a handler write for an agent without any check, so agents cannot write; \
+                the service's owner must create it with `ringfence_guard::postgres::sqlx::pool_options()`";
+            tracing::error!("{cause}");
+            return Err(Problem::new(ErrorCode::Internal, cause).into());
+        }
+
         let select = sqlx::query_scalar("SELECT template FROM ringfence.protected_tables ORDER BY 1");
         let templates: Vec<String> = select.fetch_all(&self.0.pool).await.map_err(failure)?;
         if let Some(cause) = missing_protection(&self.0.resources, &templates) {

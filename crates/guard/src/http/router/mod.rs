@@ -264,7 +264,8 @@ impl GuardedRouter {
     /// Returns the whole application, in which every other write route is closed to agents. Supply the
     /// [state](Self::with_state) first.
     ///
-    /// Each [`Tx`] comes from `pool`. `prefix` starts the resources of the routes that are not below a direct read, and
+    /// Each [`Tx`] comes from `pool`, which needs the guard's [options](crate::postgres::sqlx::pool_options).
+    /// `prefix` starts the resources of the routes that are not below a direct read, and
     /// is usually that of `ringfence.protect_schema`. `agent` returns the caller's account if the caller is an agent,
     /// and `None` for a person or a caller who does not authenticate. Its error becomes the response.
     ///
@@ -289,7 +290,7 @@ impl GuardedRouter {
             tracing::warn!("{warning}");
         }
 
-        let mut layer = ProtectLayer::new(guard, routes, agent).without_etags_for_people();
+        let mut layer = ProtectLayer::new(guard, routes, agent);
         for (method, path) in self.table.unguarded() {
             layer = layer.unguarded(method, path);
         }

@@ -28,7 +28,7 @@
 //! }
 //! ```
 use super::{
-    MigrateError, apply_migrations, is_busy, is_commit_uncertain, only_one, protection,
+    MigrateError, agent_mark, apply_migrations, is_busy, is_commit_uncertain, only_one, protection,
     session::Session,
     statement::{Statement, Value},
 };
@@ -43,11 +43,34 @@ use sqlx::{
     encode::IsNull,
     error::BoxDynError,
     postgres::{
-        PgArgumentBuffer, PgArguments, PgDatabaseError, PgHasArrayType, PgRow, PgTypeInfo, PgValueRef,
+        PgArgumentBuffer, PgArguments, PgDatabaseError, PgHasArrayType, PgPoolOptions, PgRow, PgTypeInfo,
+        PgValueRef,
     },
     query::Query,
     raw_sql,
 };
+
+/// Returns the options of a pool on which an agent's request cannot change a protected row outside its guarded write.
+///
+/// The pool marks each connection that such a request acquires, in `application_name`. That statement replaces the usual
+/// test of an idle connection, so it costs no further round trip. Do not replace `before_acquire` or `after_connect`.
+///
+/// ```no_run
+/// # async fn connect() -> sqlx::Result<sqlx::PgPool> {
+/// ringfence_guard::postgres::sqlx::pool_options().max_connections(20).connect("postgres:///shop").await
+/// # }
+/// ```
+#[must_use]
+pub fn pool_options() -> PgPoolOptions {
+    PgPoolOptions::new()
+        .test_before_acquire(false)
+        .after_connect(|connection, _| {
+            Box::pin(async move { connection.execute(agent_mark::statement()).await.map(drop) })
+        })
+        .before_acquire(|connection, _| {
+            Box::pin(async move { connection.execute(agent_mark::statement()).await.map(|_| true) })
+        })
+}
 
 /// Migrates the `ringfence` schema and commits, leaving other schemas untouched. Idempotent and safe to call
 /// concurrently.

@@ -1,12 +1,13 @@
 //! A store for services that keep their data in sled. Marks, records and the service's write commit in one sled
 //! transaction.
 //!
-//! **It is only as durable as sled.** A commit survives the death of the process, but sled does not fsync on Linux: a
-//! power loss can drop recent writes together with their marks and idempotency keys. Therefore:
+//! A commit syncs sled's files, which sled itself does not do on Linux. But sled also moves data between commits, without
+//! a sync, so a power loss could still drop marks and idempotency keys. Therefore:
 //!
 //! - After it is opened, the store accepts no write until its marks are reseeded from the fences stream. This applies
 //!   to every start, because a power loss can also drop any sign of the unclean stop.
 //! - Claims for external effects are rejected, because a lost claim would let the effect run twice.
+mod files;
 mod marks;
 mod records;
 mod rows;
@@ -58,6 +59,7 @@ impl From<sled::Error> for GuardError<sled::Error> {
 #[derive(Debug)]
 pub struct SledStore {
     tree: sled::Tree,
+    files: files::Files,
     /// The Unix time, in seconds, at which each tenant's marks were reseeded.
     reseeded: BTreeMap<Realm, u64>,
     is_intact: bool,
@@ -77,7 +79,7 @@ impl SledStore {
                 "the tree `{TREE}` does not have format {FORMAT}; upgrade ringfence-guard"
             )));
         }
-        Ok(Self { tree, reseeded: BTreeMap::new(), is_intact: false })
+        Ok(Self { tree, files: files::Files::of(db)?, reseeded: BTreeMap::new(), is_intact: false })
     }
 
     /// Accepts writes without reseeding, for tests. After a power loss this can let a stale write pass.
@@ -180,7 +182,7 @@ impl super::Transaction for Transaction<'_> {
             self.rows.pending.commit_with(&self.data)?;
         }
         // Until the flush, the commit is only in this process's memory. A replay flushes too, in case it failed before.
-        self.store.tree.flush().map(drop).map_err(GuardError::Uncertain)
+        self.store.tree.flush().and_then(|_| Ok(self.store.files.sync()?)).map_err(GuardError::Uncertain)
     }
 
     fn target(&self) -> &Trees {

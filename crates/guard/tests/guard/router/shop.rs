@@ -20,7 +20,7 @@ use ringfence_guard::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions, query, query_scalar, raw_sql};
+use sqlx::{PgConnection, PgPool, query, query_scalar, raw_sql};
 use std::sync::atomic::{AtomicU32, Ordering};
 use tower_service::Service as _;
 
@@ -93,8 +93,11 @@ impl Shop {
     }
 
     pub(super) async fn without_protection(routes: GuardedRouter<PgPool>) -> Self {
-        let options = PgPoolOptions::new().max_connections(CONNECTIONS);
-        let pool = options.connect_with(empty_database().await).await.unwrap();
+        Self::on(postgres::sqlx::pool_options(), routes).await
+    }
+
+    pub(super) async fn on(options: sqlx::postgres::PgPoolOptions, routes: GuardedRouter<PgPool>) -> Self {
+        let pool = options.max_connections(CONNECTIONS).connect_with(empty_database().await).await.unwrap();
         postgres::sqlx::migrate(pool.begin().await.unwrap()).await.unwrap();
         raw_sql(TABLES).execute(&pool).await.unwrap();
 

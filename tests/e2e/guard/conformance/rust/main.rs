@@ -116,7 +116,7 @@ impl cluster::SharedStore for Pool {
 async fn connect_guard(database: Config) -> Result<Guard, Box<dyn std::error::Error>> {
     let nodes = env::var("RINGFENCE_URL")?;
     let Ok(token_file) = env::var("TOKEN_FILE") else {
-        let keys = cluster::keys(cluster::Client::builder().nodes(nodes.split(',')).build()?).await?;
+        let keys = cluster::fixed_keys(&cluster::Client::builder().nodes(nodes.split(',')).build()?).await?;
         return Ok(
             Guard::new(Verifier::new(Arc::new(keys), "default".parse()?)).with_lookups(Pool::new(database))
         );

@@ -33,8 +33,9 @@ type Failure = GuardError<sqlx::Error>;
 
 pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
     // sqlx accepts a URL without a host only if the user is in the query too.
-    let pool =
-        PgPool::connect(&format!("postgres://?{}", env::var("DATABASE_DSN")?.replace(' ', "&"))).await?;
+    let pool = postgres::sqlx::pool_options()
+        .connect(&format!("postgres://?{}", env::var("DATABASE_DSN")?.replace(' ', "&")))
+        .await?;
     postgres::sqlx::migrate(pool.begin().await?).await?;
     raw_sql(TABLES).execute(&pool).await?;
 

@@ -210,8 +210,9 @@ async fn agent(request: Parts) -> Result<Option<String>, StatusCode> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // sqlx accepts a URL without a host only if the user is in the query too.
-    let pool =
-        PgPool::connect(&format!("postgres://?{}", env::var("DATABASE_DSN")?.replace(' ', "&"))).await?;
+    let pool = ringfence_guard::postgres::sqlx::pool_options()
+        .connect(&format!("postgres://?{}", env::var("DATABASE_DSN")?.replace(' ', "&")))
+        .await?;
     let service = Service { pool: pool.clone(), seen: Arc::default() };
     let address = SocketAddr::from(([127, 0, 0, 1], env::var("PORT")?.parse::<u16>()?));
     let router = Router::new().route("/orders/{id}", get(())).route("/orders/{id}/seen", get(seen));
