@@ -92,10 +92,10 @@ impl Client {
         Follow::new(self.clone(), "/v1/fences".to_owned(), after, true)
     }
 
-    /// Follows fences and withdrawn approvals, as [`Self::fences`] does for fences.
+    /// Follows fences, withdrawn approvals and changes of policy, as [`Self::fences`] does for fences.
     #[must_use]
     pub fn target_events(&self, after: Option<String>) -> Follow<TargetEvent> {
-        Follow::new(self.clone(), "/v1/fences?withdrawals=true".to_owned(), after, true)
+        Follow::new(self.clone(), "/v1/fences?withdrawals=true&policy=true".to_owned(), after, true)
     }
 
     /// Streams events that overlap `scope`, after a revision. With `None`, starts with the next event.

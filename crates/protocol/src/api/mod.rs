@@ -97,7 +97,7 @@ pub use summary::{ChangeSummary, ColumnChange, RowChange, SummaryContent, TableC
 pub use token::{CreateToken, Token, TokenRole};
 pub use undo::{LaterWriter, ObjectEffect, UndoItem, UndoVerdict};
 pub use verify::{Verdict, Verify};
-pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
+pub use withdrawal::{PolicyChange, Revocation, TargetEvent, Withdrawal};
 pub use write_check::{AcceptChanges, ChangeOrigin, SkippedStep, UnseenChange, WriteCheck};
 
 use alloc::{string::String, vec::Vec};

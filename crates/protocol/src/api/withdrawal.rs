@@ -22,7 +22,23 @@ impl Withdrawal {
     }
 }
 
-/// An item of `/v1/fences?withdrawals=true`.
+/// The version of a tenant's policies. A grant whose claim `policy` is lower must be renewed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PolicyChange {
+    /// The version.
+    pub policy: u64,
+}
+
+impl PolicyChange {
+    /// Creates the event.
+    #[must_use]
+    pub const fn new(policy: u64) -> Self {
+        Self { policy }
+    }
+}
+
+/// An item of `/v1/fences?withdrawals=true&policy=true`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 #[non_exhaustive]
@@ -31,6 +47,8 @@ pub enum TargetEvent {
     Fence(FenceEvent),
     /// An approval was withdrawn.
     Withdrawal(Withdrawal),
+    /// The policies have changed.
+    Policy(PolicyChange),
 }
 
 /// A lease that was ended by a revoke, by break-glass or with its run.

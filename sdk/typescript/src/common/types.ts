@@ -347,6 +347,11 @@ export interface FenceEvent {
   end_fence: number | null;
 }
 
+/** The version of the tenant's policies. A grant whose claim `policy` is lower must be renewed. */
+export interface PolicyChange {
+  policy: number;
+}
+
 /** An approval whose statements a target must reject. */
 export interface Withdrawal {
   withdrawn: string;

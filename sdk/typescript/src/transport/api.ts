@@ -283,10 +283,10 @@ export class Api {
 
   /** Follows granted and ended leases, and reconnects indefinitely. Without `after`, starts with a snapshot. */
   fences({ withdrawals, ...options }: StreamOptions & { withdrawals?: boolean } = {}): AsyncGenerator<
-    Batch<wire.FenceEvent | wire.Withdrawal>,
+    Batch<wire.FenceEvent | wire.Withdrawal | wire.PolicyChange>,
     void
   > {
-    return follow(this.#session, withQuery("/v1/fences", { withdrawals }), options);
+    return follow(this.#session, withQuery("/v1/fences", { withdrawals, policy: withdrawals }), options);
   }
 
   async #send<T>(method: string, path: string, options?: SendOptions): Promise<T> {

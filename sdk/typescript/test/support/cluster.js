@@ -42,6 +42,7 @@ export class Cluster {
   async #start(size) {
     writeFileSync(join(this.directory, "operator.token"), this.#operatorToken, { mode: 0o600 });
     this.cli("cluster", "keygen", "signing.pem");
+    this.cli("audit", "keygen", "audit.key");
     for (let id = 1; id <= size; id++) {
       const api = await reserveAddress();
       this.nodes.push({ id, api, url: `http://${api}`, peer: await reserveAddress() });
@@ -65,6 +66,7 @@ export class Cluster {
       peer.listen = "${node.peer}"
       cluster.initial = ${JSON.stringify(this.nodes.map(({ id, peer }) => `${id}=${peer}`))}
       auth.operator_token_file = "operator.token"
+      audit.key_file = "audit.key"
       signing.key_files = ["signing.pem"]`;
     writeFileSync(file, config);
     node.process = new Process(binary("ringfence"), ["serve", "--config", file, ...args]);

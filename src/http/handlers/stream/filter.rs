@@ -3,7 +3,7 @@ use crate::http::{app::App, handlers::approvals};
 use ringfence_core::{Actor, Event};
 use ringfence_protocol::{
     Scope, Timestamp,
-    api::{ApprovalState, Happening, MAX_MESSAGE},
+    api::{ApprovalState, Happening, MAX_MESSAGE, PolicyChange},
 };
 use serde::Serialize;
 use std::mem;
@@ -15,7 +15,7 @@ const MESSAGE_FLUSH_BYTES: usize = 1 << 20;
 #[derive(Debug, Clone)]
 pub(super) enum EventFilter {
     /// Granted and ended leases, for targets.
-    Fences { withdrawals: bool },
+    Fences { withdrawals: bool, policy: bool },
     /// All events, optionally filtered by scope.
     Watch {
         /// Scope that events must overlap. `None` matches all events.
@@ -32,7 +32,11 @@ impl EventFilter {
         (app, actor): (&App, &Actor),
     ) -> Option<String> {
         if let Event::Withdrawn { withdrawal, .. } = event {
-            return matches!(self, Self::Fences { withdrawals: true }).then(|| json(withdrawal));
+            return matches!(self, Self::Fences { withdrawals: true, .. }).then(|| json(withdrawal));
+        }
+        if let Event::PoliciesChanged { version, .. } = event {
+            return matches!(self, Self::Fences { policy: true, .. })
+                .then(|| json(&PolicyChange::new(*version)));
         }
         match self {
             Self::Fences { .. } => event.for_targets().map(|rendered| json(&rendered)),

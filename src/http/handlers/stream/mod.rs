@@ -48,6 +48,8 @@ use subscriber::{StartPosition, Subscriber};
     ("after" = Option<String>, Query, description = "Revision after which to resume. Default: start with the current leases."),
     ("withdrawals" = Option<bool>, Query,
         description = "Also send withdrawn approvals, as `{\"withdrawn\": ID, \"until_unix_ms\": N}`. Default: false."),
+    ("policy" = Option<bool>, Query,
+        description = "Also send each version of the policies, as `{\"policy\": N}`. Default: false."),
     ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`."),
     ("Ringfence-Heartbeats" = Option<String>, Header, description = "Set to `1` to get a comment every second while the node is healthy.")),
     responses((status = 200, body = Vec<FenceEvent>, content_type = "text/event-stream",
@@ -60,13 +62,12 @@ pub(crate) async fn fences(call: Call, opening: StreamRequest) -> Result<Respons
         // Targets seed their stores from this snapshot, so it must not be older than anything they have seen.
         None => StartPosition::WithWhatIsHeld(call.app.read_barrier().await?.index),
     };
-    start(
-        &call,
-        &opening,
-        Permission::FollowFences,
-        EventFilter::Fences { withdrawals: call.parameters()?.get("withdrawals")?.unwrap_or(false) },
-        begin,
-    )
+    let parameters = call.parameters()?;
+    let filter = EventFilter::Fences {
+        withdrawals: parameters.get("withdrawals")?.unwrap_or(false),
+        policy: parameters.get("policy")?.unwrap_or(false),
+    };
+    start(&call, &opening, Permission::FollowFences, filter, begin)
 }
 
 /// Watch lease, run, operation and approval events.

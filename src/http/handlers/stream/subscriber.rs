@@ -232,8 +232,13 @@ impl Subscriber {
                 self.push_item(&mut lists, Some(json(fence))).await?;
             }
             let Some(next) = page.next else {
-                if matches!(self.view, EventFilter::Fences { withdrawals: true }) {
+                if matches!(self.view, EventFilter::Fences { withdrawals: true, .. }) {
                     self.send_withdrawals(&mut lists).await?;
+                }
+                let version = self.app.consensus.read(|state, _| state.policy_version(&self.tenant));
+                if version > 0 && matches!(self.view, EventFilter::Fences { policy: true, .. }) {
+                    let change = ringfence_protocol::api::PolicyChange::new(version);
+                    self.push_item(&mut lists, Some(json(&change))).await?;
                 }
                 self.send(Some(begun_at), lists.finish().as_deref().unwrap_or("[]")).await?;
                 self.reached = begun_at;

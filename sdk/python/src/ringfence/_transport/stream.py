@@ -29,7 +29,7 @@ from .session import (
 
 T = TypeVar("T")
 
-FENCES = "/v1/fences?withdrawals=true"
+FENCES = "/v1/fences?withdrawals=true&policy=true"
 REVOCATIONS = "/v1/revocations"
 # Nodes send a message every 15 s.
 SILENCE_S = 40

@@ -1,6 +1,6 @@
 /** Storage of the fences stream, so that revoked leases and withdrawn approvals fail before they expire. */
 import type { Pool } from "pg";
-import type { FenceEvent, Withdrawal } from "../../common/types.js";
+import type { FenceEvent, PolicyChange, Withdrawal } from "../../common/types.js";
 import { DEADLINE_MS, evaluate, inTransaction } from "../database/database.js";
 import type { Refusal } from "../database/verdict.js";
 import type { Attempt } from "../write/attempt.js";
@@ -22,6 +22,8 @@ type StreamEvent = FenceEvent | Withdrawal;
 /** The events that the stream has delivered and the database has not yet stored. */
 export class PendingEvents {
   readonly #entries = new Map<string, { event: StreamEvent; receivedAt: number }>();
+  /** The version of the policies. It is never stored, because each snapshot has it. */
+  #policy = 0;
 
   get isEmpty(): boolean {
     return this.#entries.size === 0;
@@ -32,8 +34,12 @@ export class PendingEvents {
     return Math.ceil(this.#entries.size / MAX_BATCH_EVENTS) || 1;
   }
 
-  add(events: StreamEvent[]): void {
+  add(events: (StreamEvent | PolicyChange)[]): void {
     for (const event of events) {
+      if ("policy" in event) {
+        this.#policy = event.policy;
+        continue;
+      }
       const id = "withdrawn" in event ? event.withdrawn : event.lease;
       const known = this.#entries.get(id)?.event;
       // The snapshot of a lagging node can show a revoked lease as held.
@@ -52,6 +58,7 @@ export class PendingEvents {
         newer: { fence: event.end_fence },
       };
     }
+    if ((grant.policy ?? 0) < this.#policy) return { verdict: "refused", error: "grant_expired", policy: true };
     if (!approval?.approval || !this.#entries.has(approval.approval)) return undefined;
     return { verdict: "refused", error: "approval_expired", withdrawn: true };
   }

@@ -10,6 +10,8 @@ export interface GrantClaims {
   iss: string;
   /** @internal */
   inc?: string;
+  /** @internal */
+  policy?: number;
   /** The tenant of the run. */
   tenant: string;
   /** The run ID. */
