@@ -78,7 +78,9 @@ fn count(event: &Event, times: u64) {
         Event::Job { change: JobChange::Unapplied(_), .. } => {
             metrics::counter!("ringfence_jobs_unapplied_total").increment(times);
         }
-        Event::Job { change: JobChange::Stuck(_) | JobChange::Idle, .. } | Event::Withdrawn { .. } => {}
+        Event::Job { change: JobChange::Stuck(_) | JobChange::Idle, .. }
+        | Event::Withdrawn { .. }
+        | Event::PoliciesChanged { .. } => {}
         Event::Approval { state, .. } => {
             metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(times);
         }
@@ -141,7 +143,7 @@ fn log(term: u64, event: &Event) {
         Event::Job { tenant, assignment, change } => {
             tracing::debug!(%tenant, %assignment, ?change, term, "job");
         }
-        Event::Withdrawn { .. } => {}
+        Event::Withdrawn { .. } | Event::PoliciesChanged { .. } => {}
         Event::Approval { tenant, approval, operation, state, .. } => {
             let operation = operation.map(|operation| operation.to_string());
             tracing::info!(%tenant, %approval, operation, %state, term, "approval");

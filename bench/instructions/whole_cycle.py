@@ -29,6 +29,7 @@ cluster.initial = {initial}
 raft = {{ heartbeat_ms = 1000, election_ms = 4000, compare_every_ms = 0 }}
 auth.operator_token_file = "operator.token"
 signing.key_files = ["signing.pem"]
+audit.key_file = "audit.key"
 """
 # The functions of mimalloc through which Rust allocates.
 ALLOCATION = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
@@ -46,9 +47,8 @@ def free_ports(count: int) -> list[int]:
 def start_nodes(program: Path, directory: Path, stack: ExitStack) -> dict[str, int]:
     """Return the process ID of each node, by its URL."""
     (directory / "operator.token").write_text(OPERATOR)
-    subprocess.run(
-        [program, "cluster", "keygen", "signing.pem"], cwd=directory, check=True, capture_output=True
-    )
+    for group, file in (("cluster", "signing.pem"), ("audit", "audit.key")):
+        subprocess.run([program, group, "keygen", file], cwd=directory, check=True, capture_output=True)
     ports = free_ports(6)
     initial = [f"{node}=127.0.0.1:{peer}" for node, peer in enumerate(ports[3:], 1)]
     nodes = {}

@@ -28,7 +28,8 @@ mod view;
 mod writer;
 
 pub(crate) use archive::{
-    Archive, ArchiveBatch, ArchiveQuery, ArchiveReader, encode as encode_operation, write_archive,
+    Archive, ArchiveBatch, ArchiveQuery, ArchiveReader, PermanentKeys, encode as encode_operation,
+    is_permanent_key, write_archive,
 };
 pub(crate) use checkpoint::JournalCheckpoint;
 pub(crate) use compression::CompressionCursor;

@@ -423,7 +423,7 @@ pub(crate) static ROUTES: &[Route] = &[
     read("/v1/sessions/current", Permission::SignIn).for_sessions().errors(&[NotFound]),
     write("DELETE", "/v1/sessions/current", Permission::SignIn).for_sessions().errors(&[NotFound]),
     read("/v1/fences", Permission::FollowFences)
-        .query(&["after", "withdrawals"])
+        .query(&["after", "withdrawals", "policy"])
         .errors(&[RevisionCompacted]),
     write("POST", "/v1/gateway/claim", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/start", Permission::UseGateway).errors(GATEWAY_ERRORS),

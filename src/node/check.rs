@@ -76,7 +76,7 @@ fn check_access(path: &Path, owner: u32, depth: u8) -> Result<(), ConfigError> {
     // A volume's root can have entries of its own, such as `lost+found`.
     let is_own = |entry: &fs::DirEntry| {
         depth == 1
-            || ["LOCK", "node.json", "log", "snapshots", "audit", "archive"]
+            || ["LOCK", "node.json", "log", "snapshots", "audit", "archive", "permanent-keys"]
                 .iter()
                 .any(|name| entry.file_name() == *name)
     };

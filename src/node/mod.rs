@@ -279,6 +279,9 @@ async fn until_stopped(
 ) -> Result<(), NodeError> {
     let begin = async {
         if bootstrap {
+            if config.audit.key_file.is_none() && !consensus.is_initialized().await? {
+                return Err(BootstrapError::NoAuditKey.into());
+            }
             consensus.bootstrap(&config.initial_members()?).await?;
         } else if config.cluster.auto_bootstrap && config.initial_members()?.contains_key(&config.node.id) {
             consensus.form_or_wait(&config.initial_members()?).await?;

@@ -152,9 +152,8 @@ impl Consensus {
             let config = config.clone();
             blocking(move || NodeStorage::open(&config)).await??
         };
-        let NodeStorage { lock, local, log, machine, disk, journals, truncated } = opened;
-        let log_view = log.view();
-        let replica = machine.replica();
+        let NodeStorage { lock, local, log, machine, disk, journals, truncated, is_sole_voter } = opened;
+        let (log_view, replica) = (log.view(), machine.replica());
         let local_identity = Arc::new(LocalIdentity::new(local, config.transport.clone()));
         if super::recovery::rollback::is_marked(&config.data_dir)? {
             local_identity.rollbacks.quarantine();
@@ -174,6 +173,7 @@ impl Consensus {
             formation_status: Mutex::default(),
             leading_since: Mutex::default(),
             truncated: Mutex::new(truncated),
+            must_advance_fences: is_sole_voter.into(),
             peer_status: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
             leader_contact: Mutex::default(),
             crash: crash::CrashDetector::default(),
@@ -245,7 +245,11 @@ impl Consensus {
         tasks.spawn("ticks", ExitPolicy::StopsNode, ticks::run(shared(), self.inner.proposals.clone()));
         let deadlocks = super::pipeline::deadlocks::run(shared(), self.inner.proposals.clone());
         tasks.spawn("deadlocks", ExitPolicy::StopsNode, deadlocks);
-        for (name, which) in [("journal", JournalKind::Audit), ("archive", JournalKind::Archive)] {
+        for (name, which) in [
+            ("journal", JournalKind::Audit),
+            ("archive", JournalKind::Archive),
+            ("permanent keys", JournalKind::PermanentKeys),
+        ] {
             let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);
             let journal = self.inner.journals.get(which).clone();
@@ -258,6 +262,12 @@ impl Consensus {
             "archive index",
             ExitPolicy::StopsNode,
             self.archive().clone().maintain_index(index, first_retained),
+        );
+        let index = self.data_dir().join(journal_transfer::PERMANENT_KEYS_INDEX);
+        tasks.spawn(
+            "permanent key index",
+            ExitPolicy::StopsNode,
+            self.permanent_keys().clone().maintain_index(index),
         );
         let replica = Arc::clone(&self.inner.shared.replica);
         let has_jobs = move || replica.read(|state, _| state.has_archived_jobs());

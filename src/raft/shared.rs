@@ -42,6 +42,8 @@ pub(crate) struct Shared {
     pub(crate) formation_status: Mutex<Option<String>>,
     /// Set while this node, as sole voter, still has to skip the fences of a truncated log tail.
     pub(crate) truncated: Mutex<Option<TruncationMarker>>,
+    /// Set while this node, which has restarted as sole voter, still has to move its fence counter ahead.
+    pub(crate) must_advance_fences: std::sync::atomic::AtomicBool,
     /// The status reported by each member.
     pub(crate) peer_status: PeerStatusTracker,
     pub(crate) bulletin: super::peer_status::bulletin::Bulletin,

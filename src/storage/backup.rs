@@ -3,7 +3,7 @@
 //! A backup is a [snapshot](super::snapshot) with JSON metadata that identifies its source. This module
 //! produces the bytes and verifies all of them when reading. It owns no files and treats the state as opaque.
 //!
-//! If the metadata has `state_bytes`, archived operations follow the state, each preceded by its length (u32,
+//! If the metadata has `state_bytes`, archived operations and then permanent keys follow the state, each preceded by its length (u32,
 //! little-endian).
 use super::snapshot::{BLOCK_BYTES, SnapshotCorruption, SnapshotError, SnapshotParts, SnapshotReader};
 use bytes::Bytes;

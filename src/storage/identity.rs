@@ -23,12 +23,14 @@ pub const IDENTITY_FILE: &str = "node.json";
 
 const FORMAT: u32 = 2;
 /// The entries that a node creates after its identity file.
-const NODE_ENTRIES: [&str; 9] = [
+const NODE_ENTRIES: [&str; 11] = [
     "log",
     "snapshots",
     "audit",
     "archive",
     "archive-index",
+    "permanent-keys",
+    "permanent-keys-index",
     "diverged.json",
     "rolled-back.json",
     "log-watermark",

@@ -93,6 +93,7 @@ fn write_secrets(directory: &Path) {
     let key = SigningKey::from_bytes(&SIGNING_SEED).to_pkcs8_pem(LineEnding::LF).unwrap();
     fs::write(directory.join("signing.pem"), key.as_bytes()).unwrap();
     fs::write(directory.join("operator.token"), OPERATOR).unwrap();
+    fs::write(directory.join("audit.key"), format!("rfa_{}E", "B".repeat(42))).unwrap();
 }
 
 fn config(directory: &Path, id: u64, listeners: &Listeners, members: &[String]) -> Config {
@@ -104,6 +105,7 @@ fn config(directory: &Path, id: u64, listeners: &Listeners, members: &[String]) 
          peer.listen = \"{}\"\n\
          cluster.initial = [{}]\n\
          auth.operator_token_file = \"operator.token\"\n\
+         audit.key_file = \"audit.key\"\n\
          signing.key_files = [\"signing.pem\"]\n",
         listeners.api.local_addr().unwrap(),
         peers(listeners),

@@ -69,13 +69,14 @@ impl Ringfence {
     ) -> Result<Self> {
         let directory = directory.join(format!("ringfence-{variant:?}"));
         fs::create_dir(&directory)?;
-        let made =
-            Command::new(program).args(["cluster", "keygen"]).arg(directory.join("signing.pem")).output()?;
-        ensure!(
-            made.status.success(),
-            "failed to generate a signing key: {}",
-            String::from_utf8_lossy(&made.stderr)
-        );
+        for (group, file) in [("cluster", "signing.pem"), ("audit", "audit.key")] {
+            let made = Command::new(program).args([group, "keygen"]).arg(directory.join(file)).output()?;
+            ensure!(
+                made.status.success(),
+                "failed to generate {file}: {}",
+                String::from_utf8_lossy(&made.stderr)
+            );
+        }
         fs::write(directory.join("operator.token"), OPERATOR)?;
 
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
@@ -176,7 +177,7 @@ fn configure(directory: &Path, id: u32, [api, peer, advertised]: [u16; 3], initi
         "node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"127.0.0.1:{api}\"\n\
          peer = {{ listen = \"127.0.0.1:{peer}\", advertise = \"127.0.0.1:{advertised}\" }}\n\
          cluster.initial = [{initial}]\nauth.operator_token_file = \"operator.token\"\n\
-         signing.key_files = [\"signing.pem\"]\n",
+         signing.key_files = [\"signing.pem\"]\naudit.key_file = \"audit.key\"\n",
         directory.join(format!("node-{id}")).display()
     );
     fs::write(&config, text)?;

@@ -100,13 +100,14 @@ impl Testbed {
             recorder,
             pids: Pids::default(),
         };
-        let made =
-            testbed.ringfence().args(["cluster", "keygen"]).arg(directory.join("signing.pem")).output()?;
-        ensure!(
-            made.status.success(),
-            "failed to generate a signing key: {}",
-            String::from_utf8_lossy(&made.stderr)
-        );
+        for (group, file) in [("cluster", "signing.pem"), ("audit", "audit.key")] {
+            let made = testbed.ringfence().args([group, "keygen"]).arg(directory.join(file)).output()?;
+            ensure!(
+                made.status.success(),
+                "failed to generate {file}: {}",
+                String::from_utf8_lossy(&made.stderr)
+            );
+        }
         fs::write(directory.join("operator.token"), OPERATOR)?;
         let initial: Vec<_> =
             (1..=plan.nodes).map(|id| format!("\"{id}={}\"", testbed.net.addresses(id).found_at)).collect();

@@ -57,7 +57,8 @@ impl Node {
         let text = format!(
             "{SETTINGS}node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"{api}\"\napi.threads = {threads}\n\
              peer = {{ listen = \"{peer}\", advertise = \"{found_at}\" }}\ncluster.initial = [{initial}]\n\
-             auth.operator_token_file = \"operator.token\"\nsigning.key_files = [\"signing.pem\"]\n",
+             auth.operator_token_file = \"operator.token\"\nsigning.key_files = [\"signing.pem\"]\n\
+             audit.key_file = \"audit.key\"\n",
             data_dir.display()
         );
         fs::write(&config, text)?;

@@ -27,6 +27,9 @@ impl State {
         if command.request == Request::SkipFences {
             self.skip_fences(command.wall);
         }
+        if command.request == Request::AdvanceFences && self.supports(&command.request) {
+            self.advance_fences(command.wall);
+        }
         self.advance(command.log_ms, &mut apply);
 
         let is_tick = matches!(command.request, Request::Tick);
@@ -34,6 +37,7 @@ impl State {
             request if !self.supports(&request) => Err(self.level_too_low(&request)),
             Request::Tick
             | Request::SkipFences
+            | Request::AdvanceFences
             | Request::Compare
             | Request::JournalHead(_)
             | Request::AdmitNode(_)
@@ -65,7 +69,12 @@ impl State {
         };
 
         self.finish_entry(is_tick, &mut apply);
-        Outcome { reply, events: apply.events, archived: apply.archived }
+        Outcome {
+            reply,
+            events: apply.events,
+            archived: apply.archived,
+            permanent_keys: apply.permanent_keys,
+        }
     }
 
     fn begin(&mut self, genesis: Genesis) -> Result<Success, Refusal> {
@@ -82,8 +91,10 @@ impl State {
         mut request: ClientRequest,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let lookup = request.lookup.take().map_or_else(ArchiveLookup::default, |lookup| *lookup);
-        self.with_lookup(&self.lookups_for(&request), lookup, |state| state.serve(request, apply))
+        let mut lookup = request.lookup.take().map_or_else(ArchiveLookup::default, |lookup| *lookup);
+        self.with_permanent_lookup(&self.permanent_lookups_for(&request), lookup.permanent.take(), |state| {
+            state.with_lookup(&state.lookups_for(&request), lookup, |state| state.serve(request, apply))
+        })
     }
 
     /// Checks a request's fields, some of whose limits depend on the feature level.

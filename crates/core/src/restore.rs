@@ -120,9 +120,19 @@ impl State {
     pub(crate) fn skip_fences(&mut self, wall: Timestamp) {
         self.allow_fence_skips();
         // The clock covers the case in which the lost tail itself held a skip.
-        let by_clock = wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000;
-        self.lessor.skip_fences(self.lessor.last_fence().saturating_add(MIN_SKIP).max(by_clock));
+        self.lessor.skip_fences(self.lessor.last_fence().saturating_add(MIN_SKIP).max(fence_at(wall)));
         self.invalidate_gateway_versions();
+    }
+
+    /// Applies [`Request::AdvanceFences`](crate::Request::AdvanceFences). Unlike a skip, it leaves open reads valid.
+    pub(crate) fn advance_fences(&mut self, wall: Timestamp) {
+        // Only the clock tells two starts from one copy apart.
+        let (last, by_clock) = (self.lessor.last_fence(), fence_at(wall));
+        self.lessor.advance_fences(if by_clock > last {
+            by_clock
+        } else {
+            last.saturating_add(FENCES_PER_SECOND)
+        });
     }
 
     /// A lost entry may have started a write to any resource.
@@ -213,6 +223,11 @@ fn first_fence(last: u64, taken: Timestamp, restore: &Restore) -> u64 {
     // A recently observed fence already reflects the backup's age. Adding the age again could put it days
     // ahead.
     if restore.fence_above <= by_itself { by_itself } else { restore.fence_above.saturating_add(since) }
+}
+
+/// Returns a fence above any that a cluster can have issued before `wall`.
+const fn fence_at(wall: Timestamp) -> u64 {
+    wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000
 }
 
 /// Returns the minimum starting fence of a restore at `wall`.

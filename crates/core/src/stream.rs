@@ -26,6 +26,7 @@ impl Event {
             | Self::Operation { tenant, .. }
             | Self::Approval { tenant, .. }
             | Self::Job { tenant, .. }
+            | Self::PoliciesChanged { tenant, .. }
             | Self::Withdrawn { tenant, .. } => tenant,
         }
     }
@@ -41,6 +42,7 @@ impl Event {
             | Self::Ended { write_set, .. } => write_set,
             Self::RunOver { .. }
             | Self::Job { .. }
+            | Self::PoliciesChanged { .. }
             | Self::Withdrawn { .. }
             | Self::Operation { .. }
             | Self::Approval { .. } => &[],
@@ -58,6 +60,7 @@ impl Event {
             | Self::Ended { .. }
             | Self::RunOver { .. }
             | Self::Job { .. }
+            | Self::PoliciesChanged { .. }
             | Self::Withdrawn { .. } => &[],
         }
     }
@@ -81,6 +84,7 @@ impl Event {
             | Self::LeftQueue { .. }
             | Self::RunOver { .. }
             | Self::Job { .. }
+            | Self::PoliciesChanged { .. }
             | Self::Withdrawn { .. }
             | Self::Operation { .. }
             | Self::Approval { .. } => return None,
@@ -114,7 +118,7 @@ impl Event {
                 end_fence: *end_fence,
                 note: note.clone(),
             },
-            Self::Job { .. } | Self::Withdrawn { .. } => Happening::Other,
+            Self::Job { .. } | Self::PoliciesChanged { .. } | Self::Withdrawn { .. } => Happening::Other,
             Self::RunOver { run, state, .. } => Happening::RunOver { run: *run, state: *state },
             Self::Operation { operation, run, resources, action, from, to, .. } => Happening::Operation {
                 operation: *operation,

@@ -180,6 +180,8 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
         | OperationRefusal::KeyMissing
         | OperationRefusal::LookupOutdated
         | OperationRefusal::KeyRetired
+        | OperationRefusal::NameRetired { .. }
+        | OperationRefusal::OtherOwner(_)
         | OperationRefusal::Approval(_) => {}
     }
 }

@@ -222,6 +222,21 @@ const fn missing(kind: ObjectKind) -> &'static str {
     }
 }
 
+fn of_retired_name(state: OperationState, is_same_command: bool) -> String {
+    let command = if is_same_command { "the same" } else { "another" };
+    format!(
+        "this slot or key belongs to an operation with {command} command that ended as {state}, and whose result is no \
+         longer retained; give a new effect a new name"
+    )
+}
+
+fn of_other_owner(owner: &ringfence_protocol::Principal) -> String {
+    format!(
+        "this slot, key or job name belongs to {owner}, so this call could repeat its effect; use a token of that name \
+         or choose another name, or share a slot through `business_key` and a job through `workers`"
+    )
+}
+
 fn of_operation(refusal: &OperationRefusal) -> String {
     match refusal {
         OperationRefusal::KeyMissing => {
@@ -234,6 +249,8 @@ fn of_operation(refusal: &OperationRefusal) -> String {
              check the target before using a new key"
                 .into()
         }
+        OperationRefusal::NameRetired { state, is_same_command } => of_retired_name(*state, *is_same_command),
+        OperationRefusal::OtherOwner(owner) => of_other_owner(owner),
         OperationRefusal::OtherMeaning { operation, state } => format!(
             "this idempotency key belongs to {operation} ({state}), which was created by a \
              different request; resend that request or use a new key"

@@ -52,15 +52,7 @@ impl Archive {
             // No record is on disk, so there is no index to wait for.
             return Ok(ArchiveLookup { keys, ..ArchiveLookup::default() });
         }
-        self.awaited.send_if_modified(|awaited| mem::replace(awaited, (end - 1).max(*awaited)) < end - 1);
-
-        let mut index = self.keys.subscribe();
-        let ready = index.wait_for(|index| index.as_ref().is_some_and(|(_, through)| through + 1 >= end));
-        let ready = timeout(WRITE_TIMEOUT, ready).await.ok().and_then(|index| index.ok()?.clone());
-        let (queue, through) = ready.ok_or(FindError::Rebuilding)?;
-        let (reply, numbers) = oneshot::channel();
-        queue.send((keys.clone(), reply)).await.map_err(|_| FindError::Rebuilding)?;
-        let numbers = numbers.await.map_err(|_| FindError::Rebuilding)?;
+        let (numbers, through) = self.find_numbers(&keys, end).await?;
         let mut found = Vec::new();
         for number in numbers {
             found.extend(self.entries(number..number + 1, u64::MAX).await?);
@@ -70,7 +62,27 @@ impl Archive {
             return Err(FindError::Incomplete);
         }
         found.dedup();
-        Ok(ArchiveLookup { keys, through, found })
+        Ok(ArchiveLookup { keys, through, found, permanent: None })
+    }
+
+    /// Returns the newest record of each key, from an index that covers those below `end`, and the last that it covers.
+    pub(super) async fn find_numbers(
+        &self,
+        keys: &[LookupKey],
+        end: u64,
+    ) -> Result<(Vec<u64>, u64), FindError> {
+        self.awaited.send_if_modified(|awaited| mem::replace(awaited, (end - 1).max(*awaited)) < end - 1);
+
+        let mut index = self.keys.subscribe();
+        let ready = index.wait_for(|index| index.as_ref().is_some_and(|(_, through)| through + 1 >= end));
+        let ready = timeout(WRITE_TIMEOUT, ready).await.ok().and_then(|index| index.ok()?.clone());
+        let (queue, through) = ready.ok_or(FindError::Rebuilding)?;
+
+        let (reply, numbers) = oneshot::channel();
+        queue.send((keys.to_vec(), reply)).await.map_err(|_| FindError::Rebuilding)?;
+        let mut numbers = numbers.await.map_err(|_| FindError::Rebuilding)?;
+        numbers.dedup();
+        Ok((numbers, through))
     }
 
     /// Reads consecutive entries, stopping at the first that is missing or ended at or after `cutoff_ms`.
@@ -217,10 +229,11 @@ fn index_segment(view: &View, tree: &KeyTree, through: u64) -> io::Result<u64> {
     for record in
         view.read_segment(at).map_err(io::Error::other)?.records.iter().filter(|record| record.seq > through)
     {
-        let entry =
-            stored::plaintext(&record.payload, &view.cipher).and_then(|plain| Some(stored::split(&plain)?.0));
-        let entry = entry.filter(|_| record.seq == last + 1).ok_or_else(|| stored::unreadable(last + 1))?;
-        entry.iter().flat_map(ArchiveEntry::lookup_keys).for_each(|key| tree.insert(key, record.seq));
+        let keys =
+            stored::plaintext(&record.payload, &view.cipher).and_then(|plain| stored::lookup_keys(&plain));
+        for key in keys.filter(|_| record.seq == last + 1).ok_or_else(|| stored::unreadable(last + 1))? {
+            tree.insert(key, record.seq);
+        }
         last = record.seq;
     }
     match view.segments.get(at + 1) {

@@ -7,14 +7,16 @@ mod index;
 mod jobs;
 mod key_tree;
 mod lookup;
+mod permanent_keys;
 mod postings;
 mod stored;
 #[cfg(test)]
 mod tests;
 mod transfer;
 
+pub(crate) use permanent_keys::PermanentKeys;
 pub(super) use postings::postings_file_name;
-pub(crate) use stored::encode;
+pub(crate) use stored::{encode, is_permanent_key};
 pub(crate) use transfer::{ArchiveReader, write_archive};
 
 use super::{FindError, Journal, View, search::Search};
@@ -46,6 +48,7 @@ impl ArchiveBatch {
             let operation = match record {
                 ArchiveRecord::Operation(ArchivedOperation { operation, .. }) => operation,
                 ArchiveRecord::Job(job) => return size_of_val(&**job) + job.bytes.len(),
+                ArchiveRecord::PermanentKey(key) => return size_of_val(&**key),
             };
             let result = operation.result.iter().flat_map(|result| &result.body);
             size_of::<Operation>()

@@ -4,6 +4,7 @@
 //! 1u8 · the operation (postcard)
 //! 2u8 · its archive entry (postcard) · the operation (postcard)
 //! 3u8 · its archive entry (postcard) · the job as a list shows it (postcard, optional) · a part of the encoded job
+//! 4u8 · a permanent key (postcard)
 //! ```
 use super::postings::Posting;
 use crate::{
@@ -11,7 +12,9 @@ use crate::{
     storage::journal::JournalError,
 };
 use ringfence_audit::{Body, Link, RecordCipher};
-use ringfence_core::{ArchiveEntry, ArchiveRecord, ArchivedOperation, OperationFilter};
+use ringfence_core::{
+    ArchiveEntry, ArchiveRecord, ArchivedOperation, LookupKey, OperationFilter, PermanentKey,
+};
 use ringfence_protocol::{
     OperationId, OperationState, Reason, ResourceId, RunId, Tenant,
     api::{AssignedJob, JobFilter, Operation},
@@ -22,6 +25,7 @@ use ringfence_protocol::{
 const WITHOUT_ENTRY: u8 = 1;
 const WITH_ENTRY: u8 = 2;
 const JOB: u8 = 3;
+const PERMANENT_KEY: u8 = 4;
 
 pub(super) struct Record {
     pub(super) entry: Option<ArchiveEntry>,
@@ -64,6 +68,7 @@ pub(crate) fn encode(record: &ArchiveRecord) -> Vec<u8> {
         }
         ArchiveRecord::Job(job) => postcard::to_extend(&(&*job.entry, &job.view), vec![JOB])
             .map(|head| [&head[..], &job.bytes].concat()),
+        ArchiveRecord::PermanentKey(key) => postcard::to_extend(&**key, vec![PERMANENT_KEY]),
     };
     encoded.expect("a record is always serializable")
 }
@@ -75,7 +80,7 @@ pub(super) fn plaintext(stored: &[u8], cipher: &RecordCipher) -> Option<Vec<u8>>
 }
 
 /// Splits a plaintext into the entry and the rest. Returns `None` if the format is unknown.
-pub(super) fn split(plain: &[u8]) -> Option<(Option<ArchiveEntry>, &[u8])> {
+fn split(plain: &[u8]) -> Option<(Option<ArchiveEntry>, &[u8])> {
     match plain.split_first()? {
         (&WITHOUT_ENTRY, operation) => Some((None, operation)),
         (&(WITH_ENTRY | JOB), rest) => {
@@ -83,6 +88,29 @@ pub(super) fn split(plain: &[u8]) -> Option<(Option<ArchiveEntry>, &[u8])> {
         }
         _ => None,
     }
+}
+
+/// Whether a plaintext belongs in the journal of permanent keys.
+pub(crate) fn is_permanent_key(plain: &[u8]) -> bool {
+    plain.first() == Some(&PERMANENT_KEY)
+}
+
+fn permanent_key(plain: &[u8]) -> Option<PermanentKey> {
+    postcard::from_bytes(plain.strip_prefix(&[PERMANENT_KEY])?).ok()
+}
+
+/// Returns the keys that lead to a plaintext, or `None` if its format is unknown.
+pub(super) fn lookup_keys(plain: &[u8]) -> Option<Vec<LookupKey>> {
+    if is_permanent_key(plain) {
+        return Some(permanent_key(plain)?.lookup_keys().collect());
+    }
+    Some(split(plain)?.0.iter().flat_map(ArchiveEntry::lookup_keys).collect())
+}
+
+pub(super) fn read_permanent_key(search: &Search, number: u64) -> Result<PermanentKey, FindError> {
+    let plain = search.read_encoded(number)?.and_then(|stored| plaintext(&stored, &search.view.cipher));
+    let key = plain.and_then(|plain| permanent_key(&plain));
+    key.ok_or_else(|| JournalError::unreadable(search.view.reader.directory()).into())
 }
 
 pub(super) fn decrypt(stored: &[u8], cipher: &RecordCipher) -> Option<Record> {

@@ -230,10 +230,7 @@ pub(super) fn records<'a>(
         Request::RaiseLevel(level) => {
             records.push(cluster_record(at, "cluster.raise_level", &came, Some(format!("level {level}"))));
         }
-        Request::Retain(retention) => {
-            let text = format!("{} days", retention.days());
-            records.push(cluster_record(at, "cluster.retain_operations", &came, Some(text)));
-        }
+        Request::Retain(retention) => records.push(retention_record(at, &came, retention.days())),
         Request::Tick
         | Request::ExpireArchived(_)
         | Request::RenewArchivedJob(_)
@@ -242,6 +239,7 @@ pub(super) fn records<'a>(
         | Request::Absent(_)
         | Request::Presence(_)
         | Request::Deadlocks(_)
+        | Request::AdvanceFences
         | Request::Compare
         | Request::JournalHead(_) => {}
     }
@@ -272,6 +270,7 @@ const fn is_recorded(event: &Event) -> bool {
     !matches!(
         event,
         Event::Withdrawn { .. }
+            | Event::PoliciesChanged { .. }
             | Event::Job { change: JobChange::Attempted | JobChange::Paused | JobChange::Ended(_), .. }
     )
 }
@@ -351,7 +350,7 @@ fn covers_event(own: &AuditRecord, event: &Event) -> bool {
         Event::Operation { operation, .. } => {
             own.event.starts_with("operation.") && own.operation == Some(*operation)
         }
-        Event::Withdrawn { .. } | Event::Job { .. } => false,
+        Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => false,
         Event::Approval { approval, .. } => {
             own.event.starts_with("approval.") && own.approval == Some(*approval)
         }
@@ -423,6 +422,10 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
         retention: None,
         keep_until: None,
     }
+}
+
+fn retention_record(at: Timestamp, came: &AuditOutcome, days: impl std::fmt::Display) -> AuditRecord {
+    cluster_record(at, "cluster.retain_operations", came, Some(format!("{days} days")))
 }
 
 fn cluster_record(at: Timestamp, event: &str, came: &AuditOutcome, to_state: Option<String>) -> AuditRecord {
@@ -758,7 +761,9 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
         Event::Job { assignment, change: JobChange::Unapplied(count), .. } => {
             assignment::unapplied(at, *assignment, *count)
         }
-        Event::Withdrawn { .. } | Event::Job { .. } => unreachable!("these events are not recorded"),
+        Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => {
+            unreachable!("these events are not recorded")
+        }
         Event::Approval { approval, operation, run, resources, state, .. } => {
             let record =
                 with_transition(blank(at, Stage::Completed, "approval.changed"), ("", state.as_str()));

@@ -294,6 +294,14 @@ impl Call {
         })
     }
 
+    /// Whether the caller is the run that has started an operation without the gateway.
+    pub(crate) fn is_executor_of(&self, operation: &ringfence_protocol::api::Operation) -> bool {
+        operation.kind() != ringfence_protocol::gateway::OperationKind::Gateway
+            && operation
+                .executor
+                .is_some_and(|executor| self.authentication.actor == Actor::Run(executor.run))
+    }
+
     /// Like [`Self::read`], for a read whose work grows with the state. It runs on the blocking pool, on a copy-on-write
     /// clone, so that it delays neither log entries nor Raft heartbeats.
     pub(crate) async fn read_offloaded<T: Send + 'static>(

@@ -74,7 +74,7 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
 
 /// Get an approval.
 ///
-/// Includes the proposed effect, the resource's current holders and, once approved, the signed statement.
+/// Includes the proposed effect, the resource's current holders and, once the operation has started, the signed statement.
 #[utoipa::path(get, path = "/v1/approvals/{approval}", operation_id = "get_approval", tag = "approvals", params(
     ("approval" = ApprovalId, Path, description = "Approval ID."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
@@ -142,7 +142,7 @@ pub(crate) async fn pending_details(app: &App, actor: &Actor, approval: Approval
         let now = Now { log_ms: state.log_ms(), wall };
         let read = |subject| {
             let mut found = state.read_approval(&subject, approval, now)?;
-            archive::redact_approval(&subject, &mut found);
+            super::visibility::redact_approval(state, &subject, &mut found);
             Ok(found)
         };
         (state.subject(actor).and_then(read), index)

@@ -1,4 +1,5 @@
 //! Lookup of finished operations in the node's on-disk archive.
+use super::visibility::{self, Access};
 use crate::{
     audit::{ArchiveQuery, FindError},
     http::{
@@ -16,7 +17,6 @@ use ringfence_core::{
 use ringfence_protocol::{
     ErrorCode, OperationId,
     api::{Approval, Operation},
-    gateway::{MARKER, OperationKind},
 };
 use std::ops::ControlFlow;
 
@@ -51,14 +51,13 @@ pub(crate) async fn read_state<T>(
     }
 }
 
-/// Loads an operation from memory or the archive.
-pub(crate) async fn load_operation(call: &Call, kept: StoredOperation) -> Result<Operation, ApiError> {
-    let mut operation = match kept {
+/// Loads an operation from memory or the archive, with the parts that the caller may not read.
+pub(crate) async fn load_unredacted(call: &Call, kept: StoredOperation) -> Result<Operation, ApiError> {
+    let operation = match kept {
         StoredOperation::Here(operation) => *operation,
         StoredOperation::Archived(place) => read(call, place).await?,
     };
     check_allowed(call, &operation).await?;
-    present(call, &mut operation).await?;
     Ok(operation)
 }
 
@@ -78,23 +77,14 @@ pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> R
             read_state(call, Consistency::Stale, Some(OperationRef::Id(operation)), |state, subject, _| {
                 state.read_operation(subject, operation)
             });
-        let operation = load_operation(call, found.await?.0).await?;
+        let operation = load_unredacted(call, found.await?.0).await?;
         fill_operation_details(approval, &operation);
     }
-    if OperationKind::of(approval.command.as_ref()) == OperationKind::Gateway {
-        redact_approval(&subject(call).await?, approval);
-    }
-    Ok(())
-}
-
-/// Hides the request of a gateway operation from all but its owner, approvers and auditors.
-pub(crate) fn redact_approval(reader: &Subject, approval: &mut Approval) {
-    withhold_diff(reader, approval.command.as_mut());
-    if OperationKind::of(approval.command.as_ref()) == OperationKind::Gateway
-        && !reader.may_inspect(approval.requested_by.as_ref())
-    {
-        (approval.command, approval.effect) = (Some(redacted_command()), None);
-    }
+    let redact = call.read(Consistency::Stale, |state, subject, _| {
+        visibility::redact_approval(state, subject, approval);
+        Ok(())
+    });
+    redact.await.map(drop)
 }
 
 /// Merges archived operations into a page of in-memory operations.
@@ -104,9 +94,10 @@ pub(crate) async fn merge_archived(
     filter: OperationFilter,
     page: &PageRequest<OperationId>,
 ) -> Result<Vec<Operation>, ApiError> {
+    let access = if filter.business_key.is_some() { Access::Named } else { Access::Listed };
     let mut operations = merge_unredacted(call, listed, filter, page).await?;
     for operation in &mut operations {
-        present(call, operation).await?;
+        present(call, access, operation).await?;
     }
     Ok(operations)
 }
@@ -133,37 +124,14 @@ pub(crate) async fn merge_unredacted(
     Ok(operations)
 }
 
-/// Words an operation's detail, and hides the command and result of a gateway operation from all but its owner,
-/// approvers and auditors.
-pub(crate) async fn present(call: &Call, operation: &mut Operation) -> Result<(), ApiError> {
+/// Words an operation's detail, and removes what the caller may not read.
+pub(crate) async fn present(call: &Call, access: Access, operation: &mut Operation) -> Result<(), ApiError> {
     operation.set_detail(ringfence_messages::detail(operation));
-    if operation.kind() == OperationKind::Gateway {
-        redact_for(&subject(call).await?, operation);
-    }
-    Ok(())
-}
-
-pub(crate) fn redact_for(reader: &Subject, operation: &mut Operation) {
-    withhold_diff(reader, operation.command.as_mut());
-    if !reader.may_inspect(Some(&operation.created_by)) {
-        (operation.command, operation.result, operation.summary) = (Some(redacted_command()), None, None);
-    }
-}
-
-fn withhold_diff(reader: &Subject, command: Option<&mut ringfence_protocol::api::Json>) {
-    if let Some(command) = command
-        .filter(|command| !reader.is_reviewer() && OperationKind::of(Some(command)) == OperationKind::Gateway)
-    {
-        ringfence_protocol::gateway::RequestView::withhold_diff(command);
-    }
-}
-
-fn redacted_command() -> ringfence_protocol::api::Json {
-    (&serde_json::json!({MARKER: null})).into()
-}
-
-async fn subject(call: &Call) -> Result<Subject, ApiError> {
-    Ok(call.read(Consistency::Stale, |_, subject, _| Ok(subject.clone())).await?.0)
+    let redact = call.read(Consistency::Stale, |state, subject, _| {
+        visibility::redact_operation(state, subject, access, operation);
+        Ok(())
+    });
+    redact.await.map(drop)
 }
 
 impl From<FindError> for ApiError {

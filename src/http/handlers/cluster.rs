@@ -100,8 +100,14 @@ pub(crate) async fn backup(call: Call) -> Result<Response, ApiError> {
     let earlier = archive.journal().view();
     let backup = call.app.consensus.backup().await?;
     let index = backup.head.index;
-    let records =
-        if backup.archived.is_empty() { None } else { Some(archive.reader(backup.archived, earlier).await?) };
+    let mut readers = Vec::new();
+    if !backup.archived.is_empty() {
+        readers.push(archive.reader(backup.archived, earlier).await?);
+    }
+    if backup.permanent_keys > 0 {
+        readers.push(call.app.consensus.permanent_keys().reader(backup.permanent_keys).await?);
+    }
+    let records = (!readers.is_empty()).then(|| readers.into_iter().flatten());
     let parts = backup.head.file_with_archive(backup.state, records);
     let parts = parts.map_err(|error| ApiError::internal("failed to encode the backup", error))?;
     let (consensus, taken_unix_ms) = (call.app.consensus.clone(), backup.head.taken_unix_ms);

@@ -26,4 +26,5 @@ pub(crate) mod stream;
 pub(crate) mod tokens;
 pub(crate) mod undo;
 pub(crate) mod verify;
+pub(crate) mod visibility;
 pub(crate) mod waiting;

@@ -1,5 +1,5 @@
 //! Handlers for `/v1/operations`: records of intended actions and their outcomes.
-use super::{approvals, archive};
+use super::{approvals, archive, visibility::Access};
 use crate::{
     http::{
         extract::{
@@ -154,7 +154,9 @@ pub(crate) async fn show(
             state.read_operation(subject, operation)
         });
     let (found, index) = read.await?;
-    Ok(ApiResponse::ok(archive::load_operation(&call, found).await?, index))
+    let mut operation = archive::load_unredacted(&call, found).await?;
+    archive::present(&call, Access::Named, &mut operation).await?;
+    Ok(ApiResponse::ok(operation, index))
 }
 
 /// Start an operation.
@@ -286,6 +288,8 @@ pub(crate) async fn preempt(
 }
 
 async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<api::Operation>, ApiError> {
+    let access =
+        if matches!(intent, OperationRequest::Claim { .. }) { Access::Claimed } else { Access::Named };
     let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
     let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let is_archived = matches!(*reply, OperationReply::Archived(_));
@@ -302,6 +306,16 @@ async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<api:
     if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {
         archive::check_allowed(call, &operation).await?;
     }
-    archive::present(call, &mut operation).await?;
+
+    // The caller's own new operation needs no read of this node's state, which may lag behind the caller's run.
+    if operation.outcome == Some(ClaimOutcome::Created) || call.is_executor_of(&operation) {
+        operation.set_detail(ringfence_messages::detail(&operation));
+    } else {
+        let present = async {
+            call.app.consensus.wait_applied(index).await?;
+            archive::present(call, access, &mut operation).await
+        };
+        present.await.map_err(|failure: ApiError| failure.applied(Applied::Unknown))?;
+    }
     Ok(ApiResponse::ok(operation, index).replayed(replayed))
 }

@@ -56,7 +56,7 @@ pub(crate) async fn verify(call: Call, Json(body): Json<Verify>) -> Result<ApiRe
         let mut verdict = state.verify(subject, &question, now)?;
         verdict.approval_required =
             state.requires_approval(&question.tenant, &question.resource, &question.action);
-        Ok((verdict, approval.and_then(|id| state.signable(id, Some(claims.sub), now.log_ms)).is_some()))
+        Ok((verdict, approval.and_then(|id| state.signable(id, Some(claims.sub))).is_some()))
     });
     let ((mut verdict, is_usable), index) = read.await?;
     if let Some((key, fingerprint)) = write.filter(|_| verdict.approval_required) {

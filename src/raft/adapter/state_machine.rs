@@ -207,6 +207,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         | Request::JournalHead(_)
         | Request::AdmitNode(_)
         | Request::SkipFences
+        | Request::AdvanceFences
         | Request::ExpireArchived(_)
         | Request::RenewArchivedJob(_)
         | Request::AdvanceWebhook(..)
@@ -220,7 +221,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
     let decided =
         decided_approval(&command.request).and_then(|(actor, id)| state.operation_under_decision(actor, id));
     let queued = QueuedCommand::new(&mut command, bytes);
-    let Outcome { mut reply, events, archived } = state.apply(command);
+    let Outcome { mut reply, events, archived, permanent_keys } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
     let came = if let Ok(Success { reply: Reply::Each(results), .. }) = &reply {
@@ -241,7 +242,19 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
     let (events, command) = (events.into(), Some(queued));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.evicted_operations();
-    let caused = EntryEffects { at, events, command, level, who, came, classes, archived, forgotten, began };
+    let caused = EntryEffects {
+        at,
+        events,
+        command,
+        level,
+        who,
+        came,
+        classes,
+        archived,
+        permanent_keys,
+        forgotten,
+        began,
+    };
     Ok(CommandResult { reply, caused, compares })
 }
 
@@ -498,7 +511,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (header, data, content) = in_background("snapshot", read).await??;
         self.snapshots.set_installing(true);
         if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
-            durable(Some(journals.replaced(origin, position_of(&content).index))).await?;
+            let (index, permanent_keys) = (position_of(&content).index, content.state.permanent_keys());
+            durable(Some(journals.replaced(origin, index, permanent_keys))).await?;
         }
         // Persist first: the log that the snapshot replaces is purged after this returns.
         retry_while_disk_full(&self.snapshots, move |snapshots| {

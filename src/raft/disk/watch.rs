@@ -236,7 +236,8 @@ impl Usage {
             log: durable::directory_bytes(&data_dir.join("log"))?,
             snapshots: durable::directory_bytes(&data_dir.join("snapshots"))?,
             journal: journal_bytes(&data_dir.join(journal_transfer::AUDIT))?,
-            archive: journal_bytes(&data_dir.join(journal_transfer::ARCHIVE))?,
+            archive: journal_bytes(&data_dir.join(journal_transfer::ARCHIVE))?
+                + journal_bytes(&data_dir.join(journal_transfer::PERMANENT_KEYS))?,
         })
     }
 

@@ -46,6 +46,12 @@ pub enum BootstrapError {
     /// This node is missing from `cluster.initial`.
     #[error("node {0} is not in its own `cluster.initial`; add it to the list")]
     NotListed(u64),
+    /// The node has no audit key.
+    #[error(
+        "a new cluster needs `audit.key_file`, because its journal holds the agents' commands; run `ringfence audit \
+         keygen audit.key`, and set that file on every node"
+    )]
+    NoAuditKey,
     /// The identity could not be written.
     #[error("failed to write the node identity file: {0}")]
     Io(#[from] io::Error),
@@ -70,7 +76,7 @@ impl Consensus {
         *self.shared().formation_status.lock().unwrap_or_else(PoisonError::into_inner) = hint;
     }
 
-    pub(super) async fn is_initialized(&self) -> Result<bool, BootstrapError> {
+    pub(crate) async fn is_initialized(&self) -> Result<bool, BootstrapError> {
         self.shared().raft.is_initialized().await.map_err(|error| BootstrapError::Raft(error.to_string()))
     }
 

@@ -29,6 +29,10 @@ impl Consensus {
                 break;
             }
             let status = match probed {
+                // Only the founder knows that the cluster is new. An empty node may also join an old one without a key.
+                Ok(_) if founder == at_start.node && self.journal().is_keyless() => {
+                    return Err(BootstrapError::NoAuditKey);
+                }
                 // An identity from an interrupted attempt is known to no other node, so it is replaced.
                 Ok(welcomes) if founder == at_start.node => {
                     let identity = new_cluster_identity();

@@ -103,10 +103,17 @@ impl Consensus {
 
     async fn attach_lookup(&self, request: &mut Request) -> Result<(), FindError> {
         let Request::Client(client) = request else { return Ok(()) };
-        let (keys, numbers) = self.read(|state, _| (state.lookups_for(client), state.uncached_numbers()));
+        let (keys, numbers, names, count) = self.read(|state, _| {
+            let names = state.permanent_lookups_for(client);
+            (state.lookups_for(client), state.uncached_numbers(), names, state.uncached_permanent_keys())
+        });
         if !keys.is_empty() {
             let lookup = Box::pin(self.archive().lookup(keys, numbers)).await?;
             client.lookup = Some(Box::new(lookup));
+        }
+        if !names.is_empty() {
+            let lookup = Box::pin(self.permanent_keys().lookup(names, count)).await?;
+            client.lookup.get_or_insert_default().permanent = Some(lookup);
         }
         Ok(())
     }
@@ -164,9 +171,13 @@ impl Consensus {
 pub(crate) async fn test_lookups(consensus: Consensus) {
     loop {
         tokio::time::sleep(LOOKUP_TEST_INTERVAL).await;
-        let numbers = consensus.read(|state, _| state.uncached_numbers());
-        let lookup = consensus.archive().lookup(Vec::new(), numbers).await;
-        consensus.bulletin().note_work(Work::Lookups, lookup.map(drop).or(Err(ErrorCode::IndexRebuilding)));
+        let (numbers, count) =
+            consensus.read(|state, _| (state.uncached_numbers(), state.uncached_permanent_keys()));
+        let mut lookup = consensus.archive().lookup(Vec::new(), numbers).await.map(drop);
+        if lookup.is_ok() && count > 0 {
+            lookup = consensus.permanent_keys().lookup(Vec::new(), count).await.map(drop);
+        }
+        consensus.bulletin().note_work(Work::Lookups, lookup.or(Err(ErrorCode::IndexRebuilding)));
     }
 }
 

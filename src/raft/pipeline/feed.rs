@@ -2,12 +2,14 @@
 use super::{grant_reports::GrantReports, history::History, waiters::WaiterRegistry};
 use crate::{
     audit::{AppliedEntry, ArchiveBatch, AuditOutcome, QueuedCommand},
-    raft::recovery::journal_transfer::Journals,
+    raft::recovery::journal_transfer::{JournalKind, Journals},
 };
 use ringfence_audit::Origin;
 use ringfence_core::{Event, Identity, RetentionClasses};
 use ringfence_protocol::Timestamp;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+const ARCHIVES: [JournalKind; 2] = [JournalKind::Archive, JournalKind::PermanentKeys];
 
 /// The consumers of applied entries.
 ///
@@ -18,8 +20,8 @@ pub(crate) struct Feed {
     pub(crate) waits: Arc<WaiterRegistry>,
     pub(crate) grant_reports: GrantReports,
     pub(crate) history: Arc<History>,
-    /// The last entry's empty archive batch. It only advances the archive's position, so a later one replaces it.
-    archive_position: Mutex<Option<ArchiveBatch>>,
+    /// The last entry's empty batch for each of [`ARCHIVES`]. It only advances a position, so a later one replaces it.
+    positions: Mutex<[Option<ArchiveBatch>; 2]>,
     pub(crate) revocations: super::revocations::Revocations,
     /// Unset while the state is loaded only for a restore.
     pub(crate) journals: OnceLock<Journals>,
@@ -43,6 +45,7 @@ pub(crate) struct EntryEffects {
     pub(crate) classes: RetentionClasses,
     /// Operations moved from memory to the archive.
     pub(crate) archived: Vec<ringfence_core::ArchiveRecord>,
+    pub(crate) permanent_keys: Vec<ringfence_core::ArchiveRecord>,
     /// The number of archived operations evicted so far.
     pub(crate) forgotten: u64,
     /// The cluster's origin, if this is the genesis entry.
@@ -52,37 +55,66 @@ pub(crate) struct EntryEffects {
 impl Feed {
     /// Publishes the effects of the entry at `index`. `log_ms` is the log time after applying it.
     pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: EntryEffects) {
-        let EntryEffects { at, events, command, level, who, came, classes, archived, forgotten, began } =
-            caused;
+        let EntryEffects {
+            at,
+            events,
+            command,
+            level,
+            who,
+            came,
+            classes,
+            archived,
+            permanent_keys,
+            forgotten,
+            began,
+        } = caused;
         self.waits.notify_events(log_ms, &events);
         self.revocations.publish(&events);
-        if let Some(Journals { audit, archive }) = self.journals.get() {
+        if let Some(journals) = self.journals.get() {
             let events = Arc::clone(&events);
-            audit.record(AppliedEntry { log_index: index, command, level, who, came, events, classes });
-            if let Some(origin) = began {
-                // The archive starts empty, so there is no need to wait for durability.
-                drop(archive.journal().prepare_snapshot_install(origin, 0));
+            journals.audit.record(AppliedEntry {
+                log_index: index,
+                command,
+                level,
+                who,
+                came,
+                events,
+                classes,
+            });
+
+            let batches = [
+                ArchiveBatch { log_index: index, operations: archived, forgotten },
+                ArchiveBatch { log_index: index, operations: permanent_keys, forgotten: 0 },
+            ];
+            for ((which, batch), position) in ARCHIVES.into_iter().zip(batches).zip(&mut *self.positions()) {
+                let journal = journals.get(which);
+                if let Some(origin) = began {
+                    // The journal starts empty, so there is no need to wait for durability.
+                    drop(journal.prepare_snapshot_install(origin, 0));
+                }
+                *position = if batch.operations.is_empty() {
+                    Some(batch)
+                } else {
+                    journal.archive(batch);
+                    None
+                };
             }
-            let batch = ArchiveBatch { log_index: index, operations: archived, forgotten };
-            *self.archive_position() = if batch.operations.is_empty() {
-                Some(batch)
-            } else {
-                archive.journal().archive(batch);
-                None
-            };
         }
         self.history.record(index, at, events);
     }
 
     /// Delivers what [`Self::publish`] has deferred to the end of a run of entries.
     pub(crate) fn flush(&self) {
-        if let (Some(journals), Some(batch)) = (self.journals.get(), self.archive_position().take()) {
-            journals.archive.journal().archive(batch);
+        let positions = std::mem::take(&mut *self.positions());
+        for (which, batch) in ARCHIVES.into_iter().zip(positions) {
+            if let (Some(journals), Some(batch)) = (self.journals.get(), batch) {
+                journals.get(which).archive(batch);
+            }
         }
     }
 
-    fn archive_position(&self) -> MutexGuard<'_, Option<ArchiveBatch>> {
-        self.archive_position.lock().unwrap_or_else(PoisonError::into_inner)
+    fn positions(&self) -> MutexGuard<'_, [Option<ArchiveBatch>; 2]> {
+        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resets consumers after installing a snapshot at `index`. The skipped entries were never published.

@@ -6,6 +6,7 @@ pub(crate) mod feed;
 pub(crate) mod grant_reports;
 pub(crate) mod history;
 pub(crate) mod log_clock;
+mod lost_fences;
 pub(crate) mod presence;
 pub(crate) mod proposals;
 pub(crate) mod quorum;

@@ -4,7 +4,10 @@
 //! There is no general linger timer. Only acquire requests that would join the wait queue anyway are delayed,
 //! to share a batch with the release that is likely to follow. Proposed alone, they would delay that release
 //! and thus every waiter.
-use super::batching::{Pacer, RoundGuard, gather};
+use super::{
+    batching::{Pacer, RoundGuard, gather},
+    lost_fences::pass_lost_fences,
+};
 use crate::{
     clock,
     raft::{
@@ -21,8 +24,7 @@ use openraft::{errors::ClientWriteError, raft::WriteOption};
 use ringfence_core::{Command, Reply, RequestKind, Success, command::Request};
 use ringfence_protocol::LeaseId;
 use std::{
-    io,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -131,8 +133,8 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
         refuse(batch, Unavailable::NoLeader);
         return;
     };
-    if let Err(error) = skip_lost_fences(shared).await {
-        tracing::error!(%error, "failed to advance the fence counter past the truncated log tail");
+    if let Err(error) = pass_lost_fences(shared).await {
+        tracing::error!(%error, "failed to advance the fence counter after a restart");
         refuse(batch, Unavailable::NoLeader);
         return;
     }
@@ -181,21 +183,6 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
             }
         }
     }
-}
-
-/// Commits [`Request::SkipFences`] before any other command, if the log was truncated and no peer has a copy.
-async fn skip_lost_fences(shared: &Shared) -> io::Result<()> {
-    let pending = || shared.truncated.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(truncated) = pending().clone() else { return Ok(()) };
-    let (has_begun, log_ms) = shared.replica.read(|state, _| (state.identity().is_some(), state.log_ms()));
-    if has_begun {
-        let command = Command { log_ms, wall: clock::wall(), request: Request::SkipFences };
-        shared.raft.client_write(Payload(command.encode())).await.map_err(io::Error::other)?;
-        tracing::warn!("the log had an incomplete tail and no peer has a copy; fencing tokens jump ahead");
-    }
-    crate::raft::background::blocking(move || truncated.clear()).await??;
-    *pending() = None;
-    Ok(())
 }
 
 fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {

@@ -99,7 +99,8 @@ impl WaiterRegistry {
                 | Event::Operation { .. }
                 | Event::Approval { .. }
                 | Event::Job { .. }
-                | Event::Withdrawn { .. } => {}
+                | Event::Withdrawn { .. }
+                | Event::PoliciesChanged { .. } => {}
             }
         }
     }

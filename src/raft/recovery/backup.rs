@@ -19,6 +19,8 @@ pub struct Backup {
     pub state: Bytes,
     /// Sequence numbers of the archived operations to include.
     pub archived: std::ops::Range<u64>,
+    /// Number of permanent keys to include.
+    pub permanent_keys: u64,
 }
 
 /// The file in the data directory with the time of the last backup, in Unix milliseconds.
@@ -67,5 +69,10 @@ fn serialize_backup(content: &AppliedState, taken_unix_ms: u64) -> Result<Backup
     };
     let state = content.state();
     let archived = if state.features().archives_to_disk() { state.archived_numbers() } else { 0..0 };
-    Ok(Backup { head, state: Bytes::from(state.to_bytes()), archived })
+    Ok(Backup {
+        head,
+        state: Bytes::from(state.to_bytes()),
+        archived,
+        permanent_keys: state.permanent_keys(),
+    })
 }

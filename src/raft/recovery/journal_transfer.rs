@@ -3,7 +3,10 @@
 //! A node is missing records after it installs a snapshot or loses a journal directory. It participates in
 //! Raft while fetching them from peers, but is not ready until it has them all.
 use crate::{
-    audit::{Archive, FindError, Journal, JournalChunk, JournalConfig, OpenError, StartPosition, View},
+    audit::{
+        Archive, FindError, Journal, JournalChunk, JournalConfig, OpenError, PermanentKeys, StartPosition,
+        View,
+    },
     raft::{
         Unavailable,
         adapter::types::Member,
@@ -37,49 +40,72 @@ pub(crate) const AUDIT: &str = "audit";
 pub(crate) const ARCHIVE: &str = "archive";
 /// The subdirectory that holds the index of their keys.
 pub(crate) const ARCHIVE_INDEX: &str = "archive-index";
+/// The subdirectory that holds permanent keys.
+pub(crate) const PERMANENT_KEYS: &str = "permanent-keys";
+/// The subdirectory that holds their index.
+pub(crate) const PERMANENT_KEYS_INDEX: &str = "permanent-keys-index";
 
 /// A selector for one of a node's journals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum JournalKind {
     Audit,
     Archive,
+    PermanentKeys,
 }
 
 /// One receiver per journal, completed when that journal is durable.
-pub(crate) type SyncReceivers = [oneshot::Receiver<()>; 2];
+pub(crate) type SyncReceivers = [oneshot::Receiver<()>; 3];
 
-/// The journals written while applying the log: the audit journal and the operation archive.
+/// The journals written while applying the log: the audit journal, the archive and the permanent keys.
 #[derive(Debug, Clone)]
 pub(crate) struct Journals {
     pub(crate) audit: Journal,
     pub(crate) archive: Archive,
+    pub(crate) permanent_keys: PermanentKeys,
+}
+
+/// Returns the log index through which the journal of permanent keys must be complete for a state at `index`.
+///
+/// Without such a key nothing can be missing, even if no node has this journal yet.
+const fn permanent_keys_through(count: u64, index: u64) -> u64 {
+    if count == 0 { 0 } else { index }
 }
 
 impl Journals {
+    /// Opens the journals for a state at `start` that has this number of permanent keys.
     pub(crate) fn open(
         directory: &Path,
         config: &JournalConfig,
         start: Option<StartPosition>,
+        permanent_keys: u64,
     ) -> Result<Self, OpenError> {
         let audit = Journal::open(&directory.join(AUDIT), config.clone(), start)?;
         // The replicated state controls the retention of operations.
         let config = JournalConfig { keep: None, ..config.clone() };
-        let archive = Archive::new(Journal::open(&directory.join(ARCHIVE), config, start)?);
-        Ok(Self { audit, archive })
+        let archive = Archive::new(Journal::open(&directory.join(ARCHIVE), config.clone(), start)?);
+
+        let start = start.map(|start| StartPosition {
+            applied: permanent_keys_through(permanent_keys, start.applied),
+            ..start
+        });
+        let permanent_keys =
+            PermanentKeys::new(Journal::open(&directory.join(PERMANENT_KEYS), config, start)?);
+        Ok(Self { audit, archive, permanent_keys })
     }
 
     pub(crate) const fn get(&self, which: JournalKind) -> &Journal {
         match which {
             JournalKind::Audit => &self.audit,
             JournalKind::Archive => self.archive.journal(),
+            JournalKind::PermanentKeys => self.permanent_keys.journal(),
         }
     }
 
-    fn all(&self) -> [&Journal; 2] {
-        [JournalKind::Audit, JournalKind::Archive].map(|which| self.get(which))
+    fn all(&self) -> [&Journal; 3] {
+        [JournalKind::Audit, JournalKind::Archive, JournalKind::PermanentKeys].map(|which| self.get(which))
     }
 
-    /// Whether both journals are complete up to the applied index.
+    /// Whether all journals are complete up to the applied index.
     pub(crate) fn are_complete(&self) -> bool {
         self.all().into_iter().all(Journal::is_complete)
     }
@@ -89,7 +115,7 @@ impl Journals {
         self.all().into_iter().any(Journal::is_stalled)
     }
 
-    /// Whether either journal is waiting for disk space.
+    /// Whether any journal is waiting for disk space.
     pub(crate) fn need_space(&self) -> bool {
         self.all().into_iter().any(Journal::waits_for_space)
     }
@@ -101,8 +127,10 @@ impl Journals {
 
     /// See [`Journal::wait_for_capacity`].
     pub(crate) async fn wait_for_capacity(&self) -> io::Result<()> {
-        self.audit.wait_for_capacity().await?;
-        self.archive.journal().wait_for_capacity().await
+        for journal in self.all() {
+            journal.wait_for_capacity().await?;
+        }
+        Ok(())
     }
 
     /// Returns whether [`Self::wait_for_capacity`] is certain to succeed at once.
@@ -116,11 +144,16 @@ impl Journals {
     }
 
     /// See [`Journal::prepare_snapshot_install`].
-    pub(crate) fn replaced(&self, origin: Origin, through: u64) -> SyncReceivers {
-        self.all().map(|journal| journal.prepare_snapshot_install(origin, through))
+    pub(crate) fn replaced(&self, origin: Origin, through: u64, permanent_keys: u64) -> SyncReceivers {
+        let of_keys = permanent_keys_through(permanent_keys, through);
+        [
+            self.audit.prepare_snapshot_install(origin, through),
+            self.archive.journal().prepare_snapshot_install(origin, through),
+            self.permanent_keys.journal().prepare_snapshot_install(origin, of_keys),
+        ]
     }
 
-    /// Flushes both journals to disk and stops their threads.
+    /// Flushes all journals to disk and stops their threads.
     pub(crate) async fn close(self) -> io::Result<()> {
         blocking(move || self.all().into_iter().for_each(Journal::close)).await
     }
@@ -212,6 +245,10 @@ impl Consensus {
     /// Returns the archive of finished operations.
     pub(crate) fn archive(&self) -> &Archive {
         &self.journals().archive
+    }
+
+    pub(crate) fn permanent_keys(&self) -> &PermanentKeys {
+        &self.journals().permanent_keys
     }
 
     /// Returns a view of the audit journal that covers at least `log_index`, which this node must have

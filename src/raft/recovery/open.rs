@@ -1,5 +1,5 @@
 //! Opens a node's data directory in the order that `storage` requires.
-use super::journal_transfer::{ARCHIVE, AUDIT, Journals};
+use super::journal_transfer::{ARCHIVE, AUDIT, Journals, PERMANENT_KEYS};
 use crate::{
     audit::{JournalCheckpoint, OpenError},
     ids,
@@ -88,7 +88,7 @@ pub enum StartError {
     },
     /// Journal records are missing, and there is no peer to fetch them from.
     #[error(
-        "records are missing in {directory}/{AUDIT} or {directory}/{ARCHIVE}, and this cluster has no other node to fetch them from; \
+        "records are missing in {directory}/{AUDIT}, {directory}/{ARCHIVE} or {directory}/{PERMANENT_KEYS}, and this cluster has no other node to fetch them from; \
          keep this data directory, as it may be the only copy, and put the files back or run `ringfence cluster restore --from-data-dir {directory}`",
         directory = .0.display()
     )]
@@ -113,6 +113,8 @@ pub(crate) struct NodeStorage {
     pub(crate) disk: Arc<DiskHealth>,
     pub(crate) journals: Journals,
     pub(crate) truncated: Option<TruncationMarker>,
+    /// Whether the node is the only voter, so that no peer would notice an older copy of its directory.
+    pub(crate) is_sole_voter: bool,
 }
 
 impl NodeStorage {
@@ -167,13 +169,15 @@ impl NodeStorage {
         }
         let membership = latest_membership(&machine.replica().membership(), &recovered)?;
         let mut truncated = TruncationMarker::find(directory)?;
-        if membership.voter_ids().eq([config.node]) {
+        let is_sole_voter = membership.voter_ids().eq([config.node]);
+        if is_sole_voter {
             let last = recovered.entries.last().map_or(0, |(index, _)| *index).max(snapshot);
             check_only_copy(config, last)?;
         } else if let Some(truncated) = truncated.take() {
             truncated.clear()?;
         }
-        let journals = Journals::open(directory, &config.audit, machine.journal_start())?;
+        let permanent_keys = machine.replica().read(|state, _| state.permanent_keys());
+        let journals = Journals::open(directory, &config.audit, machine.journal_start(), permanent_keys)?;
         if !journals.are_complete() && membership.nodes().count() < 2 {
             return Err(StartError::JournalLost(directory.clone()));
         }
@@ -182,7 +186,7 @@ impl NodeStorage {
         let disk = Arc::new(disk.with_journals(journals.clone()));
         let log = LogStore::new(wal, &recovered)?;
         let local = local(config, &identity)?;
-        Ok(Self { lock, local, log, machine, disk, journals, truncated })
+        Ok(Self { lock, local, log, machine, disk, journals, truncated, is_sole_voter })
     }
 }
 

@@ -86,8 +86,12 @@ async fn node_without_the_journal_fetches_it_before_becoming_ready() {
 
 #[tokio::test]
 async fn node_cannot_join_without_the_clusters_audit_key() {
-    let mut cluster = Cluster::start_sealed().await;
+    let mut cluster = Cluster::start().await;
     let newcomer = cluster.spawn_newcomer();
+    cluster.kill(newcomer);
+    let config = fs::read_to_string(cluster.config(newcomer)).unwrap();
+    fs::write(cluster.config(newcomer), config.replace("audit.key_file", "# audit.key_file")).unwrap();
+    cluster.spawn(newcomer, false);
     let operator = cluster.client(&cluster.operator);
     let request = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
     until(async || {
@@ -99,8 +103,7 @@ async fn node_cannot_join_without_the_clusters_audit_key() {
     assert_eq!(operator.cluster().await.unwrap().body.nodes.len(), 3);
 
     cluster.kill(newcomer);
-    let config = fs::read_to_string(cluster.config(newcomer)).unwrap();
-    fs::write(cluster.config(newcomer), config + "audit.key_file = \"audit.key\"\n").unwrap();
+    fs::write(cluster.config(newcomer), config).unwrap();
     cluster.spawn(newcomer, false);
     until(async || operator.add_member(&request).await.ok()).await;
     all_the_same(&cluster, &[1, newcomer]).await;

@@ -24,7 +24,7 @@ fn deploy(password: &str) -> CreateOperation {
 
 #[tokio::test]
 async fn secrets_never_appear_in_logs_metrics_journals_or_errors() {
-    let mut cluster = Cluster::start_sealed().await;
+    let mut cluster = Cluster::start().await;
     for id in 1..=3 {
         cluster.terminate(id);
         cluster.spawn_talkative(id);

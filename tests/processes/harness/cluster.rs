@@ -35,6 +35,7 @@ impl Node {
              peer.listen = \"127.0.0.1:{peer}\"\n\
              cluster.initial = [{initial}]\n\
              auth.operator_token_file = \"operator.token\"\n\
+             audit.key_file = \"audit.key\"\n\
              signing.key_files = [\"signing.pem\"]\n{}",
             more.replace("{id}", &id.to_string())
         );
@@ -93,13 +94,6 @@ impl Cluster {
         cluster.begin().await
     }
 
-    /// Starts a cluster whose journals are encrypted with a shared key.
-    pub(crate) async fn start_sealed() -> Self {
-        let cluster = Self::prepare(3, "audit.key_file = \"audit.key\"\n");
-        make(&["audit", "keygen"], &cluster.root().join("audit.key"), &[]);
-        cluster.begin().await
-    }
-
     /// Returns the certificate directory, which may not exist.
     pub(crate) fn certificates(&self) -> PathBuf {
         self.directory.path().join("certs")
@@ -133,6 +127,7 @@ impl Cluster {
     fn prepare(count: u64, more: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
+        make(&["audit", "keygen"], &root.join("audit.key"), &[]);
         let key = root.join("signing.pem");
         make(&["cluster", "keygen"], &key, &[]);
         let operator = "operator-token-of-a-test".to_owned();

@@ -8,6 +8,7 @@ use crate::{
     command::{ClientRequest, RequestKind, assignment::AssignmentRequest},
     lessor::records::RunRecord,
     limits,
+    operation::names::Name,
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{
         ApplyContext, State,
@@ -55,7 +56,7 @@ pub struct JobLocation {
 }
 
 /// The prefix keeps a name from being equal to a key of an operation.
-fn key_of_job(job: Digest) -> KeyId {
+pub(crate) fn key_of_job(job: Digest) -> KeyId {
     KeyId::of_digest(Digest::of(&("", "job", job)))
 }
 
@@ -150,6 +151,8 @@ impl State {
             record,
         };
         self.evict_run(id);
+        let name = Name::of_job(&tenant, &view.created_by, &view.job, stored.assignment.job);
+        self.keep_name(name, None, apply);
 
         let (job, bytes) = (stored.assignment.job, postcard::to_allocvec(&stored).ok()?);
         let (leading, last) = bytes.split_at(if bytes.len() > MAX_INLINE_BYTES { bytes.len() } else { 0 });

@@ -68,6 +68,17 @@ impl State {
         Ok(Some(JobRuns { latest, attempts: listed.chain(writers).collect() }))
     }
 
+    /// Whether `run` is `reader`, or another attempt of the same job.
+    #[must_use]
+    pub fn is_same_job(&self, reader: RunId, run: RunId) -> bool {
+        let is_attempt = |id: RunId| {
+            self.jobs.assignment_of(run) == Some(id)
+                || self.jobs.history(id).is_some_and(|history| history.writers.contains(&run))
+                || self.jobs.record(id).is_some_and(|job| job.attempts.iter().any(|it| it.run == run))
+        };
+        reader == run || self.jobs.assignment_of(reader).is_some_and(is_attempt)
+    }
+
     /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
     pub(super) fn note_writer(&mut self, id: RunId, run: RunId) {
         if self.features().links_assignments()

@@ -23,6 +23,7 @@ use crate::{
         validation::invalid,
     },
     lessor::{blockers::LeaseRequestRef, pools::Availability},
+    operation::names::Name,
     outcome::{Refusal, Reply, Success},
     state::{
         ApplyContext, State,
@@ -57,7 +58,7 @@ enum Release<'a> {
 }
 
 /// Identifies a job among those of all principals.
-fn job_digest(subject: &Subject, name: &Reason) -> Result<Digest, Refusal> {
+pub(crate) fn job_digest(subject: &Subject, name: &Reason) -> Result<Digest, Refusal> {
     Ok(Digest::of(&(subject.tenant()?, &subject.principal, name)))
 }
 
@@ -171,9 +172,7 @@ impl State {
         let (tenant, is_strict) = (context.subject.tenant()?, strictness != Strictness::Lenient);
         let job = job_digest(&context.subject, &new.job)?;
         let earlier = self.jobs.latest_assignment(job);
-        if earlier.is_none() && self.has_archived_jobs() {
-            self.check_name_is_new(tenant, job, new.id, strictness)?;
-        }
+        let name = self.check_job_name(&context.subject, new, strictness)?;
 
         let (id, mut phase) = match earlier.map(|id| (id, self.open_assignment(tenant, id))) {
             Some((id, Err(refusal @ AssignmentRefusal::Finished))) if strictness != Strictness::Redo => {
@@ -204,6 +203,9 @@ impl State {
                     &new.to_reservation(earlier.and_then(|id| self.member_of(id)))?,
                 )?;
                 self.create_assignment(context, job, new, apply)?;
+                if let Some(name) = name {
+                    self.begin_name(name);
+                }
                 self.jobs.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
                 self.store_options(new);
@@ -236,6 +238,36 @@ impl State {
             run.leases = Some(Vec::from_iter(self.lease_view(lease, self.log_ms, apply.wall)));
         }
         Ok(Success { reply: Reply::Run(Box::new(run)), replayed })
+    }
+
+    /// Checks a name that no job in memory has. Returns the name if the new assignment is to own it.
+    fn check_job_name(
+        &self,
+        subject: &Subject,
+        new: &NewAssignment,
+        strictness: Strictness,
+    ) -> Result<Option<Name>, Refusal> {
+        let (tenant, job) = (subject.tenant()?, job_digest(subject, &new.job)?);
+        let is_kept = strictness != Strictness::Lenient && self.features().keeps_names();
+        let name = subject
+            .principal
+            .as_ref()
+            .filter(|_| is_kept)
+            .map(|owner| Name::of_job(tenant, owner, &new.job, job));
+        if self.jobs.latest_assignment(job).is_some() {
+            return Ok(name);
+        }
+
+        if self.has_archived_jobs() {
+            self.check_name_is_new(tenant, job, new.id, strictness)?;
+        }
+        if let Some(name) = &name {
+            if strictness == Strictness::Strict && self.earlier_use(name).is_some() {
+                return Err(Refusal::Assignment(new.id, AssignmentRefusal::Retired));
+            }
+            self.check_name_is_free(name)?;
+        }
+        Ok(name)
     }
 
     fn member_of(&self, id: RunId) -> Option<&Scope> {

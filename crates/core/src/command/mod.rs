@@ -80,6 +80,9 @@ pub enum Request {
     Presence(presence::PresenceReport),
     /// Reports the leader's search for deadlocks among all waiters.
     Deadlocks(DeadlockReport),
+    /// Moves the fence counter past the clock. A sole voter proposes it after each restart, because it cannot tell its
+    /// data directory from an older copy.
+    AdvanceFences,
 }
 
 /// The result of a search for deadlocks that was too large for a log entry.

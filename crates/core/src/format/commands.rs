@@ -24,13 +24,14 @@ variant_layout! {
         18 => RenewArchivedJob(renewal),
         19 => Presence(report),
         20 => Deadlocks(report),
+        22 => AdvanceFences,
     }
     write {
         Client(request) => v0_1_1::write_client,
         Denied(denial) => v0_1_1::write_denial,
     }
     read {
-        2 | 14 => v0_1_1::read_client,
+        2 | 14 | 21 => v0_1_1::read_client,
         11 | 13 => v0_1_1::read_denial,
     }
 }

@@ -264,4 +264,6 @@ tagged_tables! {
     38 => lessor.presence,
     39 => lessor.uncollected,
     40 => lessor.backlog,
+    50 => operations.permanent,
+    51 => operations.earlier_keys,
 }

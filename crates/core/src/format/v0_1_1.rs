@@ -23,11 +23,15 @@ use serde::{
 
 const CLIENT: u32 = 2;
 const CLIENT_WITH_LOOKUP: u32 = 14;
+const CLIENT_WITH_PERMANENT_LOOKUP: u32 = 21;
 
 pub(super) fn write_client<S: Serializer>(serializer: S, request: &ClientRequest) -> Result<S::Ok, S::Error> {
     match &request.lookup {
         None => write(serializer, CLIENT, request),
-        Some(lookup) => write(serializer, CLIENT_WITH_LOOKUP, &(request, lookup)),
+        Some(lookup) => match &lookup.permanent {
+            None => write(serializer, CLIENT_WITH_LOOKUP, &(request, lookup)),
+            Some(permanent) => write(serializer, CLIENT_WITH_PERMANENT_LOOKUP, &(request, lookup, permanent)),
+        },
     }
 }
 
@@ -35,8 +39,13 @@ pub(super) fn read_client<'de, A: VariantAccess<'de>>(number: u32, fields: A) ->
     if number == CLIENT {
         return fields.newtype_variant().map(Request::Client);
     }
-    let (request, lookup) = fields.newtype_variant()?;
-    Ok(Request::Client(ClientRequest { lookup: Some(lookup), ..request }))
+    let (request, lookup) = if number == CLIENT_WITH_LOOKUP {
+        fields.newtype_variant()?
+    } else {
+        let (request, lookup, permanent) = fields.newtype_variant()?;
+        (request, crate::ArchiveLookup { permanent: Some(permanent), ..lookup })
+    };
+    Ok(Request::Client(ClientRequest { lookup: Some(Box::new(lookup)), ..request }))
 }
 
 const DENIED: u32 = 11;

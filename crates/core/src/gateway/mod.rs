@@ -35,7 +35,7 @@ fn reply(status: GatewayStatus) -> Success {
 }
 
 impl Subject {
-    /// Whether the caller may read the command and result of a gateway operation of `owner`.
+    /// Whether the caller may read the commands and results of `owner`.
     #[must_use]
     pub fn may_inspect(&self, owner: Option<&Principal>) -> bool {
         self.is_reviewer() || self.principal.as_ref() == owner

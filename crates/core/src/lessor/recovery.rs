@@ -6,8 +6,12 @@ use ringfence_protocol::Fence;
 impl Lessor {
     /// Moves the counter past the fences that a truncated log may have issued.
     pub(crate) fn skip_fences(&mut self, to: u64) {
-        self.last_fence = self.last_fence.max(to.min(Fence::MAX - limits::RESERVED_FENCES));
+        self.advance_fences(to);
         self.fence_skips += 1;
+    }
+
+    pub(crate) fn advance_fences(&mut self, to: u64) {
+        self.last_fence = self.last_fence.max(to.min(Fence::MAX - limits::RESERVED_FENCES));
     }
 
     /// Returns the highest value from which a restored cluster can still give each held lease an end fence.

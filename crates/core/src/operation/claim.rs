@@ -1,4 +1,5 @@
 //! Claims: binding an idempotency key to one operation before any side effect occurs.
+use super::names::Name;
 use crate::{
     approval::supersede::update_expected_versions,
     auth::{RequestContext, owner_of},
@@ -47,6 +48,11 @@ impl State {
         if let Some(known) = self.operations.by_key(id) {
             return self.claim_again(context, known, claim, apply);
         }
+        let name =
+            Name::of_claim(&context.subject, &key, &claim.spec).filter(|_| self.features().keeps_names());
+        if let Some(name) = &name {
+            self.check_not_retired(name, claim.fingerprint)?;
+        }
         if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
             return Ok(done);
         }
@@ -59,6 +65,10 @@ impl State {
         if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
             return Ok(done);
         }
+        if let Some(name) = &name {
+            self.check_name_is_free(name)?;
+        }
+
         let call = self.gateway.call(claim.id);
         let requirements = self.requirements_for(&tenant, &claim.spec, call.map(|call| &call.reach))?;
         let requirements = self.with_gateway_rules((&tenant, context.subject.run), call, requirements);
@@ -66,6 +76,9 @@ impl State {
         let operation = self.new_operation(context, key, claim, apply)?;
         self.check_operation_capacity(&operation)?;
         self.operations.bind_key(id, claim.id);
+        if let Some(name) = name {
+            self.begin_name(name);
+        }
         let known = claim.id;
         self.request_approval(operation, claim.approval, &requirements, apply);
         let operation = self.operations.get(known).expect("the operation was just inserted");

@@ -147,7 +147,7 @@ impl State {
         if needed.is_empty() {
             return work(self);
         }
-        let ArchiveLookup { keys, through, found } = lookup;
+        let ArchiveLookup { keys, through, found, .. } = lookup;
         if through.saturating_add(1) < self.uncached_numbers().end
             || needed.iter().any(|key| !keys.contains(key))
         {

@@ -14,6 +14,7 @@ pub(crate) mod claim;
 
 mod lifecycle;
 pub(crate) mod lookup;
+pub(crate) mod names;
 pub(crate) mod read;
 mod recovery;
 mod restore;

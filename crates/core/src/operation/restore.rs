@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 impl State {
     /// Prepares to restore without the on-disk archive. Cached keys are still rejected as duplicates; the keys in
-    /// [`Self::uncached_numbers`] become reusable.
+    /// [`Self::uncached_numbers`] and the permanent keys become reusable.
     pub fn discard_archive(&mut self) {
         self.operations.discard_archive();
     }

@@ -1,10 +1,14 @@
 //! The life of a finished operation: in memory, archived with a cached entry, only on disk, and expired.
+use super::names::Name;
 use crate::{
     command::retention::Retention,
     limits,
     outcome::{ArchiveRecord, ArchivedOperation, Success},
     state::{ApplyContext, State, access::records::RecordedResult, digest::KeyId, empty_reply},
-    stored::archive_entry::{ArchiveEntry, ExpiredEntries},
+    stored::{
+        archive_entry::{ArchiveEntry, ExpiredEntries},
+        permanent_key::PermanentKey,
+    },
     time::Timer,
 };
 use alloc::{sync::Arc, vec::Vec};
@@ -43,10 +47,17 @@ impl State {
 
     pub(crate) fn apply_retention(&mut self, apply: &mut ApplyContext) {
         while let Some((ended_ms, id)) = self.operations.pop_finished(self.log_ms) {
+            if let Some(operation) = self.operations.get(id).cloned()
+                && let Some(name) = Name::of_operation(&operation)
+            {
+                self.keep_name(name, Some(&operation), apply);
+            }
             apply.archived.extend(self.archive_or_evict(id, ended_ms));
         }
         self.trim_cache();
-        self.operations.evict_expired(self.log_ms);
+        for key in self.operations.evict_expired(self.log_ms) {
+            self.keep_key(PermanentKey { key, name: None, operation: None }, apply);
+        }
     }
 
     pub(crate) fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchiveRecord> {

@@ -25,6 +25,8 @@ pub struct Outcome {
     pub events: Vec<Event>,
     /// Operations and jobs removed from memory, in archive order. The caller must persist them.
     pub archived: Vec<ArchiveRecord>,
+    /// The next permanent keys, in order. The caller must persist them too.
+    pub permanent_keys: Vec<ArchiveRecord>,
 }
 
 /// A record that each node appends to its archive.
@@ -34,6 +36,8 @@ pub enum ArchiveRecord {
     Operation(ArchivedOperation),
     /// A part of a job.
     Job(Box<ArchivedJob>),
+    /// A permanent key, which goes to a journal of its own.
+    PermanentKey(Arc<crate::PermanentKey>),
 }
 
 /// One of the consecutive records of a strict job that has ended.
@@ -284,6 +288,13 @@ pub enum Event {
         tenant: Tenant,
         /// The event for targets.
         withdrawal: ringfence_protocol::api::Withdrawal,
+    },
+    /// A tenant has new policies, so its earlier grants must be renewed.
+    PoliciesChanged {
+        /// The tenant.
+        tenant: Tenant,
+        /// The new version.
+        version: u64,
     },
     /// A job changed. No stream has this event.
     Job {

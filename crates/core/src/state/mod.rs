@@ -78,6 +78,7 @@ pub(crate) struct ApplyContext {
     pub(crate) interrupted: Vec<RunId>,
     /// Operations and jobs to archive.
     pub(crate) archived: Vec<ArchiveRecord>,
+    pub(crate) permanent_keys: Vec<ArchiveRecord>,
 }
 
 impl ApplyContext {
@@ -88,6 +89,7 @@ impl ApplyContext {
             rechecks: Rechecks::default(),
             interrupted: Vec::new(),
             archived: Vec::new(),
+            permanent_keys: Vec::new(),
         }
     }
 

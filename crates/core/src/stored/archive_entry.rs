@@ -2,6 +2,7 @@
 use super::{
     approval::ApprovalRecord,
     digest::{Digest, KeyId},
+    permanent_key::PermanentLookup,
 };
 use alloc::{sync::Arc, vec::Vec};
 use core::ops::Range;
@@ -115,6 +116,9 @@ pub struct ArchiveLookup {
     pub through: u64,
     /// The newest entry for each key that has one.
     pub found: Vec<ArchiveEntry>,
+    /// The search for permanent keys. `format/` stores it in a further variant of the request.
+    #[serde(skip)]
+    pub permanent: Option<PermanentLookup>,
 }
 
 /// One step of moving a paused or stuck job to the end of the archive.

@@ -2,6 +2,7 @@
 use super::level;
 use crate::{
     lessor::upgrade::Rules,
+    operation::names::Name,
     outcome::Success,
     state::{State, empty_reply, operations::tables::OperationIndex},
 };
@@ -30,6 +31,10 @@ impl State {
         if (self.level + 1..=to).contains(&level::QUEUE) {
             self.defer_lifetimes_of_waiting_jobs();
         }
+        if (self.level + 1..=to).contains(&level::HANDOFF) {
+            self.begin_earlier_names();
+            self.operations.note_earlier_keys();
+        }
         self.level = self.level.max(to);
         self.pass_level_to_lessor();
         empty_reply()
@@ -51,6 +56,18 @@ impl State {
     /// Raises the level to the first that can store a skip of the fence counter.
     pub(crate) fn allow_fence_skips(&mut self) {
         self.raise_level(level::RECOVERY);
+    }
+
+    /// Gives the names of the operations and jobs in memory to their principals. Several can already share one.
+    fn begin_earlier_names(&mut self) {
+        let of_jobs = self.jobs.assignments().iter().filter_map(|(id, record)| {
+            let run = self.jobs.history(*id).and_then(|_| self.run_view(*id, self.log_ms))?;
+            Some(Name::of_job(&run.tenant, &run.created_by, &run.name, record.job))
+        });
+        let names: Vec<_> = self.operations.all().filter_map(Name::of_operation).chain(of_jobs).collect();
+        for name in names {
+            self.begin_name(name);
+        }
     }
 
     /// Schedules the writes that settled below feature level 10.

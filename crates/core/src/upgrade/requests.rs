@@ -41,6 +41,9 @@ impl Request {
             Self::SkipFences => RECOVERY,
             Self::Retain(_) => OPERATIONS,
             Self::JournalHead(_) => JOURNAL,
+            Self::Client(client) if client.lookup.as_ref().is_some_and(|it| it.permanent.is_some()) => {
+                client.operation.level().max(HANDOFF)
+            }
             Self::Client(client) if client.lookup.is_some() => client.operation.level().max(ARCHIVE),
             Self::Client(client) => client.operation.level(),
             Self::ExpireArchived(_) => ARCHIVE,
@@ -48,7 +51,7 @@ impl Request {
             Self::Renewals(_) => FIDELITY,
             Self::RenewArchivedJob(_) => JOB_IDENTITY,
             Self::Presence(_) => QUEUE,
-            Self::Deadlocks(_) => HANDOFF,
+            Self::Deadlocks(_) | Self::AdvanceFences => HANDOFF,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)

@@ -196,8 +196,8 @@ pub struct Approval {
     pub expires_at: Timestamp,
     /// Time from the response until `expires_at`, in milliseconds.
     pub expires_in_ms: u64,
-    /// Signed JWT to send to the target in `Ringfence-Approval`. Available while the approval is usable; with
-    /// `statement: at_start`, only after the start.
+    /// Signed JWT to send to the target in `Ringfence-Approval`. Available once the operation has
+    /// started, until it ends.
     pub statement: Option<String>,
     /// Always empty. Only for a rolling upgrade: earlier clients require the field.
     pub step_statements: Vec<StepStatement>,

@@ -88,7 +88,7 @@ pub struct PolicyRule {
     /// Retention class of matching audit records. Must be a key of `retention_days`.
     #[serde(default)]
     pub retention: Option<Name>,
-    /// When the approval statement is issued. Default: `at_approval`.
+    /// When the approval statement is issued. It is always `at_start`.
     #[serde(default, skip_serializing_if = "StatementRule::is_default")]
     pub statement: StatementRule,
     /// Conditions, of which one must hold for the rule to apply. Default: it always applies.
@@ -154,9 +154,10 @@ impl PolicyRule {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StatementRule {
-    /// As soon as the operation is approved.
+    /// The rule does not say, which means the same. Stored policies keep the difference.
     #[default]
-    AtApproval,
+    #[serde(skip)]
+    Unset,
     /// Only after the operation has started, so that no statement exists while it can still be cancelled.
     AtStart,
 }

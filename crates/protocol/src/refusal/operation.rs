@@ -75,6 +75,15 @@ pub enum OperationRefusal {
     LookupOutdated,
     /// A write in transparent mode cannot start, or holds back this one.
     Write(Box<WriteRefusal>),
+    /// The slot or key belongs to an operation that is no longer retained.
+    NameRetired {
+        /// That operation's last state.
+        state: OperationState,
+        /// Whether it had the command of this claim.
+        is_same_command: bool,
+    },
+    /// The slot, key or job's name belongs to this principal.
+    OtherOwner(Principal),
 }
 
 /// The reason an approval cannot be used or given.
@@ -127,7 +136,8 @@ impl OperationRefusal {
     pub(super) fn code(&self) -> ErrorCode {
         match self {
             Self::KeyMissing => ErrorCode::IdempotencyKeyMissing,
-            Self::KeyRetired => ErrorCode::KeyRetired,
+            Self::KeyRetired | Self::NameRetired { .. } => ErrorCode::KeyRetired,
+            Self::OtherOwner(_) => ErrorCode::Forbidden,
             Self::OtherMeaning { .. } => ErrorCode::FingerprintConflict,
             Self::InProgress { .. } => ErrorCode::OperationInProgress,
             Self::OutcomeUnknown(_) => ErrorCode::OutcomeUnknown,

@@ -257,6 +257,7 @@ fn of_operation(refusal: &OperationRefusal) -> String {
         }
         OperationRefusal::Approval(refusal) => of_approval(refusal),
         OperationRefusal::Write(refusal) => of_write(refusal),
+        OperationRefusal::NameRetired { .. } | OperationRefusal::OtherOwner(_) => String::new(),
         OperationRefusal::StaleVersion(resource) => {
             format!("{resource} does not have the expected version; read it again")
         }

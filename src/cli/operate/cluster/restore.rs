@@ -54,7 +54,8 @@ pub(crate) struct RestoreArgs {
     keep_tokens: bool,
     /// Start with the gateway calls of all tenants frozen, so that no write since the backup is sent again before you have
     /// checked the upstreams. `ringfence gateway unfreeze` lifts it.
-    #[arg(long)]
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     freeze: bool,
     /// Continue if the archived operations cannot be restored. Retries of old operations can then run again.
     #[arg(long)]
@@ -189,9 +190,7 @@ impl RestoreArgs {
             true => {
                 "The source predates the gateway and could not be frozen: run `ringfence gateway freeze` before you start one"
             }
-            false => {
-                "To hold such writes, restore with --freeze, or keep the gateways stopped until you have checked the upstreams"
-            }
+            false => "Keep the gateways stopped until you have checked the upstreams",
         };
         notes.push(format!(
             "warning: everything after {since} is lost, including any freeze, revoked token or policy change, and a retry of a \

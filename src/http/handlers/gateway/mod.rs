@@ -115,11 +115,17 @@ async fn redact_reused(call: &Call, run: RunId, status: &mut GatewayStatus) -> R
         .as_mut()
         .filter(|operation| operation.outcome == Some(ringfence_protocol::api::ClaimOutcome::Reused))
     {
-        let (subject, _) = call
-            .read(Consistency::Linearizable, |state, _, _| state.subject(&Actor::Run(run)))
-            .await
-            .map_err(ApiError::of_run)?;
-        archive::redact_for(&subject, operation);
+        let redact = call.read(Consistency::Linearizable, |state, _, _| {
+            let reader = state.subject(&Actor::Run(run))?;
+            super::visibility::redact_operation(
+                state,
+                &reader,
+                super::visibility::Access::Claimed,
+                operation,
+            );
+            Ok(())
+        });
+        redact.await.map_err(ApiError::of_run)?;
     }
     Ok(())
 }

@@ -32,6 +32,7 @@ struct InitialData<'a> {
     archive: (&'a ArchiveSource, &'a AuditKey),
     /// The number of archived operations that the state refers to.
     archived: u64,
+    permanent_keys: u64,
     journal: JournalCheckpoint,
     log_id: LogId,
     head: Vec<u8>,
@@ -62,6 +63,7 @@ pub(super) fn write_all(
     let beginning = InitialData {
         archive,
         archived: state.archived_numbers().end - 1,
+        permanent_keys: state.permanent_keys(),
         journal,
         log_id,
         head,
@@ -100,15 +102,17 @@ impl InitialData<'_> {
         let audit = directory.join(journal_transfer::AUDIT);
         durable::create_directory(&audit)?;
         self.journal.save(&audit).map_err(io::Error::other)?;
-        let ((source, key), archive) = (self.archive, directory.join(journal_transfer::ARCHIVE));
-        let written = write_archive(
-            &archive,
-            key.clone(),
-            self.journal.origin,
-            self.log_id.index,
-            source.records(key)?,
-        )?;
-        expect_archived(written, self.archived)?;
+        let (source, key) = self.archive;
+        for (name, records, expected) in [
+            (journal_transfer::ARCHIVE, source.operations(key)?, self.archived),
+            (journal_transfer::PERMANENT_KEYS, source.permanent_keys(key)?, self.permanent_keys),
+        ] {
+            let (origin, index) = (self.journal.origin, self.log_id.index);
+            expect_archived(
+                write_archive(&directory.join(name), key.clone(), origin, index, records)?,
+                expected,
+            )?;
+        }
         let wal = Wal::create(&directory.join("log"), WalOptions::new(identity.log_id()))?;
         self.init_log(&wal, node.id)?;
         wal.close()?;

@@ -36,7 +36,7 @@ pub enum RestoreError {
     )]
     ArchiveUnavailable {
         /// The number of operations that are only in the archive.
-        count: usize,
+        count: u64,
         /// The underlying error.
         cause: io::Error,
     },
@@ -146,8 +146,16 @@ impl Source {
             fence_above: 0,
             keep_tokens: false,
         })?;
-        let found = self.archive.records(&key)?.try_fold(0, |count, record| record.map(|_| count + 1))?;
-        directory::expect_archived(found, state.archived_numbers().end - 1)
+        for (mut records, expected) in [
+            (self.archive.operations(&key)?, state.archived_numbers().end - 1),
+            (self.archive.permanent_keys(&key)?, state.permanent_keys()),
+        ] {
+            directory::expect_archived(
+                records.try_fold(0, |count, record| record.map(|_| count + 1))?,
+                expected,
+            )?;
+        }
+        Ok(())
     }
 
     /// Returns the valid tokens with the `target` role, which guarded services use, as `TENANT/NAME`.

@@ -1,12 +1,15 @@
 //! Restore sources: a backup file, or the data directory of a surviving node.
-use super::{RestoreError, archive::ArchiveSource};
+use super::{
+    RestoreError,
+    archive::{ArchiveSource, NodeRecords},
+};
 use crate::{
     raft::adapter::{
         format,
         state_machine::{Position, StateMachine, expect_known_level},
         types::Entry,
     },
-    raft::recovery::journal_transfer::ARCHIVE,
+    raft::recovery::journal_transfer::{ARCHIVE, PERMANENT_KEYS},
     storage::{
         backup,
         diverged::DivergenceMarker,
@@ -85,15 +88,15 @@ impl Source {
             if is_there { RestoreError::InTheWay(scratch.to_owned()) } else { error.into() }
         })?;
         let copied = copy(directory, scratch).map_err(RestoreError::Io);
-        let source = copied.and_then(|()| replay(scratch, &identity, &directory.join(ARCHIVE)));
+        let source = copied.and_then(|()| replay(scratch, &identity, directory));
         fs::remove_dir_all(scratch)?;
         source
     }
 
-    /// Returns whether the state retains archived operations.
+    /// Returns whether the state retains archived operations or permanent keys.
     #[must_use]
     pub fn has_archive(&self) -> bool {
-        !self.state.archived_numbers().is_empty()
+        !self.state.archived_numbers().is_empty() || self.state.permanent_keys() > 0
     }
 
     /// Discards the archived operations if they cannot be restored with `key`, and returns a warning in that case.
@@ -106,7 +109,7 @@ impl Source {
         may_lose_keys: bool,
     ) -> Result<Option<String>, RestoreError> {
         let Err(cause) = self.archive.check(key) else { return Ok(None) };
-        let consequence = match self.state.uncached_numbers().count() {
+        let consequence = match self.state.uncached_numbers().count() as u64 + self.state.permanent_keys() {
             0 => "their keys are still rejected as duplicates".to_owned(),
             count if may_lose_keys => format!("retries of up to {count} of them would run again"),
             count => return Err(RestoreError::ArchiveUnavailable { count, cause }),
@@ -135,15 +138,15 @@ fn copy(directory: &Path, scratch: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Applies the whole log to the newest snapshot.
-fn replay(directory: &Path, identity: &Identity, archive: &Path) -> Result<Source, RestoreError> {
+/// Applies the whole log to the newest snapshot. `directory` has a copy of both, and `original` the journals.
+fn replay(directory: &Path, identity: &Identity, original: &Path) -> Result<Source, RestoreError> {
     let (wal, recovered) = Wal::open(&directory.join(LOG), WalOptions::new(identity.log_id()))?;
     wal.close()?;
     let snapshots = Arc::new(SnapshotStore::open(&directory.join(SNAPSHOTS))?);
     let snapshot = StateMachine::open(snapshots)?.replica().snapshot();
     let (mut state, Position { mut index, .. }) = (snapshot.state().clone(), snapshot.position());
     check_contiguous(&recovered, index)?;
-    let (mut taken, mut replayed) = (Timestamp::from_unix_ms(0), Vec::new());
+    let (mut taken, mut replayed, mut replayed_keys) = (Timestamp::from_unix_ms(0), Vec::new(), Vec::new());
     for (next, bytes) in recovered.entries {
         let entry: Entry = format::decode("a log entry", &bytes)?;
         let command = command_of(&entry)?;
@@ -151,7 +154,10 @@ fn replay(directory: &Path, identity: &Identity, archive: &Path) -> Result<Sourc
         if next > index {
             index = next;
             state.begin_term(entry.log_id.committed_leader_id().term);
-            replayed.extend(command.into_iter().flat_map(|command| state.apply(command).archived));
+            if let Some(outcome) = command.map(|command| state.apply(command)) {
+                replayed.extend(outcome.archived);
+                replayed_keys.extend(outcome.permanent_keys);
+            }
             expect_known_level(&state)?;
         }
     }
@@ -161,7 +167,14 @@ fn replay(directory: &Path, identity: &Identity, archive: &Path) -> Result<Sourc
         .filter(|(number, _)| *number >= numbers.start)
         .map(|(_, operation)| operation)
         .collect();
-    let archive = ArchiveSource::Node { directory: archive.to_owned(), numbers, replayed };
+    let archive = ArchiveSource::Node {
+        archive: NodeRecords { directory: original.join(ARCHIVE), numbers, replayed },
+        permanent_keys: NodeRecords {
+            directory: original.join(PERMANENT_KEYS),
+            numbers: 1..snapshot.state().permanent_keys() + 1,
+            replayed: replayed_keys,
+        },
+    };
     let taken = state.identity().filter(|_| taken.unix_ms() == 0).map_or(taken, |genesis| genesis.began_at());
     Ok(Source { term: state.term(), state, index, taken, archive })
 }

@@ -8,10 +8,10 @@ from .tenant import GATED, RELEASE, Run, outcome, read_statement
 def test_no_statement_is_signed_after_the_approver_is_deleted(tenant):
     run = Run(tenant).acquire()
     operation = run.claim()
-    assert tenant.approve(operation)["statement"]
+    tenant.approve(operation)
     tenant.delete_approver()
-    assert read_statement(run.api, operation) is None
     assert run.post(operation, "start").status_code == 409
+    assert read_statement(run.api, operation) is None
 
 
 @pytest.mark.parametrize("state", ["failed", "succeeded"])
@@ -24,14 +24,6 @@ def test_no_statement_is_signed_after_the_operation_ends(tenant, state):
     assert read_statement(run.api, operation) is None
 
 
-def test_a_replayed_approve_returns_no_statement_after_a_cancel(tenant):
-    operation = Run(tenant).acquire().claim()
-    path, body = f"/v1/approvals/{operation['approval']}/approve", {"fingerprint": operation["fingerprint"]}
-    assert tenant.approver.call("POST", path, body, "decision")["statement"]
-    tenant.cancel(operation)
-    assert tenant.approver.call("POST", path, body, "decision").get("statement") is None
-
-
 def test_a_sibling_cannot_use_the_allowance_of_a_revoked_run(tenant, make_target):
     releases = make_target("releases")
     tenant.set_rules()
@@ -41,7 +33,7 @@ def test_a_sibling_cannot_use_the_allowance_of_a_revoked_run(tenant, make_target
     allowance = {"run": run.id, "scopes": [RELEASE], "actions": ["*"], "count": 1}
     tenant.approver.call("POST", "/v1/approvals", allowance)
     operation = run.claim(expected_version="1")
-    statement = read_statement(run.api, operation)
+    statement = run.start(operation)
     tenant.admin.call("POST", f"/v1/runs/{run.id}/revoke", {"reason": "test"})
 
     sibling = Run(tenant).acquire()
@@ -54,7 +46,8 @@ def test_a_statement_is_bound_to_its_run(tenant, make_target):
     releases = make_target("releases")
     run, sibling = Run(tenant).acquire(), Run(tenant).acquire()
     operation = run.claim()
-    statement = tenant.approve(operation)["statement"]
+    tenant.approve(operation)
+    statement = run.start(operation)
     assert outcome(sibling.deploy(releases, operation, statement)) == (409, "approval_mismatch")
     assert read_statement(sibling.api, operation) is None
     assert outcome(run.deploy(releases, operation, statement)) == 200
@@ -70,9 +63,10 @@ def test_a_successor_that_starts_the_operation_gets_its_own_statement(tenant, ma
     assert outcome(successor.deploy(make_target("releases"), operation, statement)) == 200
 
 
-def test_at_start_withholds_the_statement_until_the_operation_starts(tenant, make_target):
-    tenant.set_rules(GATED | {"statement": "at_start"})
-    assert tenant.admin.call("GET", "/v1/policies")["rules"][0]["statement"] == "at_start"
+@pytest.mark.parametrize("option", [{}, {"statement": "at_start"}])
+def test_the_statement_is_withheld_until_the_operation_starts(tenant, make_target, option):
+    assert tenant.try_set_rules(GATED | {"statement": "at_approval"}).status_code == 400
+    tenant.set_rules(GATED | option)
     run = Run(tenant).acquire()
     operation = run.claim()
     assert tenant.approve(operation).get("statement") is None

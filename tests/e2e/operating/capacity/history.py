@@ -23,7 +23,7 @@ COMPLETE = {"state": "succeeded", "result": {"status": 201, "body": {"id": 1}, "
 FILLER = {"resource": "filler/1", "action": "write", "command": {}}
 
 
-def finish_many(api: Api, count: int) -> dict[str, str]:
+def finish_many(api: Api, count: int, prefix: str = "") -> dict[str, str]:
     """Claim and cancel operations, and return their IDs by key. httpx would use more CPU than the node."""
 
     def post(connection: HTTPConnection, path: str, body: Any, key: str) -> Any:
@@ -41,7 +41,7 @@ def finish_many(api: Api, count: int) -> dict[str, str]:
         ids = {}
         with closing(HTTPConnection(urlsplit(api.urls[0]).netloc, timeout=60)) as connection:
             for _ in range(worker, count, WORKERS):
-                key = str(uuid.uuid4())
+                key = f"{prefix}{uuid.uuid4()}"
                 ids[key] = post(connection, "/v1/operations", FILLER, key)["id"]
                 post(connection, f"/v1/operations/{ids[key]}/cancel", {}, f"{key}-cancel")
         return ids
@@ -62,7 +62,10 @@ class History:
         self.run = Run(self.tenant).acquire("ticket/1", ttl_ms=HOUR_MS)
         self._finish_first()
         self._finish_others()
-        self.fillers = finish_many(self.owner, count)
+        # The keys of slots are permanent, which the smallest history must do without.
+        self.has_slots = count > ENOUGH_TO_ARCHIVE
+        self.colleague = cluster.role("orchestrator", "colleague", tenant=self.tenant.name)
+        self.fillers = finish_many(self.owner, count, "once-" if self.has_slots else "")
 
     def _keyed(self, api: Api, operation: Any, verb: str, body: Any) -> None:
         path = f"/v1/operations/{operation['id']}/{verb}"
@@ -112,6 +115,10 @@ class History:
                 "replayed",
                 "canceled",
             )
+            if self.has_slots:
+                foreign = self.colleague.at(node.url).send("POST", "/v1/operations", FILLER, key)
+                assert outcome(foreign) == (403, "forbidden")
+                assert replay["created_by"] in foreign.json()["detail"]
 
     def assert_calls_replay(self, node: Node) -> None:
         """Retry the keyed start, complete, cancel and resolve. The first two need the run to be alive."""

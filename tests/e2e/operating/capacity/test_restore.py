@@ -58,13 +58,18 @@ def test_results_survive_two_restores_with_new_audit_keys(history):
         source = node
 
 
-@pytest.mark.matrix
 def test_restored_archive_grows_and_reaches_a_new_member(evicted):
     node = evicted.cluster.new_node()
     restore(node, back_up(evicted, evicted.node), *by_config(node))
     finish_many(evicted.owner.at(node.start().wait_ready().url), ENOUGH_TO_ARCHIVE)
     evicted.assert_retained(node)
     evicted.assert_retained(evicted.cluster.add_member())
+
+
+def test_restore_from_a_data_directory_keeps_permanent_keys(evicted):
+    node = evicted.cluster.new_node()
+    restore(node, "--from-data-dir", evicted.node.data_dir, *by_config(node))
+    evicted.assert_retained(node.start())
 
 
 def test_restore_from_a_data_directory_keeps_results_and_leaves_it_unchanged(history):

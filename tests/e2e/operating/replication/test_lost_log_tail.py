@@ -1,6 +1,7 @@
 """A single node that loses the end of its log never reissues a fence."""
 
 import re
+import shutil
 
 import pytest
 
@@ -75,3 +76,20 @@ def test_torn_tail_without_a_watermark_never_reissues_a_fence(make_cluster, firs
             node.kill()
         else:
             assert "ringfence cluster restore" in node.log
+
+
+def test_a_file_copy_of_a_single_node_never_reissues_a_fence(make_cluster):
+    cluster = make_cluster(1)
+    [node] = cluster.nodes
+    run, copy = cluster.run(), node.data_dir.with_suffix(".copy")
+    node.stop()
+    shutil.copytree(node.data_dir, copy)
+
+    fences = []
+    for _ in range(2):
+        node.start().wait_ready()
+        fences += issue_fences(run, "after", 3)
+        node.stop()
+        shutil.rmtree(node.data_dir)
+        shutil.copytree(copy, node.data_dir)
+    assert fences == sorted(set(fences))

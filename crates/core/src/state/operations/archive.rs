@@ -101,10 +101,19 @@ impl Archive {
         number.saturating_sub(self.lost)
     }
 
-    /// Returns the on-disk numbers of the retained operations. `newer` is the first that has an archive entry.
+    /// Returns the sequence numbers of the retained operations. `newer` is the first that has an archive entry.
+    pub(super) fn retained(&self, newer: Option<u64>) -> Range<u64> {
+        self.order.first().map(|(_, number, _)| *number).or(newer).unwrap_or(self.last + 1)..self.last + 1
+    }
+
+    /// Like [`Self::retained`], as they are numbered on disk.
     pub(super) fn numbers(&self, newer: Option<u64>) -> Range<u64> {
-        let first = self.order.first().map(|(_, number, _)| *number).or(newer).unwrap_or(self.last + 1);
-        self.on_disk(first).max(1)..self.on_disk(self.last + 1)
+        let Range { start, end } = self.retained(newer);
+        self.on_disk(start).max(1)..self.on_disk(end)
+    }
+
+    pub(super) const fn has_keys(&self) -> bool {
+        self.last > 0 || !self.retired.is_empty()
     }
 
     /// Assigns the next sequence number to a part of a job. It has no fingerprint or outcome.
@@ -193,15 +202,15 @@ impl Archive {
         }
     }
 
-    /// Evicts the oldest retired key if it has expired or exceeds the limit.
-    pub(super) fn pop_retired(&mut self, now_ms: u64) -> Option<KeyId> {
+    /// Evicts the oldest retired key if it has expired or exceeds the limit. Also returns the time of its retirement.
+    pub(super) fn pop_retired(&mut self, now_ms: u64) -> Option<(u64, KeyId)> {
         let old = now_ms.saturating_sub(limits::RETIRED_KEY_RETENTION_MS);
         if self.retired.len() <= limits::MAX_RETIRED_KEYS && self.retired.first()?.0 >= old {
             return None;
         }
-        let (_, key) = self.retired.pop_first()?;
+        let (retired_ms, key) = self.retired.pop_first()?;
         self.keys.remove(&key);
-        Some(key)
+        Some((retired_ms, key))
     }
 
     /// Renumbers for a new incarnation, whose on-disk archive starts with the operation now numbered `first`.

@@ -21,7 +21,7 @@ impl Operations {
         self.records.operations.values().try_for_each(|operation| self.check_operation(operation, lessor))?;
         self.check_approvals()?;
 
-        if !self.looked_up.is_empty() {
+        if !self.looked_up.is_empty() || !self.permanent_looked_up.is_empty() {
             return Err("the entries of a lookup have outlived their request".into());
         }
         if let Some((id, _)) = self.requests.iter().find(|(id, _)| !self.contains(**id)) {

@@ -3,6 +3,7 @@ mod approvals;
 pub(crate) mod archive;
 mod archive_cache;
 mod invariants;
+mod permanent_keys;
 mod policies;
 mod retention;
 pub(crate) mod tables;
@@ -14,14 +15,17 @@ use crate::{
     stored::{
         archive_entry::ArchiveEntry,
         digest::{Digest, KeyId},
+        permanent_key::PermanentKey,
         tables::stored_tables,
     },
 };
 use alloc::{sync::Arc, vec::Vec};
 use archive_cache::ArchiveCache;
 use core::ops::Bound;
+use permanent_keys::PermanentKeys;
 use ringfence_protocol::{ApprovalId, OperationId, RunId, Tenant, api::Operation};
 use tables::{OperationIndex, OperationTables, index_keys_of, key_of, weight};
+use upgrade::EarlierKeys;
 
 /// Operations, from their claim to the expiry of their key, with their approvals and the policies that require those.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,6 +50,13 @@ pub(crate) struct Operations {
     retention_bounds: Option<(Retention, Retention)>,
     /// The archive entries read from disk for the current request. Empty between requests.
     looked_up: Vec<ArchiveEntry>,
+
+    /// The names that are never forgotten.
+    permanent: PermanentKeys,
+    /// The permanent keys read from disk for the current request. Empty between requests.
+    permanent_looked_up: Vec<PermanentKey>,
+    /// Set while retired keys can be from before there were permanent ones.
+    earlier_keys: Option<EarlierKeys>,
 }
 
 stored_tables! {
@@ -58,8 +69,10 @@ stored_tables! {
         withdrawal_deadlines: OrdSet<(u64, (Tenant, ApprovalId))>,
         archive_cache: ArchiveCache,
         retention_bounds: Option<(Retention, Retention)>,
+        permanent: PermanentKeys,
+        earlier_keys: Option<EarlierKeys>,
     }
-    derived { looked_up }
+    derived { looked_up, permanent_looked_up }
 }
 
 impl Operations {

@@ -1,5 +1,5 @@
 //! The tables through which a finished operation passes: the queue in memory, the archive's cache, and the retired keys.
-use super::{Operations, archive::Archive, tables::key_of};
+use super::{Operations, archive::Archive, permanent_keys::PermanentKeys, tables::key_of};
 use crate::{
     collections::OrdMap,
     command::retention::DAY_MS,
@@ -7,6 +7,7 @@ use crate::{
     stored::{
         archive_entry::{ArchiveEntry, ExpiredEntries, LookupKey, OperationSummary},
         digest::KeyId,
+        permanent_key::PermanentKey,
     },
 };
 use alloc::{sync::Arc, vec::Vec};
@@ -175,8 +176,8 @@ impl Operations {
     /// Evicts the summaries past their retention, and then the retired keys past theirs.
     ///
     /// Shortening the retention can make all summaries due at once, so one call evicts a
-    /// [limited number](limits::MAX_EXPIRATIONS_PER_ENTRY).
-    pub(crate) fn evict_expired(&mut self, now_ms: u64) {
+    /// [limited number](limits::MAX_EXPIRATIONS_PER_ENTRY). Returns the keys that must become permanent.
+    pub(crate) fn evict_expired(&mut self, now_ms: u64) -> Vec<KeyId> {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             let ended_ms = self.records.archive.first_ended_ms();
             if ended_ms.is_none_or(|ended_ms| self.retention_bounds().1.until_ms(ended_ms) > now_ms) {
@@ -186,9 +187,14 @@ impl Operations {
                 self.evict_approval(approval);
             }
         }
-        while let Some(key) = self.records.archive.pop_retired(now_ms) {
+
+        if self.earlier_keys.is_some() {
+            return self.evict_earlier_keys(now_ms);
+        }
+        while let Some((_, key)) = self.records.archive.pop_retired(now_ms) {
             self.unapproved.remove(&key);
         }
+        Vec::new()
     }
 
     /// Numbers the retained entries from 1, for the archive of a new incarnation.
@@ -200,8 +206,35 @@ impl Operations {
     pub(crate) fn discard_archive(&mut self) {
         self.records.archive.restart_at(self.archived_numbers().end);
         self.archive_cache.uncached = 0..0;
+        self.permanent.discard();
         // A key that is used again must not lead to its former operation.
         self.unapproved = OrdMap::default();
+    }
+}
+
+// Permanent keys.
+impl Operations {
+    pub(crate) const fn permanent(&self) -> &PermanentKeys {
+        &self.permanent
+    }
+
+    pub(crate) const fn permanent_mut(&mut self) -> &mut PermanentKeys {
+        &mut self.permanent
+    }
+
+    /// Returns the known records for a key, from the cache and the current lookup.
+    pub(crate) fn permanent_records(&self, key: LookupKey) -> impl Iterator<Item = &PermanentKey> {
+        let has_key = move |record: &&PermanentKey| record.lookup_keys().any(|own| own == key);
+        self.permanent.get(key).into_iter().chain(self.permanent_looked_up.iter().filter(has_key))
+    }
+
+    /// Makes records from disk visible, until [`Self::end_permanent_lookup`].
+    pub(crate) fn begin_permanent_lookup(&mut self, found: Vec<PermanentKey>) {
+        self.permanent_looked_up = found;
+    }
+
+    pub(crate) fn end_permanent_lookup(&mut self) {
+        self.permanent_looked_up = Vec::new();
     }
 }
 

@@ -3,15 +3,62 @@ use super::{
     Operations,
     tables::{OperationIndex, key_of},
 };
-use crate::stored::digest::KeyId;
+use crate::{limits, stored::digest::KeyId};
 use alloc::vec::Vec;
 use core::ops::Bound;
 use ringfence_protocol::{
     OperationId, OperationState, Tenant,
     api::{ApprovalState, CancelReason, Operation},
 };
+use serde::{Deserialize, Serialize};
+
+/// The keys that had left memory before there were permanent keys.
+///
+/// Only their hashes are known, so any of them can be a slot or a job's name. All become permanent when their retirement
+/// ends, and so do the keys that were retired among them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum EarlierKeys {
+    /// Some are still in the archive, below this sequence number.
+    ArchivedBelow(u64),
+    /// The last was retired by this log time.
+    RetiredBy(u64),
+}
 
 impl Operations {
+    /// Notes the keys that have already left memory.
+    pub(crate) fn note_earlier_keys(&mut self) {
+        let archive = &self.records.archive;
+        self.earlier_keys =
+            archive.has_keys().then(|| EarlierKeys::ArchivedBelow(archive.retained(None).end));
+    }
+
+    /// Evicts a limited number of retired keys, and returns the [earlier ones](EarlierKeys).
+    pub(super) fn evict_earlier_keys(&mut self, now_ms: u64) -> Vec<KeyId> {
+        if let Some(EarlierKeys::ArchivedBelow(end)) = self.earlier_keys
+            && self.records.archive.retained(self.archive_cache.first_number()).start >= end
+        {
+            self.earlier_keys = Some(EarlierKeys::RetiredBy(now_ms));
+        }
+
+        let mut keys = Vec::new();
+        while keys.len() < limits::MAX_EXPIRATIONS_PER_ENTRY
+            && let Some((retired_ms, key)) = self.records.archive.pop_retired(now_ms)
+        {
+            self.unapproved.remove(&key);
+            if matches!(self.earlier_keys, Some(EarlierKeys::RetiredBy(last_ms)) if retired_ms > last_ms) {
+                self.earlier_keys = None;
+                break;
+            }
+            keys.push(key);
+        }
+        keys
+    }
+
+    /// Returns every operation in memory.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Operation> {
+        self.records.operations.values().map(|operation| &**operation)
+    }
+
     /// Returns the unfinished operations that have steps, without visiting any finished one.
     pub(crate) fn open_sagas(&self) -> Vec<(Tenant, OperationId)> {
         let mut sagas = Vec::new();

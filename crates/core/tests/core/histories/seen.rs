@@ -61,6 +61,8 @@ fn intent_refusal(refusal: &OperationRefusal) -> No {
         | OperationRefusal::ScopeUnknown(_)
         | OperationRefusal::TooBroad { .. }
         | OperationRefusal::StalePolicies { .. }
+        | OperationRefusal::NameRetired { .. }
+        | OperationRefusal::OtherOwner(_)
         | OperationRefusal::Approval(_) => panic!("nothing in a history is refused as {refusal:?}"),
     }
 }
@@ -163,7 +165,9 @@ pub(super) fn emitted(event: &Event) -> Emitted {
         Event::RunOver { run, state, .. } => Emitted::RunOver(run.bits(), over(*state).unwrap()),
         Event::Operation { operation, to, .. } => Emitted::Work(operation.bits(), *to),
         Event::Job { .. } => panic!("a history has no jobs"),
-        Event::Approval { .. } | Event::Withdrawn { .. } => panic!("nothing in a history is approved"),
+        Event::Approval { .. } | Event::Withdrawn { .. } | Event::PoliciesChanged { .. } => {
+            panic!("nothing in a history is approved")
+        }
     }
 }
 

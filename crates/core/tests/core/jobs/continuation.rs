@@ -227,7 +227,7 @@ fn an_approval_keeps_the_positions_of_its_request_until_they_conflict() {
     };
     let signed = |job: &Job, approval| {
         let state = ringfence_core::State::from_bytes(&job.world.state.to_bytes()).unwrap();
-        Some(state.signable(approval, Some(job.worker), 0)?.operation.read_positions.as_ref()?.to_string())
+        Some(state.signable(approval, Some(job.worker))?.operation.read_positions.as_ref()?.to_string())
     };
 
     claim_after(&mut job, 409, None);

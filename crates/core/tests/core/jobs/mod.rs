@@ -84,7 +84,7 @@ impl Job {
         let newest =
             |key: &LookupKey| self.disk.iter().rfind(|part| part.entry.lookup_keys().any(|own| own == *key));
         let found = keys.iter().filter_map(newest).map(|part| (*part.entry).clone()).collect();
-        ArchiveLookup { keys, through: self.disk.len() as u64, found }
+        ArchiveLookup { keys, through: self.disk.len() as u64, found, permanent: None }
     }
 
     /// Expires the records that are only on disk, as the leader does.

@@ -4,6 +4,7 @@ mod approvals;
 mod archive;
 mod extent;
 mod lifecycle;
+mod names;
 mod policies;
 mod recovery;
 mod sequences;

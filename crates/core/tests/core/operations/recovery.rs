@@ -137,7 +137,7 @@ fn resuming_moves_the_statement_to_the_new_run_and_rules_out_a_requeue() {
     stage.lose_lease();
     let signable = |stage: &Stage| {
         [stage.run, second.0]
-            .map(|run| stage.world.state.signable(first.approval.unwrap(), Some(run), 0).is_some())
+            .map(|run| stage.world.state.signable(first.approval.unwrap(), Some(run)).is_some())
     };
     assert_eq!(signable(&stage), [true, false]);
     assert!(matches!(stage.recover(Recovery::Resume, foreign, first.id), Err(Refusal::Forbidden(_))));

@@ -97,7 +97,12 @@ impl Node {
         let found = keys
             .iter()
             .filter_map(|key| indexed.iter().rfind(|entry| entry.lookup_keys().any(|own| own == *key)));
-        ArchiveLookup { found: found.cloned().collect(), keys, through: indexed.len() as u64 }
+        ArchiveLookup {
+            found: found.cloned().collect(),
+            keys,
+            through: indexed.len() as u64,
+            permanent: None,
+        }
     }
 
     fn send(&mut self, request: ClientRequest) -> Result<Success, Refusal> {
@@ -176,8 +181,12 @@ fn a_missing_or_outdated_lookup_never_creates_a_duplicate() {
     let end = before.uncached_numbers().end;
     for lookup in [
         None,
-        Some(ArchiveLookup { keys, through: end - 2, found: Vec::new() }),
-        Some(ArchiveLookup { keys: vec![OperationId::from_bits(0).into()], through: end, found: Vec::new() }),
+        Some(ArchiveLookup { keys, through: end - 2, ..ArchiveLookup::default() }),
+        Some(ArchiveLookup {
+            keys: vec![OperationId::from_bits(0).into()],
+            through: end,
+            ..ArchiveLookup::default()
+        }),
     ] {
         let command = lookup.map_or(Request::Client(retry.clone()), |lookup| {
             Request::Client(ClientRequest { lookup: Some(Box::new(lookup)), ..retry.clone() })
