@@ -67,7 +67,7 @@ def create_app(settings: Settings) -> tuple[FastAPI, Declaration, Declaration]:
     guard = Guard(settings.dsn, agent=agent)
     app = FastAPI(lifespan=guard.lifespan)
     install(app)
-    writes = partial(guarded, guard, protected=True, positions=True)
+    writes = partial(guarded, guard, protected=True)
     return app, partial(etag, guard, direct=True), writes
 
 

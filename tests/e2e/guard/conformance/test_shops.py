@@ -6,6 +6,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -25,6 +26,7 @@ SERVICES = Path(__file__).with_name("shops")
 AGENT = {"Authorization": "Bearer bot-token"}
 DENIED = (403, "action_not_permitted")
 JOBS = 8
+POSITION = "Ringfence-Read-Position"
 # The Rust shop has no route that deletes, so a new price also cascades.
 # An update lasts for as long as the test holds the advisory lock 1.
 SCHEMA = """
@@ -58,7 +60,9 @@ class Shop:
         return [self.db.execute(f"TABLE {table} ORDER BY id").fetchall() for table in ("products", "parts")]
 
     def read(self, product):
-        return HTTP.get(f"{self.url}/products/{product}", headers=AGENT).headers.get("etag")
+        return HTTP.get(
+            f"{self.url}/products/{product}", headers=AGENT | {"Ringfence-Read": "true"}
+        ).headers.get("etag")
 
     def write(self, method, path, lease, headers=()):
         guarded = {"Ringfence-Grant": lease["grant"], "Idempotency-Key": str(uuid.uuid4())}
@@ -105,11 +109,12 @@ def approved_write(cluster, shop, method, product):
     """Send a write, get the approval that it asks for, and send it again."""
     run, key, path = cluster.run(), str(uuid.uuid4()), f"/products/{product}"
     lease = run.acquire(f"product/{product}/**", "optimistic")
-    headers = {"If-Match": shop.read(product), "Idempotency-Key": key}
+    read = HTTP.get(shop.url + path, headers=AGENT | {"Ringfence-Read": "true"})
+    headers = {"If-Match": read.headers["etag"], POSITION: read.headers[POSITION], "Idempotency-Key": key}
     held = shop.write(method, path, lease, headers)
     assert outcome(held) == (409, "approval_required")
 
-    claim = {name: held.json()[name] for name in ("resource", "action", "command")}
+    claim = {name: held.json()[name] for name in ("resource", "action", "command", "read_positions")}
     operation = run.call("POST", "/v1/operations", claim | {"lease": lease["id"]}, key)
     approval = f"/v1/approvals/{operation['approval']}"
     cluster.role("approver").call("POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]})
@@ -145,6 +150,28 @@ def test_create_route_inserts_no_denied_row(cluster, shop):
         assert (shop.rows() == before) == (expected == DENIED)
 
 
+def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, cleanup):
+    set_rules(cluster, {"scope": "product/*", "approval": "per_operation"})
+    client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
+    job, before = client.assign_job(f"{shop.language}-create", ["products/new"]), shop.rows()
+
+    def create():
+        with client.take(job) as lease:
+            send = partial(HTTP.post, f"{shop.url}/products", headers=AGENT, json={"cents": 2})
+            return lease.step("create", lambda: send(auth=ringfence.GuardAuth()).status_code)
+
+    with pytest.raises(ringfence.ApprovalPending) as pending:
+        create()
+    assert shop.rows() == before
+
+    approver, path = cluster.role("approver"), f"/v1/approvals/{pending.value.problem['approval']}"
+    approval = approver.call("GET", path)
+    operation = approver.call("GET", f"/v1/operations/{approval['operation_id']}")
+    assert operation["summary"]["title"] == "Create 1 resource in product"
+    approver.call("POST", f"{path}/approve", {"fingerprint": approval["fingerprint"]})
+    assert create() == 200 and len(shop.rows()[0]) == len(before[0]) + 1
+
+
 @pytest.mark.matrix_except("rust")
 def test_eight_jobs_on_one_collection_write_at_once(cluster, shop, cleanup):
     set_rules(cluster)
@@ -161,8 +188,8 @@ def test_eight_jobs_on_one_collection_write_at_once(cluster, shop, cleanup):
 
     def reprice(product):
         url, auth = f"{shop.url}/products/{product}", ringfence.GuardAuth()
-        headers = AGENT | {"If-Match": HTTP.get(url, headers=AGENT, auth=auth).headers["etag"]}
-        return HTTP.put(url, headers=headers, json={"cents": 2}, auth=auth).status_code
+        HTTP.get(url, headers=AGENT, auth=auth)
+        return HTTP.put(url, headers=AGENT, json={"cents": 2}, auth=auth).status_code
 
     def work(product):
         collection = ringfence.Scope("product/**", "optimistic")

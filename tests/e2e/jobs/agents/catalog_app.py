@@ -58,7 +58,7 @@ def read(id: str, field: str, db: Db) -> int:
 
 def add_price_route(action: str) -> None:
     @app.post(f"/products/{{id}}/{action}")
-    @guarded(guard, PRODUCT, action, protected=True, previews=True)
+    @guarded(guard, PRODUCT, action, protected=True, positions=False, previews=True)
     def set_price(id: str, change: Change, db: Db) -> int:
         db.execute("UPDATE products SET price = %s WHERE id = %s", [change.value, id])
         return change.value
@@ -70,7 +70,7 @@ for name in ("edit", "reprice", "discount", "dump"):
 
 
 @app.post("/products/{id}/clearance")
-@guarded(guard, PRODUCT, "discount", protected=True, summary=True)
+@guarded(guard, PRODUCT, "discount", protected=True, positions=False, summary=True)
 def clear(id: str, change: Change, db: Db) -> int:
     db.execute("UPDATE products SET price = %s WHERE id = %s", [change.value, id])
     db.execute("DELETE FROM offers WHERE id = %s", [id])
@@ -82,14 +82,14 @@ class Move(Change):
 
 
 @app.post("/products/any/move")
-@guarded(guard, "product/{command[id]}", "edit", protected=True)
+@guarded(guard, "product/{command[id]}", "edit", protected=True, positions=False)
 def move(change: Move, db: Db) -> int:
     db.execute("UPDATE products SET price = %s WHERE id = %s", [change.value, change.id])
     return change.value
 
 
 @app.post("/products/{id}/copy")
-@guarded(guard, "products/new", "create", protected=True, creates=True)
+@guarded(guard, "products/new", "create", protected=True, positions=False, creates=True)
 def copy(id: str, change: Change, db: Db) -> str:
     sql = "INSERT INTO products VALUES (%s || '-' || gen_random_uuid(), %s, 5) RETURNING id"
     [(created,)] = db.execute(sql, [id, change.value])
@@ -102,7 +102,7 @@ def undeclared(id: str) -> None:
 
 
 @app.post("/products/{id}/restock")
-@guarded(guard, PRODUCT, "restock", protected=True, versioned=False)
+@guarded(guard, PRODUCT, "restock", protected=True, positions=False, versioned=False)
 def restock(id: str, change: Change, db: Db) -> int:
     db.execute("UPDATE products SET stock = stock + %s WHERE id = %s", [change.value, id])
     return change.value

@@ -63,14 +63,14 @@ def read(id: int, db: Db) -> Price:
 
 
 @app.put("/products/{id}")
-@guarded(guard, "product/{id}", "edit", protected=True)
+@guarded(guard, "product/{id}", "edit", protected=True, positions=False)
 def edit(id: int, price: Price, db: Db) -> Price:
     save(db, id, price)
     return price
 
 
 @app.post("/products")
-@guarded(guard, "products/new", "create", protected=True, creates=True)
+@guarded(guard, "products/new", "create", protected=True, positions=False, creates=True)
 def create(price: Price, db: Db) -> int:
     db.add(product := Product(cents=price.cents))
     db.commit()
@@ -78,20 +78,20 @@ def create(price: Price, db: Db) -> int:
 
 
 @app.post("/products/{id}/price")
-@guarded(guard, "product/{id}", "reprice", protected=True)
+@guarded(guard, "product/{id}", "reprice", protected=True, positions=False)
 def reprice(id: int, price: Price, db: Db) -> None:
     save(db, id, price)
 
 
 @app.post("/products/{id}/form")
-@guarded(guard, "product/{id}", "submit", protected=True)
+@guarded(guard, "product/{id}", "submit", protected=True, positions=False)
 def submit(id: int, price: Price, db: Db) -> RedirectResponse:
     save(db, id, price)
     return RedirectResponse(f"/products/{id}", 302)
 
 
 @app.put("/skus/{sku}")
-@guarded(guard, "product/{sku}", "edit", protected=True)
+@guarded(guard, "product/{sku}", "edit", protected=True, positions=False)
 def edit_by_sku(sku: int, price: Price, db: Db) -> None:
     save(db, sku, price)
 

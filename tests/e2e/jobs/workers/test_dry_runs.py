@@ -30,7 +30,7 @@ class Stock:
 
         keys = HTTP.get(tenant.cluster.urls[0] + "/.well-known/jwks.json").json()
         self._guard, app = Guard(dsn, jwks=keys, tenant=tenant.name), flask.Flask(__name__)
-        options = {"protected": True, "versioned": False, "summary": True}
+        options = {"protected": True, "positions": False, "versioned": False, "summary": True}
 
         @app.post("/orders/<name>/label")
         @guarded(self._guard, "order/{name}", "label", database=lambda: self._handlers_db, **options)

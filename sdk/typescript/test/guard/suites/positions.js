@@ -1,4 +1,4 @@
-// Routes with `positions`. tests/e2e/guard/protected_tables tests their SQL.
+// Routes that check read positions. tests/e2e/guard/protected_tables tests their SQL.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
@@ -46,6 +46,19 @@ export default function positions() {
       edits.push(set("price = 200", a));
       assert.equal((await write(await read(a), set("price = 80", a))).result, "412 stale_version");
       assert.equal((await write(await read(a), set("price = 80", a))).result, "200 created");
+    });
+
+    test(`${framework.name}: a read is direct only if it queries every table of its resource`, async (t) => {
+      let labels = "";
+      const before = () => own.query(`SELECT FROM "products" ${labels}`);
+      const { a, own, send } = await serveProducts(t, { framework, before });
+      const isDirect = async (path) => (await send("GET", path, READ)).position.includes("=");
+      for (const path of [`/products/${a}`, "/slugs/7"]) {
+        labels = "AS more_labels";
+        assert.equal(await isDirect(path), false);
+        labels = "LEFT JOIN LABELS ON false";
+        assert.equal(await isDirect(path), true);
+      }
     });
 
     test(`${framework.name}: a response names its resource only on a route that declares it`, async (t) => {
@@ -284,16 +297,33 @@ export default function positions() {
     assert.equal((await send("POST", "/products", READ, {})).result, "403 forbidden");
   });
 
+  test("a read with an ETag is direct if its resource has no other direct read", async (t) => {
+    const work = (routes, handler, app) => {
+      for (const path of ["/tagged/:id", "/partial/:id"]) app.get(path, handler(async () => ({})));
+      routes.etag("/tagged/:id", "note/{id}");
+      routes.etag("/partial/:id", "note/{id}", { direct: false });
+    };
+    const { id, send } = await serveNotes(t, { route: { positions: undefined }, setup: work });
+    const isDirect = async (path) => (await send("GET", path, READ)).headers[POSITION].includes("=");
+    assert.deepEqual([await isDirect(`/tagged/${id}`), await isDirect(`/partial/${id}`)], [true, false]);
+  });
+
+  test("a write may only insert into a table that is not protected", async (t) => {
+    const { read, sql, write } = await serveProducts(t);
+    await sql("CREATE TABLE IF NOT EXISTS visits (n int)");
+    assert.equal((await write(await read(), "INSERT INTO visits VALUES (1)")).result, "200 created");
+    assert.equal((await write(await read(), "DELETE FROM visits")).result, "403 action_not_permitted");
+  });
+
   test("a wrong declaration fails with its remedy", async (t) => {
     const { guard } = await serveNotes(t);
     const routes = guardRoutes(express(), guard);
     for (const [options, remedy] of [
-      [{ protected: undefined }, /add `protected: true`/],
+      [{ protected: undefined, positions: true }, /add `protected: true`/],
       [{ positions: "yes" }, /true, false or "direct"/],
-      [{ versioned: true }, /remove `versioned`/],
       [{ commandHeaders: ["Ringfence-Read-Position"] }, /remove it from `commandHeaders`/],
       [{ disregardsIndependent: ["stock"] }, /expected boolean or function/],
-      [{ positions: false, disregardsIndependent: true }, /add `positions: true`/],
+      [{ positions: false, disregardsIndependent: true }, /a protected route that checks them/],
     ]) {
       assert.throws(() => routes.put("/a", { ...CHECKED, ...options }, () => {}), remedy);
     }

@@ -13,7 +13,7 @@ const pool = new Pool({ connectionString: process.env.DATABASE_URL });
 const guard = await Guard.connect({ pool, tenant: process.env.TENANT });
 const app = express().use(express.json());
 const routes = guardRoutes(app, guard);
-const common = { protected: true, versioned: false };
+const common = { protected: true, positions: false, versioned: false };
 
 const transfer = {
   resource: "account/{id}",

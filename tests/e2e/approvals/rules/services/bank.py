@@ -37,6 +37,7 @@ class Transfer(BaseModel):
     "account/{id}",
     "transfer",
     protected=True,
+    positions=False,
     versioned=False,
     further_actions=["large_transfer"],
     add_actions=lambda transfer: ["large_transfer"] if transfer["cents"] > 100 else [],
@@ -47,13 +48,13 @@ def transfer(id: str, body: Transfer, db: Db) -> None:
 
 
 @app.delete("/devices/{id}")
-@guarded(guard, "device/{id}", "delete", protected=True, versioned=False, covers=["port/**"])
+@guarded(guard, "device/{id}", "delete", protected=True, positions=False, versioned=False, covers=["port/**"])
 def delete(id: str, db: Db) -> None:
     db.execute("DELETE FROM devices WHERE id = %s", [id])
 
 
 @app.delete("/undeclared/{id}")
-@guarded(guard, "device/{id}", "delete", protected=True, versioned=False)
+@guarded(guard, "device/{id}", "delete", protected=True, positions=False, versioned=False)
 def delete_undeclared(id: str, db: Db) -> None:
     db.execute("DELETE FROM devices WHERE id = %s", [id])
 

@@ -17,7 +17,7 @@ def agent(request: Request) -> str | None:
 
 
 guard = Guard(_orders.DATABASE_URL, jwks=_orders.JWKS, agent=agent)
-shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True))
+shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=False))
 checked = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=True))
 app = FastAPI(lifespan=guard.lifespan if IS_GUARDED else None)
 if IS_GUARDED:
@@ -56,7 +56,7 @@ def controller(cls: Any) -> Any:
 
 def add_indirect_routes(connect: Callable[..., Any], edit_on: Callable[[int, Any], JSONResponse]) -> None:
     """Add the habits that differ in how the handler gets its connection."""
-    through = if_guarded(guarded(guard, RESOURCE, "edit", database=connect, protected=True))
+    through = if_guarded(guarded(guard, RESOURCE, "edit", database=connect, protected=True, positions=False))
 
     class Orders:
         def __init__(self, db: Annotated[Any, Depends(connect)]) -> None:

@@ -25,7 +25,7 @@ settings.configure(
 )
 django.setup()
 guard = Guard(connect, jwks=_orders.JWKS, agent=_orders.agent)
-shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True))
+shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=False))
 
 
 def sql(query: str) -> Any:

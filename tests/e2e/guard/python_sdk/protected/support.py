@@ -81,5 +81,7 @@ class Row:
                 return handler(write)
             return write.db.execute(handler.format(id=self.id)).rowcount
 
-        route = Route(resource, "edit", **{"protected": True, **options})
+        # Most tests are about versions. Those of positions pass `protected` themselves, or `positions`.
+        usual = {} if "protected" in options else {"protected": True, "positions": False}
+        route = Route(resource, "edit", **usual | options)
         return self._guard.execute(db or self._db, route, self.request(headers), run)

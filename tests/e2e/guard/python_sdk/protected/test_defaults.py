@@ -33,7 +33,7 @@ POSITIONS = PROTECTED | {"positions": True, "versioned": False}
 # Each option, with those that it needs or implies.
 SETTINGS = [
     {},
-    *({name: True} for name in ("previews", "escape", "alone", "form", "protected", "atomic")),
+    *({name: True} for name in ("previews", "escape", "alone", "form", "atomic")),
     *({name: str} for name in ("validate", "command", "business_key")),
     *({name: ("other",)} for name in ("command_headers", "ignore", "covers")),
     {"conflicts": "reread"},
@@ -43,7 +43,8 @@ SETTINGS = [
     {"further_actions": ("large",), "add_actions": list},
     POSITIONS,
     POSITIONS | {"disregards_independent": True},
-    PROTECTED | {"summary": True},
+    POSITIONS | {"summary": True},
+    PROTECTED | {"positions": False},
 ]
 
 

@@ -1,4 +1,4 @@
-"""Routes with `positions`. `protected_tables` tests their SQL, and `django_shop` has Django's cases."""
+"""Routes that check positions. `protected_tables` tests their SQL, and `django_shop` has Django's cases."""
 
 import json
 from typing import Annotated
@@ -15,7 +15,9 @@ from ringfence.guard import DISCOVERY_PATH, ExternalEffect, Guard, Route
 from ringfence.guard import fastapi as on_fastapi
 from ringfence.guard import flask as on_flask
 from ringfence.guard import starlette as on_starlette
+from ringfence.guard._protection.etags import read_of
 from ringfence.guard._protection.positions import Arrival, DirectRead, arrive
+from ringfence.guard._protection.read_tables import _warn
 from ringfence.testing import local_grants
 from starlette.applications import Starlette
 from starlette.responses import Response
@@ -27,7 +29,7 @@ from .support import agent_of, result
 
 POSITION = "ringfence-read-position"
 AGENT = {"Ringfence-Run": "any"}
-CHECKED = {"protected": True, "positions": True}
+CHECKED = {"protected": True}
 CREATED, STALE = (200, "created"), (412, "stale_version")
 EDIT = "UPDATE notes SET text = text || '!' WHERE id = {id}"
 
@@ -112,6 +114,76 @@ each_adapter = pytest.mark.parametrize(
     [(asgi_app, on_fastapi), (asgi_app, on_starlette), (flask_app, on_flask)],
     ids=["fastapi", "starlette", "flask"],
 )
+
+
+@each_adapter
+def test_a_read_is_direct_only_if_it_queries_every_table(guard, note, build, adapter, caplog):
+    def is_direct(path, query):
+        def load():
+            note._person.execute(query)
+
+        headers = AGENT | {"x-resource": note.resource}
+        return "=" in build(adapter, guard, note, load).get(path, headers=headers).headers[POSITION]
+
+    note.sql("CREATE OR REPLACE VIEW threads AS TABLE comments")
+    _warn.cache_clear()
+    for path in (note.path, "/slugs/any"):
+        assert not is_direct(path, "SELECT FROM notes AS old_comments")
+        assert is_direct(path, 'SELECT FROM "notes", COMMENTS LIMIT 1')
+        assert is_direct(path, "SELECT FROM notes, threads LIMIT 1")
+    assert "does not query public.comments;" in caplog.text
+
+
+def test_a_read_with_an_etag_is_direct_unless_another_is_declared_so():
+    def read(template, direct):
+        return read_of(on_flask.etag(guard, template, direct=direct)(lambda: None))
+
+    guard = Guard("postgresql:///unused")
+    implied, other = read("note/{id}", None), read("tag/{id}", None)
+    assert implied.counts_as_direct and not read("note/{id}", False).counts_as_direct
+    read("note/{key}", True)
+    assert other.counts_as_direct and not implied.counts_as_direct
+
+
+def test_a_write_may_only_insert_into_a_table_that_is_not_protected(note):
+    note.sql("CREATE TABLE IF NOT EXISTS visits (n int)")
+    assert result(note.write(note.headers(), "INSERT INTO visits VALUES (1)")) == CREATED
+    assert result(note.write(note.headers(), "DELETE FROM visits")) == (403, "action_not_permitted")
+
+
+@each_adapter
+def test_a_read_is_direct_only_if_it_queries_every_table(guard, note, build, adapter, caplog):
+    def is_direct(path, query):
+        def load():
+            note._person.execute(query)
+
+        headers = AGENT | {"x-resource": note.resource}
+        return "=" in build(adapter, guard, note, load).get(path, headers=headers).headers[POSITION]
+
+    note.sql("CREATE OR REPLACE VIEW threads AS TABLE comments")
+    _warn.cache_clear()
+    for path in (note.path, "/slugs/any"):
+        assert not is_direct(path, "SELECT FROM notes AS old_comments")
+        assert is_direct(path, 'SELECT FROM "notes", COMMENTS LIMIT 1')
+        assert is_direct(path, "SELECT FROM notes, threads LIMIT 1")
+    assert "does not query public.comments;" in caplog.text
+
+
+def test_a_read_with_an_etag_is_direct_unless_another_is_declared_so():
+    def read(template, direct):
+        return read_of(on_flask.etag(guard, template, direct=direct)(lambda: None))
+
+    guard = Guard("postgresql:///unused")
+    implied, other = read("note/{id}", None), read("tag/{id}", None)
+    assert implied.counts_as_direct and not read("note/{id}", False).counts_as_direct
+    read("note/{key}", True)
+    assert other.counts_as_direct and not implied.counts_as_direct
+
+
+def test_a_write_may_only_insert_into_a_table_that_is_not_protected(note):
+    note.sql("CREATE TABLE IF NOT EXISTS visits (n int)")
+    assert result(note.write(note.headers(), "INSERT INTO visits VALUES (1)")) == CREATED
+    assert result(note.write(note.headers(), "DELETE FROM visits")) == (403, "action_not_permitted")
 
 
 @each_adapter
@@ -214,12 +286,12 @@ def test_a_service_has_one_position_and_none_for_a_lookup():
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"protected": False}, "add `protected=True`"),
+        ({"protected": False, "positions": True}, "add `protected=True`"),
         ({"positions": "yes"}, "invalid positions"),
-        ({"effect": ExternalEffect(5)}, "use versions"),
+        ({"effect": ExternalEffect(5), "positions": True}, "use versions"),
         ({"command_headers": ["Ringfence-Read-Position"]}, "remove them"),
         ({"disregards_independent": ["quantity"]}, "pass a bool"),
-        ({"positions": False, "disregards_independent": True}, "add `positions=True`"),
+        ({"positions": False, "disregards_independent": True}, "a protected route that checks them"),
     ],
 )
 def test_a_wrong_declaration_fails(options, message):

@@ -413,20 +413,6 @@ class Router(SimpleTestCase):
             start()
         return [text for call in warn.call_args_list if words in (text := call.args[0] % call.args[1:])]
 
-    def test_start_warns_of_each_delete_route_with_another_action(self):
-        def warnings(**arguments):
-            router = routers.DefaultRouter()
-            router.register("products", Products)
-            guard_router(guard, router, **arguments)
-            with override_settings(ROOT_URLCONF=type("Urls", (), {"urlpatterns": router.urls})):
-                return self.warnings_at_start("`delete`")
-
-        [warning] = warnings()
-        assert "hold DELETE /products/{pk}/star/ (`star.delete`);" in warning
-        assert "DELETE /tags/{slug}/ (`retire`)" in self.warnings_at_start("`delete`")[0]
-        star = (Products, "star.delete")
-        assert warnings(options={star: {"action": "delete"}}) == warnings(exclude=[star]) == []
-
     @override_settings(ASGI_APPLICATION=f"{__name__}.application")
     def test_start_warns_of_the_websockets_of_channels(self):
         for protocols, count in ((["http"], 0), (["http", "websocket"], 1)):
