@@ -24,13 +24,10 @@ retention_days:
   financial: 3660
 
 # The first rule that matches a resource and an action applies.
-# `statement: at_start` withholds the signed approval until the operation starts. An operation that is canceled
-# before then leaves no statement that an offline target would accept.
 rules:
   - scope: release/**
     actions: [deploy, rollback]
     approval: per_operation
-    statement: at_start
     one_at_a_time: true
     immutable: [/artifact]
     reversible: true
@@ -40,13 +37,11 @@ rules:
   - scope: payment/**
     actions: [capture]  # A capture has no body: it takes the amount of the payment intent.
     approval: per_operation
-    statement: at_start
     business_key: required
     reversible: false
     retention: financial
   - scope: payment/**
     approval: per_operation
-    statement: at_start
     business_key: required
     exact: [/amount_minor]
     reversible: false
@@ -58,7 +53,6 @@ rules:
     show: [/source, /title]
   - scope: window/**
     approval: per_run
-    statement: at_start
     min_segments: 3
   - scope: tenant/**
     min_segments: 3

@@ -1,4 +1,4 @@
-"""Recent revocations, withdrawals and the policies' version in memory, which apply even if the database lacks them."""
+"""The stream's recent events in memory, which apply even if the database lacks them."""
 
 import threading
 from collections import OrderedDict
