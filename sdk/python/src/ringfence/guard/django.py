@@ -42,11 +42,11 @@ from ._django.views import (
 )
 from ._guard import Guard
 from ._protection.caching import limit_caching
-from ._protection.etags import TaggedRead
+from ._protection.etags import TaggedRead, is_agents_read
 from ._protection.positions import require_arrival
 from ._route import siblings
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
-from ._route.sharing import READ_METHODS, wants_position
+from ._route.sharing import READ_METHODS
 from ._web.discovery import discovery_document
 from ._web.screening import require_screened
 from ._web.startup import Endpoint, answer_lookup, checking
@@ -215,9 +215,8 @@ def etag(
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str] | None:
         if request.method not in ("GET", "HEAD"):
             return None
-        if not wants_position(request.headers):
-            return {}
-        return arrival_headers(request, read, params) if read.has_etag else {}
+        route_reads(is_agents := is_agents_read(request.headers))
+        return arrival_headers(request, read, params) if is_agents and read.has_etag else {}
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         def view(*args: Any, **params: Any) -> Any:

@@ -34,7 +34,7 @@ from ._database.request_state import tracking_request
 from ._flask.restful import represent
 from ._guard import Guard
 from ._protection.caching import limit_caching
-from ._protection.etags import etag, read_of
+from ._protection.etags import etag, is_agents_read, read_of
 from ._protection.positions import ARRIVAL, arrive, require_arrival
 from ._route import siblings
 from ._route.headers import watching
@@ -285,11 +285,11 @@ def _tag_read(app: flask.Flask, **_: object) -> None:
     request = flask.request
     if request.method not in ("GET", "HEAD") or not (read := read_of(_view(app, request.endpoint, "GET"))):
         return
-    headers = read.headers(request.view_args or {}) if wants_position(request.headers.keys()) else {}
+    headers = read.headers(request.view_args or {})
 
     @flask.after_this_request
     def tag(response: flask.Response) -> flask.Response:
-        if response.status_code < 300:
+        if response.status_code < 300 and is_agents_read(request.headers.keys()):
             for name, value in headers.items():
                 response.headers.setdefault(name, value)
         return response

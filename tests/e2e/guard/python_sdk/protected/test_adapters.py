@@ -160,6 +160,7 @@ def test_only_an_agents_read_has_an_etag_and_no_cache_mixes_them_up(serve, guard
     person, agent = (client.get(note.path, headers=headers).headers for headers in ({}, READER))
     assert not {"etag", "ringfence-version", "cache-control"} & {*person}
     assert (agent["etag"], agent["cache-control"]) == (note.etag, "no-store, no-transform")
+    assert client.get(note.path, headers={"Authorization": "bot"}).headers["etag"] == note.etag
     assert person["vary"] == agent["vary"] == "Ringfence-Read, Want-Ringfence-Read-Position"
 
 

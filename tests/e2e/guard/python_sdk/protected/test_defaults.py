@@ -99,7 +99,7 @@ def test_a_handler_that_commits_does_not_run_before_its_approval(store):
 
 def test_a_read_is_not_direct_and_a_guard_shares_and_closes_nothing(guard):
     assert not read_of(on_fastapi.etag(guard, RESOURCE)(lambda: None)).is_direct
-    assert (guard._agent, guard._unguarded, guard._services.on_rollback) == (None, None, None)
+    assert (guard._agent, guard._unguarded.entries, guard._services.on_rollback) == (None, [], None)
     assert not guard._services.uses_positions
 
 

@@ -8,29 +8,27 @@ from starlette.routing import Match
 from starlette.types import Message, Scope, Send
 
 from .._protection.caching import limit_caching
-from .._protection.etags import ARRIVAL_VERSION, TaggedRead, read_of
-from .._route.sharing import wants_position
+from .._protection.etags import ARRIVAL_VERSION, TaggedRead, is_agents_read, read_of
 from .lookups import Flatten
 
 
 async def tagging(routes: Any, flatten: Flatten, scope: Scope, send: Send) -> Send:
-    """Read the version if the request is an agent's tagged read, and return a `send` that adds it."""
+    """Read the version if the request is a tagged read, and return a `send` that adds it for an agent."""
     if not TaggedRead.is_used or scope.get("method") not in ("GET", "HEAD") or ARRIVAL_VERSION in scope:
         return send
     routed = routed_scope(routes, flatten, dict(scope))
     view = routed.get("endpoint")
     if not (read := read_of(getattr(view, "get", view))):
         return send
-    is_agents = wants_position(Headers(scope=scope))
-    headers = await run_in_threadpool(read.headers, routed["path_params"]) if is_agents else {}
-    scope[ARRIVAL_VERSION] = headers
+    headers = scope[ARRIVAL_VERSION] = await run_in_threadpool(read.headers, routed["path_params"])
 
     async def send_tagged(message: Message) -> None:
         if message["type"] == "http.response.start":
             message.setdefault("headers", [])
             sent = MutableHeaders(scope=message)
-            for name, value in headers.items() if message["status"] < 300 else ():
-                sent.setdefault(name, value)
+            if message["status"] < 300 and is_agents_read(Headers(scope=scope)):
+                for name, value in headers.items():
+                    sent.setdefault(name, value)
             limit_caching(sent)
         await send(message)
 

@@ -1,4 +1,4 @@
-"""Reads the version for a tagged Django view when an agent's request arrives."""
+"""Reads the version for a tagged Django view when its request arrives."""
 
 import io
 from contextlib import nullcontext, suppress
@@ -16,9 +16,8 @@ from ..._common.log import guard_log as log
 from .._common.rejection import Json
 from .._database.database import run_blocking
 from .._protection.etags import ARRIVAL_VERSION, TaggedRead, read_of
-from .._route.sharing import wants_position
 from .database import Django
-from .messages import header_names
+from .router import route_reads
 from .views import view_of
 
 
@@ -40,8 +39,6 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
     request = environ or scope or {}
     if request.get("REQUEST_METHOD", request.get("method")) not in ("GET", "HEAD"):
         return
-    if not wants_position(header_names(environ, scope)):
-        return
 
     # Django reports an unknown URL or a broken URL configuration itself, when it routes the request.
     with suppress(Exception):
@@ -50,6 +47,8 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
             return
         match = resolve_on_arrival(environ, scope)
         if (read := read_of(view_of(match.func, "get"))) and read.has_etag:
+            # Middleware may load the row before the view can tell that the reader is a person.
+            route_reads(is_agents=True)
             request[ARRIVAL_VERSION] = (read, match.kwargs, read.headers(match.kwargs))
 
 

@@ -6,7 +6,7 @@ loaded an older row, and the caller could then overwrite a change that it has no
 
 import functools
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
@@ -15,6 +15,8 @@ from ...errors import ConfigurationError
 from ...names import resource_id
 from .._common.dual_function import copy_of
 from .._common.messages import version_headers
+from .._database.marks import request_mark
+from .._route.sharing import wants_position
 from .positions import DIRECT_READ, DirectRead
 from .read_tables import RESOURCE_TABLES
 
@@ -99,6 +101,12 @@ class TaggedRead:
             log.warning("failed to read the version of %s, so its read has no ETag: %r", self.resource, error)
             return {}
         return {} if version is None else version_headers(version, resource)
+
+
+def is_agents_read(header_names: Iterable[str]) -> bool:
+    """Call this once `agent` has run. A person gets no ETag, because the guard ignores their `If-Match`."""
+    mark = request_mark()
+    return wants_position(header_names) or bool(mark and mark.is_agents)
 
 
 def read_of(view: object) -> TaggedRead | None:

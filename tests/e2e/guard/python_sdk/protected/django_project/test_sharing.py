@@ -33,7 +33,7 @@ def agent(request):
 
 
 guard = Guard(connect, agent=agent, unguarded=["POST /{id}/login"])
-shared = guarded(guard, "note/{id}", "edit", protected=True)
+shared = guarded(guard, "note/{id}", "edit", protected=True, positions=False)
 
 
 class Standby:
@@ -102,7 +102,7 @@ urlpatterns = [
     path("<int:id>/tags", shared(add_tags)),
     path(
         "<int:id>/commits",
-        guarded(guard, "note/{id}", "tag", protected=True, business_key=str)(add_tags),
+        guarded(guard, "note/{id}", "tag", protected=True, atomic=True, business_key=str)(add_tags),
     ),
     path("<int:id>/login", undeclared),
     path("<int:id>/archive", undeclared),
@@ -203,11 +203,12 @@ class Sharing(TransactionTestCase):
                 assert sorted(tag.name for tag in Tag.objects.all()) == ["a", "d", "e"]
                 Tag.objects.all().delete()
 
-        assert self.client.put(f"{self.url}/tags?status=409", headers=self.headers()).status_code == 409
-        assert not Tag.objects.exists()
+        headers = self.headers()
+        assert self.client.put(f"{self.url}/tags?status=409", headers=headers).status_code == 409
+        assert sorted(tag.name for tag in Tag.objects.all()) == ["a", "d", "e"]
 
     def test_a_read_and_the_discovery_document_name_the_resource(self):
-        assert self.client.get(self.url)["Ringfence-Resource"] == f"note/{self.note.id}"
+        assert self.client.get(self.url, headers=BOT)["Ringfence-Resource"] == f"note/{self.note.id}"
         document = self.client.get(DISCOVERY_PATH).json()
         assert document["reads"] == [{"path": "/{id}", "resource": "note/{id}"}]
         assert {route["read"] for route in document["routes"]} == {"/{id}"}

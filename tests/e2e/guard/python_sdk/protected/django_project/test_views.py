@@ -16,6 +16,7 @@ from rest_framework.authentication import BaseAuthentication
 from rest_framework.decorators import api_view, authentication_classes
 from ringfence import ConfigurationError
 from ringfence.guard import Guard
+from ringfence.guard._database.marks import unmarked
 from ringfence.guard.django import connect, etag, guarded
 from ringfence.testing import local_grants
 
@@ -35,14 +36,15 @@ class LoadNote(MiddlewareMixin):
     def process_view(self, request, view, args, params):
         request.note = Note.objects.get(**params)
         if "race" in request.GET:
-            Note.objects.update(text="person")
+            with unmarked():  # This stands for a person's request.
+                Note.objects.update(text="person")
 
 
 @etag(guard, "note/{id}")
 @shared
 def view(request, id):
     if request.method == "PUT":
-        with transaction.atomic(durable=True):
+        with transaction.atomic(durable=not connection.settings_dict["ATOMIC_REQUESTS"]):
             Note.objects.filter(id=request.GET.get("id", id)).update(text=request.GET["text"])
             transaction.on_commit(lambda: hooks.append(connection.in_atomic_block))
     return HttpResponse(request.note.text)

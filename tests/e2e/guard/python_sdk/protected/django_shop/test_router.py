@@ -20,6 +20,7 @@ from rest_framework.response import Response
 from ringfence import ConfigurationError
 from ringfence._common.log import guard_log
 from ringfence.guard import DISCOVERY_PATH, Guard
+from ringfence.guard._database.marks import unmarked
 from ringfence.guard._django.models import resources_in
 from ringfence.guard._django.views import view_of
 from ringfence.guard._protection.naming import Naming
@@ -38,7 +39,8 @@ in_middleware = []
 def interleave(get_response):
     def middleware(request):
         while in_middleware:
-            in_middleware.pop()()
+            with unmarked():  # This stands for a person's request.
+                in_middleware.pop()()
         return get_response(request)
 
     return middleware
@@ -305,9 +307,9 @@ class Router(SimpleTestCase):
             assert self.client.get("/products/", headers=BOT).json()["error"] == "busy"
 
     def test_an_incomplete_setup_fails(self):
-        with override_settings(MIDDLEWARE=[]), mock.patch.object(guard, "_unguarded", None):
+        with override_settings(MIDDLEWARE=[]):
             for call in (start, lambda: self.write("post", "/products/", {})):
-                with pytest.raises(ConfigurationError, match=r"positions.*LookupMiddleware"):
+                with pytest.raises(ConfigurationError, match="LookupMiddleware"):
                     call()
 
         sql("SELECT ringfence.unprotect('shop_tag')")
@@ -413,13 +415,6 @@ class Router(SimpleTestCase):
             start()
         return [text for call in warn.call_args_list if words in (text := call.args[0] % call.args[1:])]
 
-    @override_settings(ASGI_APPLICATION=f"{__name__}.application")
-    def test_start_warns_of_the_websockets_of_channels(self):
-        for protocols, count in ((["http"], 0), (["http", "websocket"], 1)):
-            application = mock.Mock(application_mapping=dict.fromkeys(protocols))
-            with mock.patch.dict(globals(), application=application):
-                assert len(self.warnings_at_start("WebSockets")) == count
-
     def test_the_options_are_off_by_default(self):
         router = routers.SimpleRouter()
         router.register("products", Products)
@@ -454,7 +449,6 @@ class Router(SimpleTestCase):
                 guard_router(guard, *register(), **arguments)
 
         for arguments, message in (
-            ((Guard(connect), *register()), "unguarded"),
             ((guard, routers.SimpleRouter()), "no view set"),
             ((guard, [path("", never_cache(Products.as_view({"post": "create"})))]), "a decorator wraps"),
         ):
