@@ -4,12 +4,13 @@ import { migrate } from "ringfence/guard";
 import autocommit from "./suites/autocommit.js";
 import batches from "./suites/batches.js";
 import bodies from "./suites/bodies.js";
+import caches from "./suites/caches.js";
 import cluster from "./suites/cluster.js";
 import commitChecks from "./suites/commit-checks.js";
+import commits from "./suites/commits.js";
 import databases from "./suites/databases.js";
 import defaults from "./suites/defaults.js";
 import effects from "./suites/effects.js";
-import escapes from "./suites/escapes.js";
 import furtherActions from "./suites/further-actions.js";
 import history from "./suites/history.js";
 import inputs from "./suites/inputs.js";
@@ -18,6 +19,7 @@ import keys from "./suites/keys.js";
 import lateTasks from "./suites/late-tasks.js";
 import lookupRoutes from "./suites/lookup-routes.js";
 import lookups from "./suites/lookups.js";
+import marks from "./suites/marks.js";
 import migrations from "./suites/migrations.js";
 import mounts from "./suites/mounts.js";
 import nesting from "./suites/nesting.js";
@@ -69,7 +71,9 @@ describe("guard", { timeout: 900_000 }, () => {
     joins,
     databases,
     autocommit,
-    escapes,
+    marks,
+    commits,
+    caches,
     lateTasks,
     sharing,
     undeclared,

@@ -18,16 +18,18 @@ import {
 import { postgres } from "./support/postgres.js";
 import { idOf, serve } from "./support/service.js";
 
+const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
 const ignore = () => {};
 const fail = () => Promise.reject(new Error("no"));
 
 /** `add(db, name)` inserts a note, and `names()` lists the committed ones. */
-async function service(t, step) {
+async function service(t, step, route) {
   const pool = new pg.Pool({ connectionString: postgres.url() });
-  const handler = async (write) => (await step(prisma, add, write)) ?? {};
-  const served = await serve(t, { pool, route: { versioned: false }, handler });
+  const handler = async (write, _command, req) =>
+    (await step(served.guard.db(req, prisma, open), add, write)) ?? {};
+  const served = await serve(t, { pool, route: { versioned: false, ...route }, handler });
   t.after(() => pool.end());
-  const prisma = new PrismaClient({ adapter: new PrismaPg(served.guard.pool) });
+  const prisma = open(pool);
   await prisma.$connect();
   const add = (db, name) => db.note.create({ data: { id: served.id + name, version: 1, text: name } });
   const query = { where: { id: { startsWith: served.id } }, orderBy: { id: "asc" } };
@@ -50,14 +52,19 @@ describe("Prisma", { timeout: 300_000 }, () => {
     await add(prisma, "e");
   }
 
-  test("interactive and batch transactions are savepoints", async (t) => {
+  test("interactive and batch transactions commit or roll back by themselves", async (t) => {
     const { names, result } = await service(t, transactions);
     assert.deepEqual([await result(), await names()], ["204 created", ["a", "b", "c", "d", "e"]]);
   });
 
-  test("committed transactions are rolled back with the write", async (t) => {
-    const { names, result } = await service(t, (...args) => transactions(...args).then(fail));
-    assert.deepEqual([await result(), await names()], ["500 unhandled", []]);
+  test("only `atomic` rolls committed transactions back with the write", async (t) => {
+    for (const atomic of [true, false]) {
+      const { names, result } = await service(t, (...args) => transactions(...args).then(fail), { atomic });
+      assert.deepEqual(
+        [await result(), await names()],
+        ["500 unhandled", atomic ? [] : ["a", "b", "c", "d"]],
+      );
+    }
   });
 
   test("another isolation level fails the write", async (t) => {
@@ -93,58 +100,59 @@ describe("Prisma", { timeout: 300_000 }, () => {
     assert.deepEqual(await Promise.all(ids.map(async (id) => (await send("PUT", `/items/${id}`)).json)), ids);
   });
 
-  test("a client with its own pool and copy of pg joins a protected route", async (t) => {
-    const { agent, etag, id, options, text } = await serveNotes(t, {
-      route: { commits: true },
-      async work(id, { text, fails }) {
-        await prisma.$transaction((tx) => tx.note.updateMany({ where: { id }, data: { text } }));
-        if (fails) await fail();
-      },
+  test("a client with its own pool and copy of pg cannot write for an agent", async (t) => {
+    const { agent, etag, id, options, person, text } = await serveNotes(t, {
+      work: (id, { text }) =>
+        prisma.$transaction((tx) => tx.note.updateMany({ where: { id }, data: { text } })),
     });
-    const prisma = new PrismaClient({ adapter: new PrismaPg(options) });
+    const prisma = open(options);
     t.after(() => prisma.$disconnect());
-    assert.equal((await agent(await etag(), { text: "b", fails: true })).result, "500 unhandled");
-    assert.equal(await text(id), "a");
-    assert.deepEqual([(await agent(await etag())).result, await text(id)], ["200 created", "agent"]);
+    assert.match((await agent(await etag())).json.detail, /outside a guarded write/);
+    assert.deepEqual([(await person()).result, await text(id)], ["200 plain", "person"]);
   });
 
   for (const [name, Client] of Object.entries({
     "the default place": PrismaClient,
     "`output`": OutputClient,
   })) {
-    test(`a client that is generated into ${name} keeps an agent's batch apart from a person's`, async (t) => {
-      // Both handlers resume in the same tick, the person's first, so that its context would send both batches.
-      let resume;
-      const together = new Promise((resolve) => (resume = resolve));
-      let isWaiting = false;
-      const { agent, etag, id, options, person, sql, text } = await serveNotes(t, {
-        route: { commits: true },
-        async work(id, { text, note = id }) {
-          if (isWaiting) setImmediate(resume);
-          isWaiting = true;
-          await together;
-          await prisma.$transaction([prisma.note.updateMany({ where: { id: note }, data: { text } })]);
-        },
-      });
-      const prisma = new Client({ adapter: new PrismaPg(options) });
-      t.after(() => prisma.$disconnect());
-      await prisma.$connect();
-      const [own, rival] = [`${id}-person`, `${id}-rival`];
-      await sql("INSERT INTO notes VALUES ($1, 'a'), ($2, 'a')", own, rival);
+    for (const first of ["person", "agent"]) {
+      test(`a client in ${name} keeps the batches of one tick apart, with the ${first}'s first`, async (t) => {
+        // Both handlers resume in the same tick, so that the context of the first would send both batches.
+        let resume;
+        const together = new Promise((resolve) => (resume = resolve));
+        let isWaiting = false;
+        const { agent, etag, id, options, person, sql, text } = await serveNotes(t, {
+          async work(id, { text, note = id }) {
+            if (isWaiting) setImmediate(resume);
+            isWaiting = true;
+            await together;
+            const update = () => prisma.note.updateMany({ where: { id: note }, data: { text } });
+            await prisma.$transaction([update(), update()]);
+          },
+        });
+        const prisma = new Client({ adapter: new PrismaPg(options) });
+        t.after(() => prisma.$disconnect());
+        await prisma.$connect();
+        const [own, version] = [`${id}-person`, await etag()];
+        await sql("INSERT INTO notes VALUES ($1, 'a')", own);
 
-      const edit = person({}, { text: "person", note: own });
-      await until("the person's handler waits", () => isWaiting);
-      const { result } = await agent(await etag(), { text: "agent", note: rival });
-      assert.deepEqual(
-        [result, await text(rival), (await edit).result, await text(own)],
-        ["403 out_of_scope", "a", "200 plain", "person"],
-      );
-    });
+        const senders = {
+          person: () => person({}, { text: "person", note: own }),
+          agent: () => agent(version),
+        };
+        const responses = { [first]: senders[first]() };
+        await until("the first handler waits", () => isWaiting);
+        for (const caller in senders) responses[caller] ??= senders[caller]();
+        assert.deepEqual(
+          [(await responses.agent).result, await text(id), (await responses.person).result, await text(own)],
+          ["500 unhandled", "a", "200 plain", "person"],
+        );
+      });
+    }
   }
 
   test("a request's client recovers from a duplicate key, and reads after a rejected write", async (t) => {
     const pool = new pg.Pool({ ...(await notesPool()).options });
-    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
     let client;
     const work = async (db, id, { fails }) => {
       client = db;
@@ -152,7 +160,7 @@ describe("Prisma", { timeout: 300_000 }, () => {
       await db.note.updateMany({ where: { id }, data: { text: code } });
       if (fails) await fail();
     };
-    const { edit, id } = await serveHandler(t, work, { open, pool });
+    const { edit, id } = await serveHandler(t, work, { open, pool, route: { atomic: true } });
     t.after(() => pool.end());
     assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
     assert.deepEqual(await client.$transaction([client.note.count({ where: { id } })]), [1]);
@@ -162,7 +170,6 @@ describe("Prisma", { timeout: 300_000 }, () => {
 
   test("a request's client is checked against read positions", async (t) => {
     const pool = new pg.Pool({ ...(await notesPool()).options });
-    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
     await assertChecksPositions(t, { open, pool }, (db, id) =>
       db.note.updateMany({ where: { id }, data: { text: "agent" } }),
     );
@@ -171,7 +178,6 @@ describe("Prisma", { timeout: 300_000 }, () => {
 
   test("interactive and batch transactions stop at their commit if their changes are stale", async (t) => {
     const pool = new pg.Pool({ ...(await notesPool()).options });
-    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
     const update = (db, id) => db.note.updateMany({ where: { id }, data: { text: "agent" } });
     await assertStopsAtCommit(t, { open, pool }, (db, id) => db.$transaction((tx) => update(tx, id)));
     // Prisma sends a batch of one statement without a transaction.
@@ -181,9 +187,8 @@ describe("Prisma", { timeout: 300_000 }, () => {
     t.after(() => pool.end());
   });
 
-  test("a dry run undoes interactive and batch transactions that have committed", async (t) => {
+  test("a dry run ends at the commit of an interactive or a batch transaction", async (t) => {
     const pool = new pg.Pool({ ...(await devicesPool()).options });
-    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
     const statements = (db, id) => DELETION.map((statement) => db.$executeRawUnsafe(statement, id));
     for (const commit of [
       (db, id) => db.$transaction((tx) => Promise.all(statements(tx, id))),
@@ -194,9 +199,8 @@ describe("Prisma", { timeout: 300_000 }, () => {
     t.after(() => pool.end());
   });
 
-  test("a second copy of pg fails at startup", async (t) => {
-    const { guard } = await serve(t);
-    const prisma = new PrismaClient({ adapter: new PrismaPg(guard.pool) });
-    await assert.rejects(prisma.$connect(), /npm dedupe/);
+  test("a guard's pool from a second copy of pg fails the write", async (t) => {
+    const { edit } = await serveHandler(t, (db) => db.note.count(), { open });
+    assert.match((await edit("agent")).json.detail, /npm dedupe/);
   });
 });

@@ -1,5 +1,5 @@
 // Overlapping requests of people and agents in two tenants, with and without the guard. The rows judge the result.
-// tests/e2e/guard/prisma runs this file as `node tenants.js FRAMEWORK LIBRARY FORM SEED`.
+// tests/e2e/guard/prisma runs this file as `node tenants.js FRAMEWORK LIBRARY SEED`.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -17,7 +17,7 @@ import { postgres } from "./support/postgres.js";
 import { Issuer, listen, newKey } from "./support/service.js";
 import { LIBRARIES, SET_TENANT, STYLES, TABLES } from "./support/tenants.js";
 
-const [frameworkName, libraryName, form, seed] = process.argv.slice(2);
+const [frameworkName, libraryName, seed] = process.argv.slice(2);
 const framework = FRAMEWORKS.find(({ name }) => name === frameworkName);
 const library = LIBRARIES[libraryName];
 
@@ -67,12 +67,11 @@ async function startCache(t) {
   return () => (read ??= redis.blpop("absent", 0.001).finally(() => (read = undefined)));
 }
 
-async function connectGuard(newPool, appPool) {
+async function connectGuard(newPool) {
   const agent = (request) => AGENTS.find((name) => name === userOf(request));
   const options = { jwks: new Issuer("cls_test").jwks, agent };
-  if (form === "implicit") return Guard.connect({ ...options, pool: appPool });
   const prepare = (db, request) => db.query(SET_TENANT, [TENANTS[userOf(request)], true]);
-  return Guard.connect({ ...options, pool: newPool(), prepare, redirect: false, unguarded: [] });
+  return Guard.connect({ ...options, pool: newPool(), prepare });
 }
 
 async function startApplication(t, cache, isGuarded) {
@@ -82,7 +81,7 @@ async function startApplication(t, cache, isGuarded) {
   const newPool = () => new library.driver.Pool({ connectionString, max: 20 }).on("error", () => {});
   const pool = newPool();
   const shared = library.shared && library.open(pool);
-  const guard = isGuarded && (await connectGuard(newPool, pool));
+  const guard = isGuarded && (await connectGuard(newPool));
 
   const style = STYLES[framework.name];
   const app = framework.create();
@@ -98,7 +97,7 @@ async function startApplication(t, cache, isGuarded) {
     style.handler(async () => ({})),
   );
   const handler = style.handler(async (request, body) => {
-    const db = guard && form === "explicit" ? guard.db(request, request.usual, library.open) : request.usual;
+    const db = guard ? guard.db(request, request.usual, library.open) : request.usual;
     await cache();
     const notes = await library.edit(db, { ...body, tenant: TENANTS[userOf(request)] }, cache);
     if (body.event === "failure") throw new Error("the handler fails after its write");
@@ -109,7 +108,7 @@ async function startApplication(t, cache, isGuarded) {
     t.after(() => guard.close());
     const routes = framework.guardRoutes(app, guard);
     routes.etag("/notes/:id", "note/{id}");
-    routes.put("/notes/:id", { ...EDIT, commits: true }, handler);
+    routes.put("/notes/:id", { ...EDIT, atomic: true }, handler);
   } else app.put("/notes/:id", handler);
   return { admin, grants: guard && localGrants(guard), url: await listen(t, app, framework) };
 }
@@ -140,12 +139,11 @@ async function run(application, users) {
   return writes;
 }
 
-test(`${frameworkName} with ${libraryName}, ${form}, seed ${seed}`, { timeout: 240_000 }, async (t) => {
+test(`${frameworkName} with ${libraryName}, seed ${seed}`, { timeout: 240_000 }, async (t) => {
   await postgres.start();
   t.after(() => postgres.close());
   await postgres.pool.query("CREATE ROLE app LOGIN");
   const cache = await startCache(t);
-  const { query } = library.driver.Client.prototype;
 
   const unguarded = await run(await startApplication(t, cache, false), PEOPLE);
   const application = await startApplication(t, cache, true);
@@ -172,5 +170,4 @@ test(`${frameworkName} with ${libraryName}, ${form}, seed ${seed}`, { timeout: 2
     writes.filter(({ event, status }) => status !== STATUSES[event]),
     [],
   );
-  assert.equal(library.driver.Client.prototype.query === query, form === "explicit");
 });

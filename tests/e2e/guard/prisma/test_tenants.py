@@ -7,15 +7,14 @@ import pytest
 from harness import REPOSITORY
 
 STACKS = ["Express Prisma", "Express pg", "Express Drizzle", "Fastify pg", "Hono pg"]
-CASES = [f"{stack} {form}" for stack in STACKS for form in ("explicit", "implicit")]
 
 
 @pytest.mark.parametrize(
     ("case", "seed"),
     [
-        (CASES[0], 0),
-        *(pytest.param(case, 0, marks=pytest.mark.matrix) for case in CASES[1:]),
-        *(pytest.param(case, seed, marks=pytest.mark.long) for case in CASES for seed in (1, 2)),
+        (STACKS[0], 0),
+        *(pytest.param(case, 0, marks=pytest.mark.matrix) for case in STACKS[1:]),
+        *(pytest.param(case, seed, marks=pytest.mark.long) for case in STACKS for seed in (1, 2)),
     ],
 )
 def test_only_acknowledged_writes_are_stored_and_each_under_its_own_tenant(case: str, seed: int) -> None:

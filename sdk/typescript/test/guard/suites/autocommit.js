@@ -3,18 +3,16 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import pg from "pg";
-import { UPDATE, notesPool, serveHandler } from "../support/notes.js";
+import { APPEND, UPDATE, notesPool, serveHandler } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { serve } from "../support/service.js";
 
 const DUPLICATE = "INSERT INTO notes VALUES ($1, 'twin')";
-const APPEND = "UPDATE notes SET text = text || '!' WHERE id = $1";
 const LOCK = "SELECT pg_advisory_lock(7)";
 const UNLOCK = "SELECT pg_advisory_unlock(7)";
 
 const codeOf = ({ code }) => code;
 
-/** Asks on a connection that no handler's context redirects. */
 async function isFree(pool) {
   const { rows } = await postgres.pool.query(
     `SELECT FROM pg_locks JOIN pg_database ON pg_database.oid = database
@@ -85,7 +83,9 @@ export default function autocommit() {
     const pool = await notesPool();
     await pool.query(`CREATE OR REPLACE FUNCTION free_seven() RETURNS boolean LANGUAGE sql AS '${UNLOCK}'`);
     let script;
-    const { edit } = await serveHandler(t, async (db, id) => [await runScript(db, id, script, pool)]);
+    const { edit } = await serveHandler(t, async (db, id) => [await runScript(db, id, script, pool)], {
+      route: { atomic: true },
+    });
     for (const name in LOCKED_SCRIPTS) {
       script = LOCKED_SCRIPTS[name];
       const { result, json } = await edit("agent");
@@ -113,12 +113,12 @@ export default function autocommit() {
     const pool = await notesPool();
     const work = async (db, id) => {
       try {
-        await runScript(db, id, [LOCK, "BEGIN", APPEND, "COMMIT"], pool);
+        await runScript(db, id, [LOCK, "BEGIN", APPEND, "COMMIT AND CHAIN"], pool);
       } finally {
         await db.query(UNLOCK);
       }
     };
-    const { edit } = await serveHandler(t, work, { route: { commits: false } });
+    const { edit } = await serveHandler(t, work);
     assert.deepEqual([(await edit("agent")).outcome, await isFree(pool)], ["500 unhandled: a", true]);
   });
 }

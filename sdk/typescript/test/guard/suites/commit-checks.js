@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { before, test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { POSITION } from "../support/products.js";
-import { UPDATE, assertStopsAtCommit, notesPool, serveHandler } from "../support/notes.js";
+import { UPDATE, assertStopsAtCommit, notesPool, serveHandler, withClient } from "../support/notes.js";
 
 const LOCKS = "SELECT count(*)::int FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()";
 const SETUP = `
@@ -11,16 +11,8 @@ const SETUP = `
   CREATE ROLE commit_usage; CREATE ROLE commit_nothing;
   GRANT USAGE ON SCHEMA ringfence TO commit_usage;
   GRANT ALL ON notes TO commit_usage, commit_nothing`;
+const ATOMIC = { route: { atomic: true } };
 const ignore = () => {};
-
-async function withClient(db, work) {
-  const client = await db.connect();
-  try {
-    return await work(client);
-  } finally {
-    client.release();
-  }
-}
 
 async function commit(client, ...query) {
   await client.query("BEGIN");
@@ -33,7 +25,8 @@ const update = (db, id) => withClient(db, (client) => commit(client, UPDATE, [id
 export default function commitChecks() {
   before(async () => (await notesPool()).query(SETUP));
 
-  test(`a stale handler stops at its commit`, (t) => assertStopsAtCommit(t, {}, update));
+  test("a stale handler stops at its commit", (t) => assertStopsAtCommit(t, {}, update));
+  test("an `atomic` handler stops there too", (t) => assertStopsAtCommit(t, ATOMIC, update));
 
   test(`a stale handler stops at a statement that would commit`, (t) =>
     assertStopsAtCommit(t, {}, (db, id) => db.query(UPDATE, [id, "agent"])));
@@ -59,7 +52,7 @@ export default function commitChecks() {
     ));
 
   test("a commit is checked while another transaction is open", (t) =>
-    assertStopsAtCommit(t, {}, (db, id, removeFile) =>
+    assertStopsAtCommit(t, ATOMIC, (db, id, removeFile) =>
       withClient(db, async (other) => {
         await other.query("BEGIN");
         await update(db, id);
@@ -86,14 +79,15 @@ export default function commitChecks() {
     test(`the check runs under the guard's role, and not under ${role}`, (t) =>
       assertStopsAtCommit(t, {}, (db, id) =>
         withClient(db, async (client) => {
-          await client.query(`SET LOCAL ROLE ${role}`);
+          await client.query(`SET ROLE ${role}`);
           await commit(client, UPDATE, [id, "agent"]);
           assert.equal((await client.query("SELECT current_user")).rows[0].current_user, role);
+          await client.query("RESET ROLE");
         }),
       ));
   }
 
-  test("a handler that commits each row takes 64 locks", async (t) => {
+  test("an `atomic` handler that commits each row takes 64 locks", async (t) => {
     const work = (db, id) =>
       withClient(db, async (client) => {
         const locks = async () => (await client.query(LOCKS)).rows[0].count;
@@ -101,7 +95,7 @@ export default function commitChecks() {
         for (let row = 1; row <= 100; row++) await commit(client, UPDATE, [`${id}-${row}`, "agent"]);
         return { locks: (await locks()) - before };
       });
-    const route = { positions: true, versioned: false };
+    const route = { positions: true, versioned: false, atomic: true };
     const { edit, id, lease, path, send, sql } = await serveHandler(t, work, { route });
     await sql("INSERT INTO notes SELECT $1 || '-' || generate_series(1, 100)", id);
 

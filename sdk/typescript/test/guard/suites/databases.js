@@ -5,8 +5,7 @@ import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Rejection } from "ringfence/guard";
 import { EDIT, UPDATE, notesPool, serveNotes } from "../support/notes.js";
-import { Issuer, PREVIEW, newKey } from "../support/service.js";
-import { Process } from "../../support/process.js";
+import { PREVIEW } from "../support/service.js";
 
 const ignore = () => {};
 
@@ -21,8 +20,8 @@ async function serveExplicit(t, work, { effect, ...options } = {}) {
   const setup = (routes) =>
     effect
       ? routes.effect("POST", "/notes/:id", { ...EDIT, deadlineMs: 60_000 }, handler)
-      : routes.post("/notes/:id", { ...EDIT, previews: true }, handler);
-  const service = await serveNotes(t, { redirect: false, setup, ...options });
+      : routes.post("/notes/:id", { ...EDIT, previews: true, atomic: true }, handler);
+  const service = await serveNotes(t, { setup, ...options });
   const { etag, id, lease, path, send, text } = service;
   async function post(status = 200, headers) {
     const response = await send("POST", path, { ...lease(), ...(await etag()), ...headers }, { status });
@@ -41,22 +40,6 @@ export default function databases() {
     assert.equal((await post(400)).outcome, "400 plain: a");
     assert.equal((await post(200, PREVIEW)).outcome, "200 previewed: a");
     assert.equal((await post()).outcome, "200 created: b");
-  });
-
-  test("a write past the handle is unknown until the owner resolves it", async (t) => {
-    const append = "UPDATE notes SET text = text || '!' WHERE id = $1";
-    const { errors, guard, post } = await serveExplicit(t, ({ id, pool }) =>
-      pool.query(append, [id]).then(ignore),
-    );
-    const key = newKey();
-    for (const headers of [key, key]) {
-      assert.equal((await post(200, headers)).outcome, "409 outcome_unknown: a!");
-    }
-    assert.match(errors.join(), /`guard.db`/);
-
-    const operation = (await guard.unknown()).find((each) => each.key === key["idempotency-key"]);
-    await guard.resolve(operation, { body: {} }, "the row has the change");
-    assert.equal((await post(200, key)).outcome, "200 replayed: a!");
   });
 
   test("a later task can use the handle only after a commit", async (t) => {
@@ -95,7 +78,7 @@ export default function databases() {
     const client = await pool.connect();
     t.after(() => client.release());
     assert.equal(guard.db({}, pool), pool);
-    assert.throws(() => guard.db({}, orm), /for an ORM/);
+    assert.throws(() => guard.db({}, orm), /for another ORM/);
     assert.throws(() => guard.db({}, client), /`prepare`/);
     assert.throws(() => guard.db({}, drizzle(client), drizzle), /`prepare`/);
     assert.match((await post()).json.detail, /returned the usual client/);
@@ -121,35 +104,5 @@ export default function databases() {
     assert.equal((await agent(await etag())).result, "403 out_of_scope");
     assert.equal((await send("POST", path, lease(), {})).result, "403 out_of_scope");
     assert.deepEqual([codes, await text(id)], [["RF403", "RF403", "RF403"], "a"]);
-  });
-
-  test("only a service with the superseded defaults is patched and warned", async () => {
-    const script = `
-      const { Guard, RouteTable } = require("ringfence/guard");
-      const pool = new (require("pg").Pool)({ connectionString: process.argv[1] });
-      const { jwks } = JSON.parse(process.argv[2]);
-      const start = async (options) =>
-        new RouteTable(await Guard.connect({ pool, jwks, ...options })).write("PUT", "/:id", ${JSON.stringify(EDIT)}, () => {});
-      require.cache["/@prisma/client/runtime/client.js"] = { exports: {} };
-      start({ redirect: false, unguarded: [] }).then(() => console.error("defaults")).then(start).then(() => process.exit());`;
-    const service = new Process(
-      process.execPath,
-      [
-        "--input-type=commonjs",
-        "-e",
-        script,
-        (await notesPool()).options.connectionString,
-        JSON.stringify(new Issuer("cls_test")),
-      ],
-      {
-        cwd: `${import.meta.dirname}/../../..`,
-        env: { NODE_DEBUG: "ringfence" },
-      },
-    );
-    await service.exited;
-    assert.match(
-      service.output,
-      /^defaults\n.*`unguarded`.*batch loader.*patched pg.*this version of Prisma/s,
-    );
   });
 }

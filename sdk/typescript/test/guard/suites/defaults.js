@@ -21,11 +21,11 @@ export default function defaults() {
     assert.match(await result({ ...CREATE, "idempotency-key": "weak" }), / created$/);
   });
 
-  test("a guard without options takes every caller for an agent, closes no route and keeps no receipt", async (t) => {
+  test("a guard without options takes every caller for an agent, closes other routes and keeps no receipt", async (t) => {
     const setup = (_routes, app) => app.post("/other", (_req, res) => res.json({}));
     const { id, result, send, url } = await serve(t, { setup });
     assert.equal((await fetch(`${url}/items/${id}`, { method: "PUT" })).status, 428);
-    assert.equal((await send("POST", "/other", {}, "{}")).result, "200 null");
+    assert.equal((await send("POST", "/other", {}, "{}")).result, "403 forbidden");
 
     const receipts = async () => (await postgres.pool.query("SELECT FROM ringfence.outbox")).rowCount;
     const before = await receipts();
@@ -33,16 +33,8 @@ export default function defaults() {
     assert.equal(await receipts(), before);
   });
 
-  test("a protected route has no positions, and its handler cannot commit", async (t) => {
-    const work = (id, _body, pool) => pool.connect().then((client) => commit(client, id));
-    const { agent, etag, lease, path, send } = await serveNotes(t, { work });
-    assert.equal((await send("GET", path, lease())).headers[POSITION], undefined);
-    assert.equal((await agent()).result, "428 precondition_required");
-    assert.match((await agent(await etag())).json.detail, /set `commits: true`/);
-  });
-
-  test("`commits` and `positions` turn on no summary", async (t) => {
-    const { lease, read, send, write } = await serveProducts(t, { route: { commits: true } });
+  test("`atomic` and `positions` turn on no summary", async (t) => {
+    const { lease, read, send, write } = await serveProducts(t, { route: { atomic: true } });
     for (const published of (await send("GET", DISCOVERY)).json.routes)
       assert.deepEqual([published.creates, OPTIONAL.filter((name) => name in published)], [false, []]);
 
@@ -82,12 +74,4 @@ export default function defaults() {
     const { json } = await send("POST", path, headers("outer"), { other: `${id}-other` });
     assert.deepEqual(json, ["200 created"]);
   });
-}
-
-async function commit(client, id) {
-  try {
-    for (const query of [["BEGIN"], [UPDATE, [id, "agent"]], ["COMMIT"]]) await client.query(...query);
-  } finally {
-    client.release();
-  }
 }

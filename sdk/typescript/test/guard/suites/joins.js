@@ -1,11 +1,11 @@
-// The statements of an ordinary handler run in the guard's transaction, and those of other requests do not.
+// The statements of an ordinary handler run in the guard's transaction.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";
-import { until } from "../../support/wait.js";
-import { EDIT, UPDATE, notesPool, serveNotes } from "../support/notes.js";
+import { Rejection } from "ringfence/guard";
+import { APPEND, EDIT, UPDATE, notesPool, serveNotes, withClient } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { newKey } from "../support/service.js";
 
@@ -33,93 +33,24 @@ async function attempt(t, work, options) {
 
 export default function joins() {
   const ways = {
-    "the guard's pool with one connection": (_, values, pool) => pool.query(UPDATE, values),
-    "another pool": async (t, values) => (await newPool(t)).query({ text: UPDATE, values }),
-    "a client with a callback": (t, values) =>
-      newClient(t).then((client) => new Promise((done) => client.query(UPDATE, values, done))),
-    "a query object": async (t, values) =>
-      once((await newClient(t)).query(new pg.Query(UPDATE, values)), "end"),
-    "a statement that is not awaited": async (_, values, pool) => void pool.query(UPDATE, values),
+    "a pool with one connection": (db, values) => db.query(UPDATE, values),
+    "a client with a callback": (db, values) =>
+      new Promise((done) =>
+        db.connect((_, client, release) => client.query(UPDATE, values, () => done(release()))),
+      ),
+    "a query object": (db, values) =>
+      withClient(db, (client) => once(client.query(new pg.Query(UPDATE, values)), "end")),
+    "a statement that is not awaited": async (db, values) => void db.query(UPDATE, values),
   };
   for (const [name, update] of Object.entries(ways)) {
     test(`${name} commits and rolls back with the write`, async (t) => {
       const pool = await newPool(t, { max: 1 });
-      const work = async (id) => void (await update(t, [id, "b"], pool));
+      const work = async (id, _body, db) => void (await update(db, [id, "b"]));
       assert.equal((await attempt(t, work, { pool })).outcome, "200 created: b");
-      assert.equal((await attempt(t, (id) => work(id).then(fail), { pool })).outcome, "500 unhandled: a");
+      const refused = (...call) => work(...call).then(() => Promise.reject(new Rejection("forbidden", "no")));
+      assert.equal((await attempt(t, refused, { pool })).outcome, "403 forbidden: a");
     });
   }
-
-  test("a person who gets a connection from an agent's handler stays outside its transaction", async (t) => {
-    const pool = await newPool(t, { max: 1 });
-    const { agent, etag, id, person, text } = await serveNotes(t, {
-      async work(id, body) {
-        if (body.text === "person") return void (await pool.query(UPDATE, [id, body.text]));
-        const client = await pool.connect();
-        const edit = person();
-        await until("the person waits", () => pool.waitingCount > 0);
-        client.release();
-        await edit.then(fail);
-      },
-    });
-    assert.deepEqual([(await agent(await etag())).result, await text(id)], ["500 unhandled", "person"]);
-  });
-
-  test("a client keeps its settings and parsers, and they do not stay on the guard's connection", async (t) => {
-    const show =
-      "SELECT current_setting('search_path') || ' ' || current_setting('TimeZone') AS value, 1 AS one";
-    const pool = await newPool(t, { max: 1 });
-    const before = (await pool.query(show)).rows;
-    const client = await newClient(t, {
-      options: "-c search_path=other",
-      types: { getTypeParser: () => String },
-    });
-    const work = async () => {
-      await client.query("SET SESSION application_name = '; set x'; SET TIME ZONE 'Asia/Tokyo'");
-      return [(await client.query(show)).rows, (await pool.query(show)).rows];
-    };
-    const own = [{ value: "other Asia/Tokyo", one: "1" }];
-    assert.deepEqual((await attempt(t, work, { pool })).json, [own, before]);
-    assert.deepEqual([(await client.query(show)).rows, (await pool.query(show)).rows], [own, before]);
-  });
-
-  test("a client's statements never have the tenant of another request", async (t) => {
-    const set = (db, tenant) => db.query("SELECT set_config($1, $2, false)", ["shop.tenant", tenant]);
-    const show = async (db) =>
-      (await db.query("SELECT current_setting('shop.tenant', true) AS name")).rows[0].name;
-    const [pool, client, plain] = [await newPool(t, { max: 1 }), await newClient(t), await newClient(t)];
-    const { agent, etag } = await serveNotes(t, {
-      pool,
-      async work() {
-        const seen = [await show(client), await show(plain)];
-        await set(client, "changed");
-        await client.query("BEGIN").then(() => client.query("ROLLBACK"));
-        return [...seen, await show(client), await show(plain), await show(client)];
-      },
-    });
-    await Promise.all([set(pool, "other"), set(client, "own")]);
-    assert.deepEqual((await agent(await etag())).json, ["own", "", "changed", "", "changed"]);
-    assert.deepEqual([await show(pool), await show(client)], ["other", "changed"]);
-  });
-
-  test("a client keeps a tenant that only stored functions name", async (t) => {
-    const [pool, client] = [await newPool(t), await newClient(t)];
-    await client.query(`DO $$ BEGIN EXECUTE format('
-      CREATE FUNCTION enter() RETURNS text LANGUAGE sql AS $f$ SELECT set_config(%1$L, ''own'', false) $f$;
-      CREATE FUNCTION tenant() RETURNS text LANGUAGE sql AS $f$ SELECT current_setting(%1$L, true) $f$', 'stored.tenant');
-      END $$; SELECT enter()`);
-    const work = async () => (await client.query("SELECT tenant()")).rows[0];
-    assert.deepEqual((await attempt(t, work, { pool })).json, { tenant: "own" });
-  });
-
-  test("a client with another role or an open transaction fails the write", async (t) => {
-    const client = await newClient(t);
-    const work = (id) => client.query(UPDATE, [id, "b"]).catch(() => {});
-    await client.query("SET ROLE pg_monitor");
-    assert.match((await attempt(t, work)).json.detail, /same role/);
-    await client.query("RESET ROLE; BEGIN");
-    assert.match((await attempt(t, work)).json.detail, /began before/);
-  });
 
   test("a handler that uses only another database stays there, and does not run again", async (t) => {
     const names = [];
@@ -133,35 +64,37 @@ export default function joins() {
     );
   });
 
-  test("a handler's commits need `commits`, and are durable only with the guard's", async (t) => {
-    const client = await newClient(t);
-    const work = async (id) => {
-      for (const [text, end] of Object.entries({ kept: "COMMIT", undone: "ROLLBACK" })) {
-        await client.query("BEGIN");
-        await client.query(UPDATE, [id, text]);
-        await client.query(end);
-      }
-      await client.query("ROLLBACK");
-    };
-    const route = { commits: true };
-    assert.match((await attempt(t, work)).json.detail, /`commits: true`/);
+  test("on an `atomic` route, a handler's commits are durable only with the guard's", async (t) => {
+    const work = (id, _body, db) =>
+      withClient(db, async (client) => {
+        for (const [text, end] of Object.entries({ kept: "COMMIT", undone: "ROLLBACK" })) {
+          await client.query("BEGIN");
+          await client.query(UPDATE, [id, text]);
+          await client.query(end);
+        }
+        await client.query("ROLLBACK");
+      });
+    const failing = (...call) => work(...call).then(fail);
+    const route = { atomic: true };
+    assert.equal((await attempt(t, failing)).outcome, "500 unhandled: kept");
     assert.equal((await attempt(t, work, { route })).outcome, "200 created: kept");
-    assert.equal((await attempt(t, (id) => work(id).then(fail), { route })).outcome, "500 unhandled: a");
+    assert.equal((await attempt(t, failing, { route })).outcome, "500 unhandled: a");
   });
 
   test("a later task of the handler can write only after a commit", async (t) => {
     const tasks = [];
     const setup = (routes) =>
-      routes.post("/notes/:id", EDIT, async (req, res) => {
-        await sql(UPDATE, id, "b");
+      routes.post("/notes/:id", { ...EDIT, atomic: true }, async (req, res) => {
+        const db = guard.db(req, await notesPool());
+        await db.query(UPDATE, [id, "b"]);
         tasks.push(
           once(res, "finish")
-            .then(() => sql("UPDATE notes SET text = text || '!' WHERE id = $1", id))
+            .then(() => db.query(APPEND, [id]))
             .catch(() => {}),
         );
         res.status(req.body.status).json({});
       });
-    const { etag, id, lease, path, send, sql, text } = await serveNotes(t, { setup });
+    const { etag, guard, id, lease, path, send, text } = await serveNotes(t, { setup });
     const headers = { ...lease(), ...(await etag()) };
     const post = (status) =>
       send("POST", path, headers, { status })
@@ -171,9 +104,14 @@ export default function joins() {
   });
 
   test("an Express handler cannot pass the request on", async (t) => {
-    const setup = (routes) =>
-      routes.post("/notes/:id", EDIT, (_req, _res, next) => sql(UPDATE, id, "b").then(() => next()));
-    const { etag, id, lease, path, send, sql, text } = await serveNotes(t, { setup });
+    const pool = await notesPool();
+    const handler = (req, _res, next) =>
+      guard
+        .db(req, pool)
+        .query(UPDATE, [id, "b"])
+        .then(() => next());
+    const setup = (routes) => routes.post("/notes/:id", EDIT, handler);
+    const { etag, guard, id, lease, path, send, text } = await serveNotes(t, { setup });
     assert.match((await send("POST", path, { ...lease(), ...(await etag()) })).json.detail, /`next\(\)`/);
     assert.equal(await text(id), "a");
   });
@@ -185,8 +123,10 @@ export default function joins() {
   });
 
   test("a caught lock timeout fails the write, but a caught NOWAIT does not", async (t) => {
-    const [person, client] = [await newClient(t), await newClient(t)];
-    const catching = (query) => async (id) => {
+    const person = await newClient(t);
+    let client;
+    const catching = (query) => async (id, _body, db) => {
+      client = await db.connect();
       await client.query("BEGIN");
       await assert.rejects(query(id), { code: "55P03" });
       await client.query("ROLLBACK");
@@ -209,7 +149,7 @@ export default function joins() {
 
   test("`idleTimeoutMs` replaces the database's limit", async (t) => {
     const pool = await newPool(t, { idle_in_transaction_session_timeout: 1000 });
-    const work = (id) => pool.query(UPDATE, [id, "b"]).then(() => sleep(1500));
+    const work = (id, _body, db) => db.query(UPDATE, [id, "b"]).then(() => sleep(1500));
     assert.equal((await attempt(t, work, { pool })).outcome, "503 busy: a");
     assert.equal(
       (await attempt(t, work, { pool, route: { idleTimeoutMs: 60_000 } })).outcome,

@@ -17,7 +17,7 @@ async function serveListener(t, options) {
       await (db.$client ?? db).query(UPDATE, [id, "b"]);
       if (fails) throw new Error("no");
     },
-    options,
+    { route: { atomic: true }, ...options },
   );
   return { ...service, later: (task) => resume(task) };
 }
@@ -34,7 +34,7 @@ async function inTransaction(db, work) {
 
 export default function lateTasks() {
   test(`after a rejected write, a task can read but not write`, async (t) => {
-    const { edit, id, later, text } = await serveListener(t, form);
+    const { edit, id, later, text } = await serveListener(t);
     assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
 
     const read = async (db) => (await db.query(READ, [id])).rows[0].text;
@@ -67,15 +67,18 @@ export default function lateTasks() {
   });
 
   test("a task leaves a transaction that it has not begun as it is", async (t) => {
-    const { edit, id, later, text } = await serveListener(t, "redirection");
+    const usual = await (await notesPool()).connect();
+    t.after(() => usual.release());
+    const { edit, id, later, text } = await serveListener(t, { usual, prepare() {} });
     await edit("agent", { fails: true });
-    await inTransaction(await notesPool(), async (person) => {
-      await person.query(UPDATE, [id, "person"]);
-      await assert.rejects(
-        later(() => person.query(READ, [id])),
-        /not committed/,
-      );
-    });
+
+    await usual.query("BEGIN");
+    await usual.query(UPDATE, [id, "person"]);
+    await assert.rejects(
+      later((db) => db.query(READ, [id])),
+      /not committed/,
+    );
+    await usual.query("COMMIT");
     assert.equal(await text(id), "person");
   });
 
@@ -91,15 +94,5 @@ export default function lateTasks() {
         fails ? /not committed/ : /again/,
       );
     }
-  });
-
-  test("after a commit, `guard.pool` still only reads", async (t) => {
-    const { edit, id, later } = await serveListener(t, "guard.pool");
-    await edit("agent");
-    assert.deepEqual((await later((db) => db.query(READ, [id]))).rows, [{ text: "b" }]);
-    await assert.rejects(
-      later((db) => db.query(UPDATE, [id, "late"])),
-      /has ended/,
-    );
   });
 }

@@ -1,6 +1,6 @@
-// Transactions inside a handler, through `write.db` and `guard.pool`.
+// Transactions inside a handler, through `write.db` and `guard.db`.
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { before, test } from "node:test";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
@@ -12,11 +12,14 @@ const ignore = () => {};
 const fail = () => Promise.reject(new Error("no"));
 
 /** Runs `step` after the write. `add(db, value)` inserts a child row, and `children()` lists the committed ones. */
-async function withChildren(t, step) {
-  const service = await serve(t, { handler: saveThen(async (write) => void (await step(write, helpers))) });
+async function withChildren(t, step, route) {
+  const handler = saveThen(
+    async (write, _id, req) => void (await step(write, { ...helpers, pool: guard.db(req, postgres.pool) })),
+  );
+  const service = await serve(t, { handler, route });
   const { id, guard } = service;
   const add = (db, value) => db.execute(sql`INSERT INTO items VALUES (gen_random_uuid(), 1, ${value})`);
-  const helpers = { add: (db, value) => add(db, id + value), guard };
+  const helpers = { add: (db, value) => add(db, id + value) };
   const children = async () => {
     const { rows } = await postgres.pool.query(
       "SELECT value FROM items WHERE starts_with(value, $1) ORDER BY 1",
@@ -28,13 +31,15 @@ async function withChildren(t, step) {
 }
 
 export default function nesting() {
+  before(() => postgres.pool.query("CREATE ROLE customer; GRANT ALL ON items TO customer"));
+
   for (const [name, connect] of [
     ["write.db", (write) => drizzle(write.db)],
-    ["guard.pool", (_, guard) => drizzle(guard.pool)],
+    ["guard.db", (_, pool) => drizzle(pool)],
   ]) {
-    test(`a Drizzle transaction on ${name} is a savepoint`, async (t) => {
-      const { children, result } = await withChildren(t, async (write, { add, guard }) => {
-        const db = connect(write, guard);
+    test(`a Drizzle transaction on ${name} commits or rolls back by itself`, async (t) => {
+      const { children, result } = await withChildren(t, async (write, { add, pool }) => {
+        const db = connect(write, pool);
         await db.transaction((tx) => add(tx, "undone").then(fail)).catch(ignore);
         await db
           .transaction((tx) => add(tx, "aborted").then(() => tx.execute("SELECT 1 / 0").catch(ignore)))
@@ -50,19 +55,21 @@ export default function nesting() {
       assert.deepEqual(await children(), ["kept", "later"]);
     });
 
-    test(`a committed Drizzle transaction on ${name} is rolled back with the write`, async (t) => {
-      const { children, put } = await withChildren(t, (write, { add, guard }) =>
-        connect(write, guard)
+    test(`only \`atomic\` rolls a committed Drizzle transaction on ${name} back with the write`, async (t) => {
+      const step = (write, { add, pool }) =>
+        connect(write, pool)
           .transaction((tx) => add(tx, "a"))
-          .then(fail),
-      );
-      assert.deepEqual([(await put(CREATE)).json.detail, await children()], ["no", []]);
+          .then(fail);
+      for (const atomic of [true, false]) {
+        const { children, put } = await withChildren(t, step, { atomic });
+        assert.deepEqual([(await put(CREATE)).json.detail, await children()], ["no", atomic ? [] : ["a"]]);
+      }
     });
   }
 
   test("transactions that overlap commit together", async (t) => {
-    const { children, result } = await withChildren(t, (_, { add, guard }) => {
-      const db = drizzle(guard.pool);
+    const { children, result } = await withChildren(t, (_, { add, pool }) => {
+      const db = drizzle(pool);
       return Promise.all([
         db.transaction((tx) => add(tx, "a")),
         db.transaction((tx) => add(tx, "b")),
@@ -73,18 +80,19 @@ export default function nesting() {
   });
 
   test("a rollback that would undo another client's statement fails the write", async (t) => {
-    const { children, put } = await withChildren(t, (_, { add, guard }) => {
-      const db = drizzle(guard.pool);
+    const { children, put } = await withChildren(t, (_, { add, pool }) => {
+      const db = drizzle(pool);
       return db.transaction(() => add(db, "beside").then(fail)).catch(ignore);
     });
     assert.match((await put(CREATE)).json.detail, /cannot be rolled back separately/);
     assert.deepEqual(await children(), []);
   });
 
-  test("`guard.pool` stays in the transaction across callbacks, and is an ordinary pool outside", async (t) => {
+  test("`guard.db` stays in the transaction across callbacks, and cannot be copied", async (t) => {
     const ID = "SELECT txid_current() AS id";
     const ids = new Set();
-    const { guard, result } = await withChildren(t, async (write, { guard: { pool } }) => {
+    const { result } = await withChildren(t, async (write, { pool }) => {
+      assert.throws(() => new pg.Pool(pool), /npm dedupe/);
       ids.add((await write.db.query(ID)).rows[0].id);
       await new Promise((resolve) =>
         pool.connect((_, client, release) =>
@@ -98,13 +106,11 @@ export default function nesting() {
       write.db.release();
     });
     assert.deepEqual([await result(CREATE), ids.size], ["200 created", 1]);
-    assert.ok(!ids.has((await guard.pool.query(ID)).rows[0].id));
-    assert.throws(() => new pg.Pool(guard.pool), /npm dedupe/);
   });
 
   test("a query object cannot end the transaction", async (t) => {
     const { put, row } = await withChildren(t, (write) => write.db.query(new pg.Query("ROLLBACK")));
-    assert.match((await put(CREATE)).json.detail, /is a savepoint/);
+    assert.match((await put(CREATE)).json.detail, /as a savepoint/);
     assert.equal(await row(), undefined);
   });
 
@@ -128,31 +134,35 @@ export default function nesting() {
     }
   });
 
-  test("a local role ends with its transaction, and never applies to the guard", async (t) => {
-    await postgres.pool.query("CREATE ROLE customer; GRANT ALL ON items TO customer");
-    const roles = [];
-    const note = async (db) =>
-      roles.push((await db.execute("SELECT current_setting('role') AS role")).rows[0].role);
-    const { children, result } = await withChildren(t, async (_, { add, guard }) => {
-      const db = drizzle(guard.pool);
-      await db.transaction(async (tx) => {
-        await tx.execute("SET LOCAL ROLE customer");
-        await add(tx, "a");
-        await note(tx);
-      });
-      await note(db);
-      await db.execute("SELECT set_config('role', 'customer', true)");
-      await db.transaction((tx) => add(tx, "b"));
-      await note(db);
+  for (const atomic of [true, false])
+    test(`a local role ends with its transaction, and never applies to the guard, with atomic: ${atomic}`, async (t) => {
+      const roles = [];
+      const note = async (db) =>
+        roles.push((await db.execute("SELECT current_setting('role') AS role")).rows[0].role);
+      const { children, result } = await withChildren(
+        t,
+        async (_, { add, pool }) => {
+          const db = drizzle(pool);
+          await db.transaction(async (tx) => {
+            await tx.execute("SET LOCAL ROLE customer");
+            await add(tx, "a");
+            await note(tx);
+          });
+          await note(db);
+          await db.execute("SELECT set_config('role', 'customer', true)");
+          await db.transaction((tx) => add(tx, "b"));
+          await note(db);
+        },
+        { atomic },
+      );
+      const headers = { ...CREATE, ...newKey() };
+      assert.deepEqual([await result(headers), await result(headers)], ["200 created", "200 replayed"]);
+      assert.deepEqual(
+        [roles, await children()],
+        [
+          ["customer", "none", atomic ? "customer" : "none"],
+          ["a", "b"],
+        ],
+      );
     });
-    const headers = { ...CREATE, ...newKey() };
-    assert.deepEqual([await result(headers), await result(headers)], ["200 created", "200 replayed"]);
-    assert.deepEqual(
-      [roles, await children()],
-      [
-        ["customer", "none", "customer"],
-        ["a", "b"],
-      ],
-    );
-  });
 }

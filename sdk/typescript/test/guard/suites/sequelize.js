@@ -1,9 +1,10 @@
-// Sequelize keeps a pool of its own, so its statements reach the guard's transaction only by redirection.
+// Sequelize through `guard.db`, which uses private members. So these run with the first and the latest version 6.
 import assert from "node:assert/strict";
-import { AsyncResource } from "node:async_hooks";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import pg from "pg";
-import { Sequelize } from "sequelize";
+import latest from "sequelize";
+import oldest from "sequelize-oldest";
 import { DELETION, assertDeletesOnceApproved, devicesPool } from "../support/devices.js";
 import {
   UPDATE,
@@ -14,56 +15,131 @@ import {
 } from "../support/notes.js";
 import { newKey } from "../support/service.js";
 
-async function connect(t, pool = notesPool()) {
-  const { database, host, user } = new pg.Client((await pool).options);
-  const orm = new Sequelize({ dialect: "postgres", database, host, username: user, logging: false });
-  t.after(() => orm.close());
-  return orm;
+const fail = () => Promise.reject(new Error("no"));
+
+/** Has the members of `cls-hooked` that Sequelize uses. */
+function namespace() {
+  const storage = new AsyncLocalStorage();
+  return {
+    run: (work) => storage.run(new Map(storage.getStore()), work),
+    bind: (work) => work,
+    get: (name) => storage.getStore()?.get(name),
+    set: (name, value) => storage.getStore()?.set(name, value),
+  };
 }
 
-export default function sequelize() {
-  test("Sequelize runs its hooks only after the guard's commit", async (t) => {
-    const orm = await connect(t);
-    // The binding keeps this query out of the handler's transaction, like that of a worker process.
-    const readText = AsyncResource.bind((id) => text(id));
-    const seen = [];
-    async function work(_db, id, { fails }) {
-      await orm.transaction(async (transaction) => {
-        await orm.query(UPDATE, { bind: [id, "b"], transaction });
-        transaction.afterCommit(() => seen.push(readText(id)));
-      });
-      if (fails) throw new Error("no");
-    }
+function testVersion({ Sequelize, DataTypes, version }) {
+  async function connect(t, pool = notesPool(), options) {
+    const { database, host, user } = new pg.Client((await pool).options);
+    const usual = new Sequelize({
+      dialect: "postgres",
+      database,
+      host,
+      username: user,
+      logging: false,
+      ...options,
+    });
+    t.after(() => usual.close());
+    const columns = { id: { type: DataTypes.TEXT, primaryKey: true }, text: DataTypes.TEXT };
+    const Note = usual.define("note", columns, { timestamps: false });
+    return { usual, save: (id, text, transaction) => Note.update({ text }, { where: { id }, transaction }) };
+  }
 
-    const { edit, text } = await serveHandler(t, work, { route: { versioned: false } });
-    const key = newKey();
-    assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
-    assert.equal((await edit("agent", {}, key)).outcome, "200 created: b");
-    assert.equal((await edit("agent", {}, key)).outcome, "200 replayed: b");
-    assert.deepEqual(await Promise.all(seen), ["b"]);
+  test(`${version}: a model's call needs the transaction, and an agent's fails without it`, async (t) => {
+    const { usual, save } = await connect(t);
+    const work = (db, id, { text, forgets }) =>
+      db.transaction(async (transaction) => void (await save(id, text, forgets ? undefined : transaction)));
+    const { edit } = await serveHandler(t, work, { usual });
+    assert.equal((await edit("person", { text: "b", forgets: true })).outcome, "200 plain: b");
+    assert.equal((await edit("agent", { text: "c" })).outcome, "200 created: c");
+
+    const { outcome, json } = await edit("agent", { text: "d", forgets: true });
+    assert.deepEqual([outcome, /outside a guarded write/.test(json.detail)], ["500 unhandled: c", true]);
   });
 
-  test("Sequelize runs no hook after a dry run", async (t) => {
-    const orm = await connect(t, devicesPool());
+  test(`${version}: an agent gets a person's values, transactions and time zone`, async (t) => {
+    const { usual, save } = await connect(t, undefined, { timezone: "+09:00" });
+    async function work(db, id) {
+      const undone = await db.transaction();
+      await save(id, "undone", undone).then(() => undone.rollback());
+      const transaction = await db.transaction();
+      await save(id, "kept", transaction);
+      await db.transaction({ transaction }, (inner) => save(id, "inner", inner).then(fail)).catch(() => {});
+      await transaction.commit();
+      return db.query("SELECT '2020-01-01 20:00Z'::timestamptz::date AS day, int4range(1, 3) AS range", {
+        plain: true,
+      });
+    }
+    const { edit } = await serveHandler(t, work, { usual });
+    const [agent, person] = [await edit("agent"), await edit("person")];
+    assert.deepEqual(
+      [agent.outcome, agent.json.day, agent.json],
+      ["200 created: kept", "2020-01-02", person.json],
+    );
+  });
+
+  test(`${version}: \`useCLS\` passes the transaction`, async (t) => {
+    const { usual, save } = await connect(t);
+    Sequelize.useCLS(namespace());
+    t.after(() => delete Sequelize._cls);
+    const { edit } = await serveHandler(t, (db, id) => db.transaction(() => save(id, "b")), { usual });
+    assert.equal((await edit("agent")).outcome, "200 created: b");
+  });
+
+  test(`${version}: a hook runs once its changes are durable`, async (t) => {
+    const { usual, save } = await connect(t);
+    for (const [atomic, failed, hooks] of [
+      [false, "b", ["b", "c"]],
+      [true, "a", ["c"]],
+    ]) {
+      const seen = [];
+      async function work(db, id, body) {
+        await db.transaction(async (transaction) => {
+          await save(id, body.text, transaction);
+          transaction.afterCommit(() => seen.push(text(id)));
+        });
+        await Promise.all(seen);
+        if (body.fails) await fail();
+      }
+
+      const { edit, text } = await serveHandler(t, work, { usual, route: { atomic, versioned: false } });
+      const key = newKey();
+      assert.equal((await edit("agent", { text: "b", fails: true })).outcome, `500 unhandled: ${failed}`);
+      for (const outcome of ["created", "replayed"])
+        assert.equal((await edit("agent", { text: "c" }, key)).outcome, `200 ${outcome}: c`);
+      assert.deepEqual(await Promise.all(seen), hooks);
+    }
+  });
+
+  test(`${version}: no hook runs after a dry run`, async (t) => {
+    const { usual } = await connect(t, devicesPool());
     let hooks = 0;
-    const work = (_db, id) =>
-      orm.transaction(async (transaction) => {
-        for (const statement of DELETION) await orm.query(statement, { bind: [id], transaction });
+    const work = (db, id) =>
+      db.transaction(async (transaction) => {
+        for (const statement of DELETION) await usual.query(statement, { bind: [id], transaction });
         transaction.afterCommit(() => hooks++);
       });
-    await assertDeletesOnceApproved(t, { redirect: true, work }, () => assert.equal(hooks, 0));
+    await assertDeletesOnceApproved(t, { usual, work }, () => assert.equal(hooks, 0));
     assert.equal(hooks, 1);
   });
 
-  test("Sequelize's changes are checked against read positions", async (t) => {
-    const orm = await connect(t);
-    await assertChecksPositions(t, {}, (_db, id) => orm.query(UPDATE, { bind: [id, "agent"] }));
+  test(`${version}: a stale handler stops at its statement or its commit`, async (t) => {
+    const { usual, save } = await connect(t);
+    await assertChecksPositions(t, { usual }, (db, id) => db.query(UPDATE, { bind: [id, "agent"] }));
+    await assertStopsAtCommit(t, { usual }, (db, id) =>
+      db.transaction((transaction) => save(id, "agent", transaction)),
+    );
   });
+}
 
-  test("Sequelize stops at its commit if its changes are stale", async (t) => {
-    const orm = await connect(t);
-    await assertStopsAtCommit(t, {}, (_db, id) =>
-      orm.transaction((transaction) => orm.query(UPDATE, { bind: [id, "agent"], transaction })),
+export default function sequelize() {
+  for (const library of [latest, oldest]) testVersion(library);
+
+  test("another major version is an error", async (t) => {
+    const { guard } = await serveHandler(t, () => {});
+    assert.throws(
+      () => guard.db({}, { connectionManager: {}, Sequelize: { version: "5.22.5" } }),
+      /use version 6/,
     );
   });
 }

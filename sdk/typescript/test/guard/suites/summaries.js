@@ -81,7 +81,7 @@ export default function summaries() {
     assert.ok((await send({ "ringfence-denied": "sha256:other" })).json.summary);
   });
 
-  test("a dry run undoes a Drizzle transaction that has committed", (t) =>
+  test("a dry run ends at the commit of a Drizzle transaction", (t) =>
     assertDeletesOnceApproved(t, {
       open: (pool) => drizzle(pool),
       work: (db, id) =>
@@ -236,13 +236,10 @@ export default function summaries() {
     }
   });
 
-  test("a handler that writes past the transaction has an unknown outcome, and asks nobody", async (t) => {
+  test("a handler that writes past the transaction fails before the approval", async (t) => {
     const pool = await devicesPool();
-    const { send } = await serveDevices(t, { work: (_db, id) => running(RENAME)(pool, id) });
-    assert.deepEqual(
-      [(await send()).result, (await send()).result],
-      ["409 outcome_unknown", "409 outcome_unknown"],
-    );
+    const { send, state } = await serveDevices(t, { work: (_db, id) => running(RENAME)(pool, id) });
+    assert.deepEqual([(await send()).result, await state()], ["500 unhandled", UNTOUCHED]);
   });
 
   test("a route without a summary runs no handler before the approval", async (t) => {

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import express from "express";
 import express4 from "express4";
 import { Guard } from "ringfence/guard";
-import { EXPRESS, FASTIFY, FRAMEWORKS } from "../support/frameworks.js";
+import { EXPRESS, FRAMEWORKS } from "../support/frameworks.js";
 import { EDIT } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { Issuer, PREVIEW, ROUTE, listen, newKey, serve as serveItems } from "../support/service.js";
@@ -129,7 +129,7 @@ function refusedLookups(framework) {
     for (const method of ["PUT", "put", "GET", ""])
       assert.equal(await isFenced("/login?a", { method }), false);
 
-    const open = await serveRefusing(t, framework, { unguarded: undefined });
+    const open = await serveRefusing(t, framework, { unguarded: ["PUT /archive/{id}", "PUT /items/import"] });
     for (const path of ["/archive/7", "/items/import"]) assert.equal(await open.isFenced(path), false);
   });
 
@@ -137,7 +137,7 @@ function refusedLookups(framework) {
     const issuer = new Issuer();
     const setup = (routes) => routes.put("/archive/:id", { ...ROUTE, versioned: false }, () => ({}));
     const older = await serveRefusing(t, framework, { issuer });
-    const newer = await serveItems(t, { framework, issuer, setup, unguarded: [] });
+    const newer = await serveItems(t, { framework, issuer, setup });
     const key = newKey();
     const keys = Object.values(key);
 
@@ -182,8 +182,7 @@ export default function undeclared() {
       assert.deepEqual([await send("/login", BOT), await send("/hooks/a?b", BOT)], ["ran", "ran"]);
       assert.equal(await send("/login", PREVIEW), 400);
 
-      assert.equal(await (await serve(t, framework, []))("/login", BOT), 403);
-      assert.equal(await (await serve(t, framework, undefined))("/early", BOT), "ran");
+      assert.equal(await (await serve(t, framework))("/login", BOT), 403);
     });
 
     test(`${framework.title ?? framework.name}: a failure of \`agent\` stops an undeclared write`, async (t) => {
@@ -209,17 +208,5 @@ export default function undeclared() {
     }
     const guard = await connect(t, ["POST /", "PUT /files/{*path}", "POST /hooks/:name"]);
     assert.throws(() => EXPRESS.guardRoutes(express.Router(), guard), /the one that you serve/);
-  });
-
-  test("Fastify warns at startup if any plugin serves WebSockets", async (t) => {
-    const { guard } = await serveItems(t, { unguarded: [] });
-    const warn = t.mock.method(console, "warn", () => {});
-    async function warnings(decorator) {
-      const app = FASTIFY.create();
-      FASTIFY.guardRoutes(app, guard);
-      await app.register(async (plugin) => void plugin.decorate(decorator, {})).ready();
-      return warn.mock.calls.filter((call) => call.arguments[0].includes("WebSockets")).length;
-    }
-    assert.deepEqual([await warnings("other"), await warnings("websocketServer")], [0, 1]);
   });
 }

@@ -12,7 +12,13 @@ const TABLES = `
   CREATE TABLE ports (id serial PRIMARY KEY, device text REFERENCES devices ON DELETE CASCADE);
   CREATE TABLE log (device text);
   SELECT ringfence.protect('devices', 'device/{id}', show => '{name}'), ringfence.protect('ports', 'port/{id}')`;
-export const ROUTE = { resource: "device/{id}", action: "edit", protected: true, versioned: false };
+export const ROUTE = {
+  resource: "device/{id}",
+  action: "edit",
+  protected: true,
+  positions: false,
+  versioned: false,
+};
 /** The statements of a deletion. Each takes the device's ID. */
 export const DELETION = ["DELETE FROM devices WHERE id = $1", "INSERT INTO log VALUES ($1)"];
 export const UNTOUCHED = { name: "core", ports: 2, log: 0 };
@@ -82,7 +88,7 @@ function statementFor({ resource, action, command, further_actions, covers, summ
  */
 export async function serveDevices(
   t,
-  { framework = EXPRESS, route, work = remove, open, setup, ...options } = {},
+  { framework = EXPRESS, route, work = remove, open, usual, setup, ...options } = {},
 ) {
   const pool = options.pool ?? (await devicesPool());
   const settings = { pool, jwks: issuer.jwks, agent: () => "bot", onError() {}, ...options };
@@ -96,7 +102,7 @@ export async function serveDevices(
   const state = async () => (await sql(STATE)).rows[0];
 
   let runs = 0;
-  const usual = open?.(pool) ?? pool;
+  usual ??= open?.(pool) ?? pool;
   const handler = HANDLERS[framework.name](async (request, id) => {
     runs++;
     return (await work(guard.db(request, usual, open), id, request)) ?? 200;

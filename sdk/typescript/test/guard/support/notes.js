@@ -12,9 +12,11 @@ import { Issuer, listen, newKey } from "./service.js";
 const TABLES = `
   CREATE TABLE notes (id text PRIMARY KEY, text text, parent text REFERENCES notes ON DELETE CASCADE);
   CREATE TABLE comments (id serial PRIMARY KEY, note text REFERENCES notes ON DELETE CASCADE);
+  CREATE FUNCTION append(note text) RETURNS void LANGUAGE sql AS $$ UPDATE notes SET text = text || '!' WHERE id = note $$;
   SELECT ringfence.protect('notes', 'note/{id}'), ringfence.protect('comments', 'note/{note}')`;
-export const EDIT = { resource: "note/{id}", action: "edit", protected: true };
+export const EDIT = { resource: "note/{id}", action: "edit", protected: true, positions: false };
 export const UPDATE = "UPDATE notes SET text = $2 WHERE id = $1";
+export const APPEND = "UPDATE notes SET text = text || '!' WHERE id = $1";
 
 /** Runs work outside every request, as another process would. */
 export const outside = AsyncResource.bind((work) => work());
@@ -130,13 +132,13 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
   };
 }
 
-/** Serves a handler that responds with `work(db, id, body)`. `edit` calls it as a person or as an agent. */
+/** Serves a handler that responds with `work(db, id, body, res)`. `edit` calls it as a person or as an agent. */
 export async function serveHandler(t, work, { route, open, usual, ...options } = {}) {
   const pool = options.pool ?? (await notesPool());
   usual ??= open?.(pool) ?? pool;
   const handler = async (req, res) => {
     const db = service.guard.db(req, usual, open);
-    res.json((await work(db, req.params.id, req.body)) ?? {});
+    res.json((await work(db, req.params.id, req.body, res)) ?? {});
   };
   const setup = (routes) => routes.post("/notes/:id", { ...EDIT, ...route }, handler);
   const service = await serveNotes(t, { setup, ...options });
@@ -149,6 +151,29 @@ export async function serveHandler(t, work, { route, open, usual, ...options } =
     return { ...response, outcome: `${response.result}: ${await text(id)}` };
   }
   return { ...service, edit };
+}
+
+export async function withClient(db, work) {
+  const client = await db.connect();
+  try {
+    return await work(client);
+  } finally {
+    client.release();
+  }
+}
+
+/** Runs `work(client)` in a transaction, as a query builder does. */
+export function transact(db, work) {
+  return withClient(db, async (client) => {
+    await client.query("BEGIN");
+    try {
+      await work(client);
+      await client.query("COMMIT");
+    } catch (error) {
+      await client.query("ROLLBACK");
+      throw error;
+    }
+  });
 }
 
 /** Checks a driver whose `update(db, id)` sets the text "agent". It changes another note than the one in the URL. */

@@ -5,6 +5,7 @@ import { createServer } from "node:http";
 import express from "express";
 import { Guard, RouteTable, encodeRejection, sendResponse } from "ringfence/guard";
 import { EXPRESS } from "./frameworks.js";
+import { outside } from "./notes.js";
 import { postgres } from "./postgres.js";
 import { Issuer, listen, newKey } from "./service.js";
 
@@ -14,7 +15,7 @@ const TABLES = `
   SELECT ringfence.protect('products', 'product/{id}', independent => '{stock}'),
     ringfence.protect('labels', 'product/{product}')`;
 export const POSITION = "ringfence-read-position";
-export const CHECKED = { resource: "product/all", action: "edit", protected: true, positions: true };
+export const CHECKED = { resource: "product/all", action: "edit", protected: true };
 const READER = { "ringfence-run": "any" };
 const named = (slug) => ({ "Ringfence-Resource": `product/${slug}` });
 
@@ -99,7 +100,7 @@ export async function serveProducts(t, { framework = EXPRESS, route, before, mou
   t.after(() => guard.close());
 
   const [a, b] = [`a-${randomUUID()}`, `b-${randomUUID()}`];
-  const sql = (query) => pool.query(query);
+  const sql = (query) => outside(() => pool.query(query));
   await sql(`INSERT INTO products VALUES ('${a}'), ('${b}')`);
   const row = async (id) => (await sql(`SELECT price, stock FROM products WHERE id = '${id}'`)).rows[0];
 

@@ -1,0 +1,243 @@
+// An agent's change outside its guarded write fails, and that of a person or of a background task does not.
+import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
+import { once } from "node:events";
+import { createServer, request } from "node:http";
+import { test } from "node:test";
+import express4 from "express4";
+import pg from "pg";
+import { until } from "../../support/wait.js";
+import { EXPRESS, FRAMEWORKS } from "../support/frameworks.js";
+import { APPEND, EDIT, UPDATE, notesPool, serveHandler, serveNotes, withClient } from "../support/notes.js";
+import { postgres } from "../support/postgres.js";
+import { PREVIEW, newKey } from "../support/service.js";
+
+const OUTSIDE = /an agent's request tried to change note\/\S+ outside a guarded write/;
+const BOT = { "x-user": "bot" };
+const ignore = () => {};
+
+/** Each appends to a note through a pool. */
+const HELPERS = {
+  "a statement": (pool, id) => pool.query(APPEND, [id]),
+  "a function": (pool, id) => pool.query("SELECT append($1)", [id]),
+  "a prepared statement": (pool, id) => pool.query({ name: "append", text: APPEND, values: [id] }),
+  "a template with accessors": (pool, id) =>
+    pool.query(
+      Object.create(
+        Object.defineProperties({}, { text: { get: () => APPEND }, values: { get: () => [id] } }),
+      ),
+    ),
+  "a statement in a callback": (pool, id) =>
+    new Promise((resolve) => pool.query("SELECT", () => resolve(pool.query(APPEND, [id])))),
+  async "a query object"(pool, id) {
+    const client = await pool.connect();
+    await once(client.query(new pg.Query(APPEND, [id])), "end").finally(() => client.release());
+  },
+};
+
+const newPool = async (settings) => postgres.connect({ ...(await notesPool()).options, ...settings });
+
+/** Adds an undeclared route that responds with the result of `work(request)`, or with the message of its error. */
+function addRoute(framework, app, method, path, work) {
+  const result = (request) =>
+    work(request).then(
+      () => "saved",
+      (error) => error.message,
+    );
+  const handlers = {
+    Express: (req, res) => void result(req).then((text) => res.json({ text })),
+    Fastify: async (request) => ({ text: await result(request) }),
+    Hono: async (c) => c.json({ text: await result(c) }),
+  };
+  app[method](path, handlers[framework.name]);
+}
+
+export default function marks() {
+  for (const [name, append] of Object.entries(HELPERS)) {
+    test(`${name} on a second connection fails an agent's write, even if it is caught`, async (t) => {
+      const pool = await newPool({ max: 1 });
+      const { edit } = await serveHandler(t, (_db, id) => append(pool, id).then(ignore, ignore));
+      assert.equal((await edit("person")).outcome, "200 plain: a!");
+      const { outcome, json } = await edit("agent");
+      assert.deepEqual([outcome, OUTSIDE.test(json.detail)], ["500 unhandled: a!", true]);
+      assert.equal((await edit("person")).outcome, "200 plain: a!!");
+    });
+  }
+
+  test("a prepared statement can be called by its name alone, whichever caller has prepared it", async (t) => {
+    const client = await (await newPool()).connect();
+    t.after(() => client.release());
+    let text = "SELECT current_query() AS sent";
+    async function work() {
+      const { rows } = await client.query({ name: "sent", text });
+      text = undefined;
+      return rows[0].sent.includes("ringfence:agent");
+    }
+    const { edit } = await serveHandler(t, work);
+    const results = [await edit("agent"), await edit("person"), await edit("agent")];
+    assert.deepEqual(
+      results.map(({ json }) => json),
+      [true, false, true],
+    );
+  });
+
+  test("a helper may read, and write unprotected tables, on a second connection", async (t) => {
+    const pool = await newPool();
+    await pool.query("CREATE TABLE visits (note text)");
+    const { edit } = await serveHandler(t, async (db, id) => {
+      await db.query(UPDATE, [id, "agent"]);
+      await pool.query("INSERT INTO visits SELECT id FROM notes WHERE id = $1", [id]);
+    });
+    assert.equal((await edit("agent")).outcome, "200 created: agent");
+    assert.equal((await pool.query("TABLE visits")).rowCount, 1);
+  });
+
+  test("a helper that waits for its own request's row is an error with the cause, and not `busy`", async (t) => {
+    const pool = await newPool({ options: "-c deadlock_timeout=50" });
+    const { edit } = await serveHandler(t, async (db, id) => {
+      await db.query(APPEND, [id]);
+      await pool.query(APPEND, [id]);
+    });
+    const { outcome, json } = await edit("agent");
+    assert.equal(outcome, "500 unhandled: a");
+    assert.match(json.detail, /second connection.*`guard.db`/);
+  });
+
+  test("a busy pool hands a connection over without its mark", async (t) => {
+    const pool = await newPool({ max: 1 });
+    let next;
+    const { edit } = await serveHandler(
+      t,
+      async (_db, id, { waits }) => {
+        if (waits) return void (await pool.query(APPEND, [id]));
+        let waiting;
+        await withClient(pool, () => {
+          waiting = edit(next, { waits: true });
+          return until("the other request waits", () => pool.waitingCount > 0, 10_000);
+        });
+        return [(await waiting).outcome];
+      },
+      { route: { versioned: false } },
+    );
+
+    next = "agent";
+    assert.deepEqual((await edit("person")).json, ["500 unhandled: a"]);
+    next = "person";
+    // The person's edit conflicts with the agent's request.
+    assert.equal((await edit("agent")).outcome, "503 busy: a!");
+  });
+
+  test("a preview and `prepare` cannot write past the checks", async (t) => {
+    const pool = await notesPool();
+    const previewed = await serveHandler(t, (_db, id) => pool.query(APPEND, [id]), {
+      route: { previews: true },
+    });
+    assert.equal((await previewed.edit("agent", {}, PREVIEW)).outcome, "500 unhandled: a");
+
+    const prepare = (db, req) => db.query(APPEND, [req.params.id]);
+    const { edit, errors } = await serveHandler(t, ignore, { prepare });
+    assert.equal((await edit("agent")).outcome, "500 internal: a");
+    assert.match(errors[0].cause.message, OUTSIDE);
+  });
+
+  test("a handler that saves nothing succeeds, and conflicts with a person's edit", async (t) => {
+    const edits = [];
+    const { edit, id, sql } = await serveHandler(t, async () => void (await edits.pop()?.()));
+    const key = newKey();
+    for (const outcome of ["created", "replayed"])
+      assert.equal((await edit("agent", {}, key)).outcome, `200 ${outcome}: a`);
+
+    edits.push(() => sql(APPEND, id));
+    assert.equal((await edit("agent")).outcome, "412 stale_version: a!");
+    assert.equal((await edit("agent")).outcome, "200 created: a!");
+  });
+
+  for (const framework of [...FRAMEWORKS, { ...EXPRESS, create: express4, title: "Express 4" }]) {
+    const title = framework.title ?? framework.name;
+
+    test(`${title}: an agent's GET cannot write, unlike a listed route and a task after the response`, async (t) => {
+      const pool = await notesPool();
+      let later;
+      const append = () => ((later = AsyncResource.bind(() => pool.query(APPEND, [id]))), later());
+      const setup = (_routes, _handler, app) => {
+        addRoute(framework, app, "get", "/touch", append);
+        addRoute(framework, app, "post", "/login", append);
+      };
+      // Only the framework's request shows this agent.
+      const agent = (request) => (request.query ?? request.req.query()).account;
+      const { id, send, text } = await serveNotes(t, { framework, setup, agent, unguarded: ["POST /login"] });
+      const result = async (...call) => (await send(...call)).json.text;
+
+      assert.match(await result("GET", "/touch", { "ringfence-read": "true" }), OUTSIDE);
+      assert.match(await result("GET", "/touch", { "want-ringfence-read-position": "true" }), OUTSIDE);
+      assert.match(await result("GET", "/touch?account=bot"), OUTSIDE);
+      assert.equal(await text(id), "a");
+
+      await later();
+      assert.deepEqual(
+        [await result("GET", "/touch"), await result("POST", "/login?account=bot", {}, {})],
+        ["saved", "saved"],
+      );
+      assert.equal(await text(id), "a!!!");
+    });
+
+    test(`${title}: middleware cannot write before an agent's guarded write`, async (t) => {
+      const pool = await notesPool();
+      const messages = [];
+      const before = () => pool.query(APPEND, [id]).catch(({ message }) => messages.push(message));
+      const work = ignore;
+      const { agent, id, person, text } = await serveNotes(t, {
+        framework,
+        before,
+        work,
+        route: { versioned: false },
+      });
+      assert.deepEqual([(await agent()).result, (await person()).result], ["200 created", "200 plain"]);
+      assert.deepEqual([await text(id), messages.map((each) => OUTSIDE.test(each))], ["a!", [true]]);
+    });
+  }
+
+  test("a task of the handler can write once the guard has committed", async (t) => {
+    const pool = await notesPool();
+    let task;
+    const handler = (req, res) => {
+      task = once(res, "finish").then(() => pool.query(APPEND, [req.params.id]));
+      res.json({});
+    };
+    const setup = (routes) => routes.post("/notes/:id", { ...EDIT, versioned: false }, handler);
+    const { id, lease, path, send, text } = await serveNotes(t, { setup });
+    assert.equal((await send("POST", path, lease(), {})).result, "200 created");
+    await task;
+    assert.equal(await text(id), "a!");
+  });
+
+  test("a message on an upgraded connection has the mark of its handshake", async (t) => {
+    const [pool, { id, text }] = [await notesPool(), await serveNotes(t)];
+    // This is how `ws` takes a connection, without any framework.
+    const server = createServer().on("upgrade", (_request, socket) => {
+      socket.write("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n");
+      socket.on("data", async () => socket.end(await pool.query(APPEND, [id]).then(() => "saved", String)));
+    });
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    t.after(() => server.close());
+
+    async function sendMessage(own) {
+      const headers = { connection: "upgrade", upgrade: "websocket", ...own };
+      const [, socket] = await once(
+        request({ host: "127.0.0.1", port: server.address().port, headers }).end(),
+        "upgrade",
+      );
+      socket.write("append");
+      return (await socket.toArray()).join("");
+    }
+    assert.match(await sendMessage(BOT), OUTSIDE);
+    assert.deepEqual([await sendMessage(), await text(id)], ["saved", "a!"]);
+  });
+
+  test("the options of redirection fail with their upgrade step", async (t) => {
+    for (const redirect of [true, false])
+      await assert.rejects(serveNotes(t, { redirect }), /removed.*`guard.db`/);
+    const { guard } = await serveNotes(t);
+    assert.throws(() => guard.pool, /removed.*`guard.db`/);
+  });
+}
