@@ -57,16 +57,16 @@ async fn approver_sees_the_command_and_target_gets_a_signed_statement() {
     let shown = json!({"fingerprint": pending["fingerprint"], "valid_for_ms": 60_000});
     world.post(&path, &shown).by(&namesake).send().await.refused(ErrorCode::SelfApproval);
     let approved = world.post(&path, &shown).by(&approver).send().await.done(200);
-    let claims: ApprovalClaims = keys.verify(APPROVAL_TYPE, approved["statement"].as_str().unwrap()).unwrap();
-    assert_eq!((claims.key.as_str(), claims.expected_version.as_deref()), ("dep-1", Some("41")));
-    assert_eq!(json!(claims.fingerprint), operation["fingerprint"]);
-    assert_eq!(claims.approved_by.as_str(), "approver:alice");
+    assert!(approved["statement"].is_null(), "the operation can still be canceled");
 
     world.post(&start, &json!({})).by(&run.token).send().await.done(200);
     let path = format!("/v1/approvals/{}", pending["id"].as_str().unwrap());
     let consumed = world.get(&path).by(&run.token).send().await.done(200);
     assert_eq!(consumed["state"], "consumed");
-    assert!(consumed["statement"].is_string(), "whoever began it sends it to the target");
+    let claims: ApprovalClaims = keys.verify(APPROVAL_TYPE, consumed["statement"].as_str().unwrap()).unwrap();
+    assert_eq!((claims.key.as_str(), claims.expected_version.as_deref()), ("dep-1", Some("41")));
+    assert_eq!(json!(claims.fingerprint), operation["fingerprint"]);
+    assert_eq!(claims.approved_by.as_str(), "approver:alice");
 }
 
 #[tokio::test]

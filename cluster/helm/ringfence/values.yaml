@@ -188,7 +188,7 @@ restore:
   # Name of a file on the backup volume. While it is set, no node runs, and a Job restores it for pod 0.
   file: ""
   # Starts the restored cluster with every tenant's gateway calls frozen, until `ringfence gateway unfreeze`.
-  freeze: false
+  freeze: true
   # Highest fencing token known to have been issued. Put it in quotes, because Helm rounds large numbers.
   fenceAbove: ""
   # Raise it to run the Job again. From 2 on, the Job is named NAME-restore-ATTEMPT.

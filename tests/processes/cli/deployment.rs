@@ -150,8 +150,9 @@ async fn an_unused_statement_is_withdrawn_when_its_operation_ends() {
     let operation: Value = serde_json::from_slice(&deployer.claim().stdout).unwrap();
     let [id, approval, seen] =
         ["id", "approval", "fingerprint"].map(|name| operation[name].as_str().unwrap());
-    let approved = local.json(&["approval", "approve", approval, "--fingerprint", seen]);
+    local.json(&["approval", "approve", approval, "--fingerprint", seen]);
     local.json(&["op", "start", id]);
+    let approved = local.json(&["approval", "show", approval]);
     local.json(&["op", "complete", id, "failed"]);
 
     // A stale version keeps the write from passing before the withdrawal has arrived.
@@ -172,9 +173,12 @@ async fn approval_cannot_be_reused_after_a_failed_precondition() {
         let operation: Value = serde_json::from_slice(&claimed.stdout).unwrap();
         let (approval, shown) = (&operation["approval"], &operation["fingerprint"]);
         let arguments = ["approve", approval.as_str().unwrap(), "--fingerprint", shown.as_str().unwrap()];
-        let approval = local.json(&[&["approval"][..], &arguments].concat());
+        local.json(&[&["approval"][..], &arguments].concat());
         local.json(&["op", "start", operation["id"].as_str().unwrap()]);
-        approval["statement"].as_str().unwrap().to_owned()
+        local.json(&["approval", "show", approval.as_str().unwrap()])["statement"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     };
     let first = Deployer::new(&local, &service, "dep-1", "1");
     let yes = approved(&first, None);

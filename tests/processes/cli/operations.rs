@@ -290,9 +290,9 @@ fn approval_covers_the_normalized_command_returned_by_preview() {
         let what = ["op", "create", &resource, "replace", "--key", &key, "--command", command, "--lease", id];
         let operation = local.json(&what);
         let text = |name: &str| operation[name].as_str().unwrap();
-        let approved =
-            local.json(&["approval", "approve", text("approval"), "--fingerprint", text("fingerprint")]);
+        local.json(&["approval", "approve", text("approval"), "--fingerprint", text("fingerprint")]);
         local.json(&["op", "start", text("id")]);
+        let approved = local.json(&["approval", "show", text("approval")]);
         let statement = ("ringfence-approval", approved["statement"].as_str().unwrap());
         let headers = [grant, ("if-none-match", "*"), ("idempotency-key", &key), statement];
         service.ask("PUT", &format!("/v1/groups/{group}/members"), &headers, body)

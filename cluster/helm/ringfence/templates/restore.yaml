@@ -43,8 +43,8 @@ spec:
             - {{ printf "/backups/%s" .Values.restore.file | quote }}
             - --config
             - /etc/ringfence/{{ $name }}-0.toml
-            {{- if .Values.restore.freeze }}
-            - --freeze
+            {{- if not .Values.restore.freeze }}
+            - --freeze=false
             {{- end }}
             {{- with .Values.restore.fenceAbove }}
             - --fence-above={{ . }}

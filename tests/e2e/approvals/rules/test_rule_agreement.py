@@ -84,7 +84,7 @@ def test_an_earlier_approval_yields_no_statement_for_a_denied_write(tenant, stat
     if state == "unknown":
         run.start(operation)
         assert outcome(run.post(operation, "unknown", detail="timed out")) == 200
-    assert read_statement(run.api, operation)
+        assert read_statement(run.api, operation)
     tenant.set_rules(DENY)
     assert not read_statement(run.api, operation)
     assert run.post(operation, "start").is_error

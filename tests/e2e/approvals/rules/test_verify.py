@@ -24,7 +24,8 @@ def operation(run):
 @pytest.fixture
 def write(tenant, run, operation):
     fields = {name: operation[name] for name in ("key", "fingerprint", "expected_version")}
-    return fields | {"grant": run.lease["grant"], "statement": tenant.approve(operation)["statement"]}
+    tenant.approve(operation)
+    return fields | {"grant": run.lease["grant"], "statement": run.start(operation)}
 
 
 @pytest.mark.parametrize(("action", "required"), [("deploy", True), ("annotate", None)])
@@ -33,10 +34,10 @@ def test_the_grant_only_form_reports_whether_approval_is_required(tenant, run, a
     assert (verdict["allowed"], verdict.get("approval_required")) == (True, required)
 
 
-def test_an_approved_write_is_allowed_until_it_is_canceled(tenant, operation, write):
+def test_an_approved_write_is_allowed_until_its_operation_ends(tenant, run, operation, write):
     verdict = verify(tenant, **write).raise_for_status().json()
     assert (verdict["allowed"], verdict.get("approval_required")) == (True, None)
-    tenant.cancel(operation)
+    run.complete(operation, "failed")
     assert outcome(verify(tenant, **write)) == (409, "approval_expired")
 
 

@@ -9,7 +9,7 @@ import pytest
 from harness import wait_until
 from harness.api import HTTP
 
-from .tenant import Run, outcome
+from .tenant import GATED, Run, outcome
 
 EXPIRED = (409, "approval_expired")
 # A write that expects this version never succeeds, so a test can poll with it until the withdrawal arrives.
@@ -17,11 +17,11 @@ WRONG_VERSION = 999
 
 
 @pytest.mark.parametrize("delivery", ["live", "snapshot"])
-@pytest.mark.parametrize("cause", ["approver deleted", "canceled", "failed"])
-def test_a_statement_read_earlier_is_rejected(tenant, make_target, cause, delivery):
+def test_the_statement_of_a_failed_operation_is_rejected(tenant, make_target, delivery):
     run = Run(tenant).acquire()
     operation = run.claim()
-    statement = tenant.approve(operation)["statement"]
+    tenant.approve(operation)
+    statement = run.start(operation)
 
     def deploy(version=None):
         return outcome(run.deploy(releases, operation, statement, version))
@@ -33,13 +33,7 @@ def test_a_statement_read_earlier_is_rejected(tenant, make_target, cause, delive
         releases = make_target("releases", follow=True)
         assert preview_refusal() is None
         assert deploy(WRONG_VERSION) == (412, "stale_version")
-    if cause == "approver deleted":
-        tenant.delete_approver()
-    elif cause == "canceled":
-        tenant.cancel(operation)
-    else:
-        statement = run.start(operation)
-        run.complete(operation, "failed")
+    run.complete(operation, "failed")
     if delivery == "snapshot":
         releases = make_target("releases", follow=True)
 
@@ -68,13 +62,14 @@ def test_a_sqlite_target_keeps_a_withdrawal_across_a_restart(
     tenant.set_rules({"scope": resource, "actions": [action], "approval": "per_operation"})
     target, run = make_target(name, follow=True), Run(tenant).acquire(resource)
     operation = run.claim(resource=resource, action=action, command=body)
-    headers = {"Ringfence-Approval": tenant.approve(operation)["statement"], "If-Match": f'"{WRONG_VERSION}"'}
+    tenant.approve(operation)
+    headers = {"Ringfence-Approval": run.start(operation), "If-Match": f'"{WRONG_VERSION}"'}
 
     def write():
         return outcome(target.write("PUT", path, run.lease["grant"], body, headers, operation["key"]))
 
     assert write() == (412, "stale_version")
-    tenant.cancel(operation)
+    run.complete(operation, "failed")
     wait_until("the target has the withdrawal", lambda: write() == EXPIRED)
     target.kill()
     target = make_target(name, follow=False)
@@ -90,8 +85,9 @@ def test_a_completed_write_is_still_replayed_after_the_withdrawal(tenant, make_t
     run.complete(operation)
 
     later = run.claim()
-    later_statement = tenant.approve(later)["statement"]
-    tenant.cancel(later)
+    tenant.approve(later)
+    later_statement = run.start(later)
+    run.complete(later, "failed")
     wait_until(
         "the target has a later withdrawal",
         lambda: outcome(run.deploy(releases, later, later_statement, WRONG_VERSION)) == EXPIRED,
@@ -126,3 +122,19 @@ def test_only_subscribers_that_opt_in_receive_withdrawals(tenant, query):
     withdrawals = [event for event in events if "lease" not in event]
     assert {event["withdrawn"] for event in withdrawals} == ({in_snapshot, live} if query else set())
     assert all(event["until_unix_ms"] > time.time() * 1000 for event in withdrawals)
+
+
+def test_a_grant_from_before_a_change_of_policy_must_be_renewed(tenant, make_target):
+    tenant.set_rules()
+    releases, run = make_target("releases", follow=True), Run(tenant).acquire()
+
+    def deploy(key):
+        return outcome(run.deploy(releases, {"key": f"deploy-of-{key}"}, None, WRONG_VERSION))
+
+    assert outcome(run.deploy(releases, {"key": "deploy-of-first"}, None)) == 200
+    tenant.set_rules(GATED)
+    wait_until("the target has the new version", lambda: deploy("second") == (503, "busy"))
+    assert outcome(run.deploy(releases, {"key": "deploy-of-first"}, None)) == 200, "a retry is still replayed"
+
+    run.lease = run.api.call("POST", f"/v1/leases/{run.lease['id']}/renew", {})
+    assert deploy("second") == (409, "approval_required")

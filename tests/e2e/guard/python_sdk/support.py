@@ -21,14 +21,16 @@ def claim(run: Api, name: str) -> Json:
     return dict(run.call("POST", "/v1/operations", body, name))
 
 
-def approve(cluster: Cluster, run: Api, name: str) -> tuple[str, dict[str, str]]:
-    """Require and grant approval to create a release. Return the operation's path and the write's headers."""
+def approve(cluster: Cluster, run: Api, name: str) -> tuple[str, str, dict[str, str]]:
+    """Start the approved creation of a release. Return the operation's path, the grant and the write's headers."""
     set_rules(cluster, {"scope": f"release/{name}", "approval": "per_operation"})
     operation = claim(run, name)
     approval = f"/v1/approvals/{operation['approval']}"
     cluster.role("approver").call("POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]})
+    grant = run.acquire(f"release/{name}")["grant"]
+    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
     headers = {"Idempotency-Key": name, "Ringfence-Approval": run.call("GET", approval)["statement"]}
-    return f"/v1/operations/{operation['id']}", CREATE | headers
+    return f"/v1/operations/{operation['id']}", grant, CREATE | headers
 
 
 def revoke(cluster: Cluster, lease: Json) -> None:

@@ -16,8 +16,7 @@ ONE_PER_SDK = ["fastapi", "express"]
 
 
 def test_only_the_approved_command_is_written(cluster, releases, run, name):
-    _, headers = approve(cluster, run, name)
-    grant = run.acquire(f"release/{name}")["grant"]
+    _, grant, headers = approve(cluster, run, name)
     assert error_of(releases.put(name, grant, headers | {"Ringfence-Approval": None})) == (
         409,
         "approval_required",
@@ -32,13 +31,14 @@ def test_only_the_approved_command_is_written(cluster, releases, run, name):
 @pytest.mark.parametrize("approved", [True, False])
 def test_audit_reconcile_finds_the_receipt(cluster, releases, run, name, approved):
     if approved:
-        operation, headers = approve(cluster, run, name)
+        operation, grant, headers = approve(cluster, run, name)
     else:
         operation, headers = f"/v1/operations/{claim(run, name)['id']}", CREATE | {"Idempotency-Key": name}
-    lease, auditor = run.acquire(f"release/{name}"), cluster.role("auditor")
-    run.call("POST", f"{operation}/start", {"lease": lease["id"]})
+        grant = run.acquire(f"release/{name}")["grant"]
+        run.call("POST", f"{operation}/start", {})
+    auditor = cluster.role("auditor")
     for sent in (headers | PREVIEW, headers, headers, CREATE):
-        releases.put(name, lease["grant"], sent)
+        releases.put(name, grant, sent)
 
     def stages():
         records = auditor.call("GET", f"/v1/audit?resource=release/{name}")["items"]
@@ -57,11 +57,21 @@ def test_audit_reconcile_finds_the_receipt(cluster, releases, run, name, approve
 
 
 def test_withdrawn_approval_is_rejected(cluster, releases, run, name):
-    operation, headers = approve(cluster, run, name)
-    grant = run.acquire(f"release/{name}")["grant"]
+    operation, grant, headers = approve(cluster, run, name)
     assert releases.put(name, grant, headers | PREVIEW).json()["refused"] is None
-    cluster.role("admin").call("POST", f"{operation}/cancel", {})
+    run.call("POST", f"{operation}/complete", {"state": "failed"})
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
+
+
+def test_grant_from_before_a_new_rule_must_be_renewed(cluster, releases, run, name):
+    lease = run.acquire(f"release/{name}")
+    set_rules(cluster, {"scope": f"release/{name}", "approval": "per_operation"})
+    stale = {"If-Match": '"999"'}
+    wait_until("the guard has the rule", lambda: releases.put(name, lease["grant"], stale).status_code == 503)
+    assert releases.put(name, lease["grant"], CREATE).json()["field"] == "grant"
+
+    renewed = run.call("POST", f"/v1/leases/{lease['id']}/renew", {})
+    assert error_of(releases.put(name, renewed["grant"], CREATE)) == (409, "approval_required")
 
 
 def test_revoked_lease_is_rejected(cluster, releases, run, name):

@@ -50,7 +50,9 @@ def test_scenario_with_approval(cluster, example, releases, run, name, tmp_path)
     releases.put(name, lease["grant"], CREATE).raise_for_status()
     run.call("DELETE", f"/v1/leases/{lease['id']}")
     statement = tmp_path / "statement"
-    statement.write_text(approve(cluster, run, name)[1]["Ringfence-Approval"])
+    statement.write_text(approve(cluster, run, name)[2]["Ringfence-Approval"])
+    [holder] = run.call("GET", f"/v1/resources/release/{name}")["holders"]
+    run.call("DELETE", f"/v1/leases/{holder['lease']}")
     flags = ["--scenario", "other-approval", "--approval", statement]
     assert (
         collide(cluster, example, tmp_path, ROUTES.replace("{id}", name), *flags)["other-approval"] == "safe"

@@ -14,6 +14,7 @@ def create_operation(run, name, **fields):
 
 
 def statement_headers(run, operation, name):
+    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
     statement = run.call("GET", f"/v1/approvals/{operation['approval']}")["statement"]
     return {"Idempotency-Key": name, "Ringfence-Approval": statement}
 
@@ -33,7 +34,7 @@ def test_python_example_catches_up_after_a_lost_connection(cluster, start_releas
     releases = start_releases("fastapi", dsn, follow=f"http://{proxy.address}")
     operation, grant, headers = approve(cluster, run, name)
     proxy.cut()
-    cluster.role("admin").call("POST", f"{operation}/cancel", {})
+    run.call("POST", f"{operation}/complete", {"state": "failed"})
     assert releases.put(name, grant, headers | PREVIEW).json()["refused"] is None
     proxy.heal()
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
@@ -47,11 +48,11 @@ def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
     owner, sibling = (Api(cluster.urls, each["token"]) for each in runs)
     allowance = {"run": runs[0]["id"], "scopes": [resource], "actions": ["deploy"], "count": 1}
     cluster.role("approver").call("POST", "/v1/approvals", allowance | {"valid_for_ms": 600_000})
+    grants = {holder: holder.acquire(resource, "optimistic")["grant"] for holder in (sibling, owner)}
     headers = statement_headers(owner, create_operation(owner, name, expected_version="1"), name)
     headers["If-Match"] = '"1"'
     for holder, expected in ((sibling, (409, "approval_mismatch")), (owner, (200, None))):
-        grant = holder.acquire(resource, "optimistic")["grant"]
-        assert error_of(releases.put(name, grant, headers)) == expected
+        assert error_of(releases.put(name, grants[holder], headers)) == expected
 
 
 def test_wide_lease_needs_approval_only_for_the_gated_resource(cluster, releases, run, name):

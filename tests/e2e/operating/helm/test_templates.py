@@ -50,7 +50,10 @@ def test_restore_job_gets_its_options():
         return job["spec"]["template"]["spec"]["containers"][0]["args"][5:]
 
     assert options() == []
-    assert options(freeze=True, fenceAbove=str(2**53 + 1)) == ["--freeze", f"--fence-above={2**53 + 1}"]
+    assert options(freeze=False, fenceAbove=str(2**53 + 1)) == [
+        "--freeze=false",
+        f"--fence-above={2**53 + 1}",
+    ]
 
 
 def test_node_config_is_merged_and_keeps_its_types():

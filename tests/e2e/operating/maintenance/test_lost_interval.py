@@ -18,7 +18,7 @@ def test_freeze_holds_every_tenants_retries_until_it_is_lifted(own, make_agent, 
     own.cli("cluster", "backup", backup)
     assert result(agents[0].create("lost")) == 201
 
-    restore(own, backup, "--keep-tokens", "--freeze")
+    restore(own, backup, "--keep-tokens")
 
     first, second = (agent.other() for agent in agents)
     assert [agent.create("lost").status_code for agent in (first, second)] == [403, 403]
@@ -46,11 +46,11 @@ def test_a_restore_warns_that_it_lifts_a_later_freeze(own, node, make_agent, bac
     taken = re.search(r"taken at ([^\s,]+)", own.cli("cluster", "backup", backup).stderr)[1]
     own.cli("gateway", "freeze", token=agent.tenant.admin.token)
 
-    messages = restore(own, backup, "--keep-tokens")
+    messages = restore(own, backup, "--keep-tokens", "--freeze=false")
 
-    assert all(part in messages for part in (taken, "warning", "--freeze", "again", str(node.data_dir))), (
-        messages
-    )
+    assert all(
+        part in messages for part in (taken, "warning", "gateways stopped", "again", str(node.data_dir))
+    ), messages
     assert result(agent.other().create()) == 201
 
 
@@ -68,7 +68,7 @@ def test_reconcile_ignores_replays_from_before_the_backup(own, make_agent, upstr
     assert result(agent.create("gateway")) == 201
     succeed_without_a_receipt("before")
     own.cli("cluster", "backup", backup)
-    restore(own, backup, "--keep-tokens")
+    restore(own, backup, "--keep-tokens", "--freeze=false")
 
     assert is_replay(agent.other().create("gateway")) and len(upstream.writes) == 1
     after = succeed_without_a_receipt("after")
