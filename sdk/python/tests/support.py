@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple, cast
@@ -132,3 +133,10 @@ class _Session(Session):
 
     async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
         return await self.send(call)
+
+
+def expand_positions(text: str) -> str:
+    """Replace the abbreviations of read positions, which sdk/vectors/README.md explains."""
+    epochs = {name: "1" + name.lower() * 19 for name in "ABCD"}
+    epochs |= {"X": "e" * 20, "Y": "f" * 20, "Z": "f" * 11 + "e" * 9}
+    return re.sub(r"([A-DX-Z])(\d)", lambda match: f"{epochs[match[1]]}.{match[2]:0>13}", text)

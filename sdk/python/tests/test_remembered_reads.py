@@ -6,9 +6,9 @@ import pytest
 
 from ringfence._job.step_reads import saved_in
 from ringfence._request.position_header import FOREIGN, PositionHeader, shorten_joined
-from ringfence._request.remembered import Reader, RememberedReads, direct_reads
+from ringfence._request.remembered import Reader, RememberedReads, direct_reads, url_of
 
-from .support import vectors
+from .support import expand_positions, vectors
 
 
 def cases_with(field):
@@ -17,7 +17,7 @@ def cases_with(field):
 
 
 def expand(text):
-    text = re.sub(r"([A-D])(\d)", lambda match: f"{match[1].lower() * 20}.{match[2]:0>13}", text)
+    text = expand_positions(text)
     return re.sub(r"W(\d)", lambda match: match[1] * 32, text).replace("FOREIGN", FOREIGN)
 
 
@@ -59,14 +59,13 @@ def test_a_write_has_the_positions_of_its_run(case):
         random = r"(?<=writer=)(?!1{32})\w{32}"
         return re.sub(random, lambda match: writers.setdefault(match[0], f"N{len(writers) + 1}"), str(text))
 
-    for event in case["events"]:
+    for number, event in enumerate(case["events"]):
         origin, reader = event.get("origin", "shop"), readers[event.get("reader", "main")]
         if "read" in event:
-            reads.note_read(origin, event["path"], event.get("status", 200), header(event["read"]))
+            reads.note_read(origin, event["path"], header(event["read"]))
+            reader.actions.note_read(url_of(origin, event["path"]))
             for each in reader.renew(direct_reads(header(event["read"]))).values():
                 renewed |= each
-        elif "own_condition" in event:
-            reads.note_own_condition(origin)
         elif "save" in event:
             saved = {name: named(each) for name, each in reads.save(reader, renewed).items()}
             assert saved == {name: expand(each) for name, each in event["save"].items()}
@@ -74,12 +73,12 @@ def test_a_write_has_the_positions_of_its_run(case):
             saved = event["restore"]
             reads.restore(reader, saved and {name: expand(each) for name, each in saved.items()})
         else:
-            write = reads.begin(origin, event["write"], reader, event.get("method", "PUT"))
+            method, body = event.get("method", "PUT"), event.get("body", str(number))
+            write = reads.begin(origin, event["write"], reader, method, body)
             for send in event["sends"]:
                 assert named(write.sent) == expand(send["header"])
                 must_resend = reads.note_rejection(write, send.get("error"), send.get("resources", []))
                 assert must_resend == (send is not event["sends"][-1])
+                assert bool({*write.unseen} & {*send.get("resources", [])}) == ("is_old_body" in send)
                 if "error" not in send:
-                    reader.use_up(write.target)
-                received = header(send.get("received", ""))
-                reads.note_written(origin, reader, write.sent, received, "is_replay" in send)
+                    reads.note_success(write, header(send.get("received", "")), "is_replay" in send)

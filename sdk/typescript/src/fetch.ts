@@ -22,6 +22,7 @@ import {
   release,
 } from "./request/prepare.js";
 import { type Caller, readsOf, WriteReads } from "./request/reads.js";
+import { fetchEachHop } from "./request/redirects.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Rereader, RunWriter } from "./request/writers.js";
 import type { Run } from "./run.js";
@@ -68,11 +69,16 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
 
 /**
  * Returns a `fetch` that adds the headers of a lease or attempt to writes, and throws `LeaseLost` after a loss.
- * A read gets only `Ringfence-Read: true`, which asks for a read position.
+ * A read gets only `Ringfence-Read: true`, which asks for a read position. If a guard finds the grant outdated, as after a
+ * change of policy, the lease is renewed at once and the write is resent.
  *
  * The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since the run first
- * read from that service. To decide again, read and write through a new function with `rereads`. A write with its own
+ * read from that service. To decide again, read and write through a new function with `rereads`. Its reads do not count
+ * for a PUT with the rejected body. To send that body again, set `If-Match` to the new read's ETag. A write with its own
  * `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
+ *
+ * The run's own writes conflict too once several tasks may have a copy of a resource: after a write has followed two reads
+ * of it, or has overlapped a read or a write. So a loop that polls between its saves needs `rereads`.
  *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
@@ -119,7 +125,7 @@ export function guardFetch(
       if (worker) request.init.headers.set("Ringfence-Grant", lease.grant);
       const attempt = source instanceof Attempt ? source : worker?.runOnceAttempt;
       positions?.prepare(request);
-      return send(fetch, request, attempt?.rejections, positions);
+      return send(fetch, request, attempt?.rejections, positions, lease instanceof Lease ? lease : undefined);
     },
   });
 
@@ -128,11 +134,11 @@ export function guardFetch(
     const [method, caller] = [methodOf(input, init), { rereader, ...stepOf(lease) }];
     if (read || READS.includes(method)) {
       const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);
-      const response = await fetch(input, { ...init, headers });
-      const url = isRequest(input) ? input.url : String(input);
-      observers.getStore()?.onResponse(method, url, response, false);
-      reads.noteRead(url, response, caller);
-      return response;
+      const [first, began] = [isRequest(input) ? input.url : String(input), reads.copies.tick()];
+      return fetchEachHop(fetch, input, { ...init, headers }, (url, response, isLast) => {
+        observers.getStore()?.onResponse(method, isLast ? first : url, response, false);
+        reads.noteRead(url, response, caller, began);
+      });
     }
     init = withHeaders(init);
     const mayWrite = isWrite(input, init);
@@ -143,14 +149,14 @@ export function guardFetch(
     const positions = observers.getStore() ? undefined : new WriteReads(reads, caller);
     const adapter = adapterOf(positions);
 
-    const response = await releasing(prepare(input, init), async (preparing) => {
+    const sending = releasing(prepare(input, init), async (preparing) => {
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
       for (const header of Object.entries(headersOf(attempt ?? source))) request.init.headers.set(...header);
       return withKey(keys, adapter, request, () => adapter.send(request));
     });
-    positions?.end(response);
-    return response;
+    positions?.end(await sending.catch(() => undefined));
+    return sending;
   };
 }
 
@@ -235,7 +241,7 @@ function rereaderOf(writers: RunWriter, rereads: Iterable<string>): Rereader {
 function stepOf({ run }: Lease): Caller {
   const call = stepCalls.getStore();
   if (!call || call.hasEnded || call.recorder.lease.run !== run) return {};
-  return { step: call.reads, hasUnboundApproval: () => call.hasUnboundApproval() };
+  return { step: call.reads };
 }
 
 /** A guard gives a read position to any request with a `Ringfence-` header. */

@@ -1,6 +1,6 @@
 import { ConfigurationError, isError, StepError } from "./common/errors.js";
 import { rejectUnknown } from "./common/options.js";
-import { now } from "./common/time.js";
+import { now, sleep } from "./common/time.js";
 import type { LeaseInfo, PreviousHolder } from "./common/types.js";
 import type { History } from "./job/history.js";
 import { unrecordedWrite } from "./job/refusals.js";
@@ -15,6 +15,8 @@ import { quoteKey } from "./transport/wire.js";
 
 /** These would give a child process the worker's own tokens, or the run or the history of another job. */
 const NOT_INHERITED = ["RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE"];
+const MAX_GRANT_WAIT_MS = 5000;
+const GRANT_POLL_MS = 20;
 
 /** A lease that is renewed in the background until it is released or lost. */
 export class Lease {
@@ -67,6 +69,18 @@ export class Lease {
     this.check();
     if (this.#state.grant) return this.#state.grant;
     throw new ConfigurationError(`lease ${this.id} has no grant; acquire it without \`grant: false\``);
+  }
+
+  /**
+   * Renews the lease now, because a guard finds this grant outdated. Returns a newer grant, if one comes in time.
+   *
+   * @internal
+   */
+  async renewGrant(rejected: string | null): Promise<string | undefined> {
+    const [state, deadline] = [this.#state, now() + MAX_GRANT_WAIT_MS];
+    if (state.grant === rejected) state.renewAt = now();
+    while (state.grant === rejected && !state.reason() && now() < deadline) await sleep(GRANT_POLL_MS);
+    return state.grant === rejected || state.reason() ? undefined : state.grant;
   }
 
   /** Throws `LeaseLost` after a loss, even if the event loop has been blocked since. */

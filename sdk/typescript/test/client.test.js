@@ -16,4 +16,5 @@ import "./client/revocations.js";
 import "./client/steps.js";
 import "./client/positions.js";
 import "./client/remembered-reads.js";
+import "./client/parallel-tasks.js";
 import "./client/failover.js";

@@ -13,6 +13,7 @@ from ._job.assignment import current_takeover
 from ._job.exchanges import JobExchange, exchange_for
 from ._job.observer import OBSERVER, note_read, note_request
 from ._lease.evidence import CURRENT_WRITES
+from ._lease.lease import LeaseState
 from ._lease.step_context import RUNNING_STEPS, current_step, refuse_unnamed, step_of, unnamed
 from ._lease.view import LeaseView
 from ._request.attempt import CURRENT, Attempt, current_attempt
@@ -29,8 +30,11 @@ from ._request.exchange import (
     settle_prepared,
 )
 from ._request.gateway import Gateway
+from ._request.grants import async_with_renewals, with_renewals
+from ._request.hooks import ahead_of_hooks, async_ahead_of_hooks
 from ._request.reads import RunReads, WriteReads, reads_of, rereader_of
-from ._request.redirects import RedirectTrace, strip_on_redirect
+from ._request.redirects import RedirectTrace, hops_of, strip_on_redirect
+from ._request.relay import tick
 from ._request.resends import Resends
 
 # The request extension in which `auth_flow`, which cannot await, hands an exchange to `async_auth_flow`.
@@ -62,13 +66,18 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     It adds the latest grant to each write, and an `Idempotency-Key` if the write has none. After a loss, a
     write raises `LeaseLost` and is not sent. GET, HEAD and OPTIONS requests get only `Ringfence-Read: true`,
-    which asks for a read position.
+    which asks for a read position. If a guard finds the grant outdated, as after a change of policy, the
+    lease is renewed at once and the write is resent.
 
     The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since
-    the run first read from that service. In the same thread or task, read each resource from
-    `resources_to_read(response)` at its own URL, and decide again. Those reads count only for the retry,
-    which has the same method and URL. A write with its own `Ringfence-Read-Position`, `If-Match` or
-    `If-None-Match` gets no remembered position.
+    the run first read from that service. Read each resource from `resources_to_read(response)` at its own
+    URL, and decide again. Those reads count only for the retry, which has the same method and URL, and not
+    for a PUT with the rejected body. To send that body again, set `If-Match` to the new read's ETag. A write
+    with its own `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
+
+    The threads and tasks of a run conflict with each other, and a task's new read counts only for its own
+    retry. If each call has a new task, as with `asyncio.wait_for`, the read counts for the next such write,
+    until the order of requests shows that two tasks may have a copy. The 412 then asks for `rereads`.
 
     Each write gets a new key. If a write gets no response or a 5xx status, an equal request that follows it
     directly is its retry, and gets its key. After another write or under another lease, an equal request
@@ -97,9 +106,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             `409 approval_required`.
         read: Whether every request is a read, such as a search by POST. It then needs no step, is not
             recorded, and has neither a grant nor a key, so a guarded write route rejects it.
-        rereads: Makes the auth one task, in whichever threads or tasks its calls run, as with
-            `asyncio.wait_for`. Its writes conflict with the run's other writes. Pass `[]`, or IDs from
-            `resources_to_read`: its next direct read of each then counts for all of its writes.
+        rereads: Makes the auth one task, in whichever threads or tasks its calls run. Its writes conflict
+            with the run's other writes. Pass `[]`, or IDs from `resources_to_read`: its next direct read of
+            each then counts for all of its writes.
     """
 
     def __init__(
@@ -134,13 +143,17 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             refuse_unnamed(None, unnamed("a write with `GuardAuth()` outside any step was not sent"))
         return source or current_attempt()
 
+    def _current_lease(self) -> LeaseState:
+        source = self._current_source()
+        return source.lease._state if isinstance(source, Attempt) else source._state
+
     def _needs_body(self, request: Any) -> bool:
         if self._is_read(request):
             return False
         if needs_key(request) and not isinstance(self._current_source(), Attempt):
             return True
         reads = self._run_reads()
-        return bool(reads and reads.may_resend(request, self._rereader))
+        return bool(reads and reads.gives_positions(request))
 
     def _run_reads(self) -> RunReads | None:
         """Unlike a write, a read needs no lease, and then belongs to no run."""
@@ -149,10 +162,18 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         lease = view._state if view else step.job.lease if step else current_takeover()
         return reads_of(lease.run) if lease else None
 
-    def _note_read(self, request: Any, response: Any) -> None:
+    def _note_read(self, request: Any, response: Any, began: int) -> None:
         note_read(request, response, is_gateway=False)
+        self._remember(hops_of(request, response), began)
+
+    def _remember(self, responses: Iterable[Any], began: int) -> None:
         if reads := self._run_reads():
-            reads.note_read(request, response, self._rereader)
+            for response in responses:
+                reads.note_read(response, self._rereader, began)
+
+    def _note_redirects(self, request: Any, response: Any) -> None:
+        """The page to which a write redirects is a read."""
+        self._remember((hop for hop in hops_of(request, response) if hop.request.method in READS), tick())
 
     def _is_read(self, request: Any) -> bool:
         return self._only_reads or request.method in READS
@@ -163,10 +184,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             request.headers.pop(KEY, None)
 
     def _authorize(self, request: Any) -> Exchange:
-        if self._needs_body(request):
+        if has_kept_body := self._needs_body(request):
             keep_body(request)
-        source = self._current_source()
-        lease = source.lease._state if isinstance(source, Attempt) else source._state
+        source, lease = self._current_source(), self._current_lease()
         request.headers.update(source._headers() if isinstance(source, Attempt) else lease.headers(None))
 
         step = step_of(lease.run) if is_write(request) else None
@@ -184,10 +204,11 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         attempt = source if isinstance(source, Attempt) else CURRENT.get(None)
         if lease.run.job and is_write(request) and attempt:
             exchange.rejections = attempt._rejections
+        exchange.lease = lease
         exchange.count_in(self._writes, lease.run.writes)
         # A tool call has the positions of its conversation.
         if not OBSERVER.get():
-            exchange.reads = WriteReads(reads_of(lease.run), request, self._rereader)
+            exchange.reads = WriteReads(reads_of(lease.run), request, self._rereader, has_kept_body)
         return exchange
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
@@ -195,7 +216,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         note_request()
         if self._is_read(request):
             self._mark_read(request)
-            self._note_read(request, (yield request))
+            began = tick()
+            self._note_read(request, (yield request), began)
             return
         exchange = self._authorize(request)
         if isinstance(exchange, JobExchange) and _DEFERRED in request.extensions:
@@ -209,9 +231,13 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             while block(exchange.receive(request, response)):
                 response = yield request
             exchange.settle(response)
+        self._note_redirects(request, response)
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Authorize a request of an httpx `Client`."""
+        return ahead_of_hooks(with_renewals(self._sync_flow(request), self._current_lease))
+
+    def _sync_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         request.extensions["trace"] = RedirectTrace(request).blocking
         # The request for a redirect has a copy of the extensions of an earlier one.
         request.extensions.pop(_DEFERRED, None)
@@ -223,8 +249,11 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
                     response.read()
                 pending = _advance(flow, response)
 
-    async def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
+    def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         """Authorize a request of an httpx `AsyncClient`."""
+        return async_ahead_of_hooks(async_with_renewals(self._async_flow(request), self._current_lease))
+
+    async def _async_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         request.extensions["trace"] = RedirectTrace(request).awaiting
         if self.requires_request_body:
             await request.aread()
@@ -242,6 +271,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
                         while await exchange.receive(pending, response):
                             response = yield pending
                         exchange.settle(response)
+                    self._note_redirects(pending, response)
                 else:
                     response = yield pending
                 if self.requires_response_body or is_inspected(response):
@@ -254,7 +284,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             self._authorize(request).follow_prepared(request)
         else:
             self._mark_read(request)
-            request.register_hook("response", _ReadHook(self))
+        request.register_hook("response", _ReadHook(self))
         request.register_hook("response", [resend_prepared, strip_on_redirect, settle_prepared])
         return request
 
@@ -263,10 +293,12 @@ class _ReadHook:
     """A response hook of requests. A pickled response includes its hooks, but cannot include a lease."""
 
     def __init__(self, auth: GuardAuth | None = None) -> None:
-        self._auth = auth
+        self._auth, self._began = auth, tick()
 
     def __call__(self, response: Any, **_: Any) -> None:
-        (self._auth or GuardAuth())._note_read(response.request, response)
+        # A write can redirect to a read.
+        if (auth := self._auth or GuardAuth())._is_read(response.request):
+            auth._note_read(response.request, response, self._began)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _ReadHook, ()
@@ -352,6 +384,9 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Authorize a request of an httpx `Client`."""
+        return ahead_of_hooks(self._sync_flow(request))
+
+    def _sync_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         self._gateway.require(request.url)
         exchange = self._authorize(request)
         resends = Resends(self._run, self._wait_s)
@@ -364,8 +399,11 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
                     break
             exchange.settle(response)
 
-    async def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
+    def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         """Authorize a request of an httpx `AsyncClient`."""
+        return async_ahead_of_hooks(self._async_flow(request))
+
+    async def _async_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         self._gateway.require(request.url)
         if self._needs_body(request):
             await keep_async_body(request)

@@ -16,12 +16,12 @@ from ringfence.agents._common.failures import STALE, Failure
 from ringfence.agents._conversation.positions import Positions, read_receipts, service_of, without_writer
 from ringfence.agents._history.label import Label
 
-from ..support import URL, response, vectors
+from ..support import URL, expand_positions, response, vectors
 from .histories import call_of, ledger_of
 
 
 def expand(text):
-    text = re.sub(r"([A-D])(\d)", lambda match: f"{match[1].lower() * 20}.{match[2]:0>13}", text)
+    text = expand_positions(text)
     return re.sub(r"W(\d)", lambda match: match[1] * 32, text).replace("FOREIGN", FOREIGN)
 
 

@@ -108,6 +108,9 @@ function ignoreClusterError(error: unknown): undefined {
 /** Requests an approval, or continues the key's request. Throws `ApprovalPending` or `ApprovalDenied`. */
 export async function obtain(lease: TakenLease, key: string, claim: Claim, wait: Wait): Promise<Decision> {
   try {
+    // A create can have asked before the job had read anything. With positions, it would ask again.
+    const earlier = claim.read_positions && !claim.summary && (await findByKey(lease.run, key));
+    if (earlier && !earlier.read_positions) claim = { ...claim, read_positions: undefined };
     return await claimUntilDecided(lease, key, claim, wait);
   } catch (error) {
     if (hasCode(error, "fingerprint_conflict", "key_retired")) return { kind: "spent" };

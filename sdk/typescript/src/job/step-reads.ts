@@ -1,13 +1,15 @@
 /** Stores read positions with a step's result, so that its replay does not pass for a fresh read. */
 import type { HistoryEntry } from "../common/types.js";
+import { type CopyEvent, StepCopies } from "../request/copies.js";
 import { readsOf, type RunReads, type StepReads } from "../request/reads.js";
-import type { DirectReads, Reader, Saved } from "../request/remembered.js";
+import { type DirectReads, type Reader, type Saved, urlOf } from "../request/remembered.js";
 import { parseJson } from "../transport/wire.js";
 import type { Begin } from "./events.js";
 import type { Recorder } from "./recorder.js";
 import type { StepResult } from "./step.js";
 
 const MAX_BYTES = 16 << 10;
+const MAX_EVENTS = 64;
 /** No write can be built on the result of a function that returns nothing. */
 const EMPTY_RESULTS = ["null", '{"$ringfence":"undefined","value":null}'];
 
@@ -15,11 +17,18 @@ interface Stored {
   reads?: Saved;
   /** The steps for which the direct reads count. */
   steps?: string[];
+  /** The URLs that the step has read after a write below them. */
+  read_urls?: string[];
+  copies?: CopyEvent[];
 }
 
 /** `reads` is missing if the result's worker has stored no positions that this one knows. */
 export function parseStored(text: string | null | undefined): Stored {
   return parseJson(text ?? "") ?? {};
+}
+
+function orNothing<T>(items: T[]): T[] | undefined {
+  return items.length > 0 ? items : undefined;
 }
 
 /** The reads of one attempt's steps. */
@@ -54,7 +63,13 @@ export class JobReads {
     );
     // A draft that cannot run again may still be the basis of the write.
     const redoneFor = this.#hasFixedDraft ? [] : rejected.map(([name]) => this.#readerOf(name));
-    return { reader: this.#readerOf(step), redoneFor, renewed: new Map() };
+    return {
+      reader: this.#readerOf(step),
+      redoneFor,
+      renewed: new Map(),
+      copies: new StepCopies(),
+      readUrls: [],
+    };
   }
 
   noteEnd({ name, number, is_stale }: HistoryEntry): void {
@@ -64,15 +79,38 @@ export class JobReads {
 
   /** Returns as many of a result's positions as fit. A result without any counts as stale. */
   stored(result: string, step: StepReads | undefined): string | undefined {
-    if (!step || EMPTY_RESULTS.includes(result)) return undefined;
-    const texts = [step.renewed, new Map() as DirectReads].map((each) => {
-      const steps = each.size > 0 ? [...this.#stale.keys()] : undefined;
-      return JSON.stringify({ reads: this.#run.remembered.save(step.reader, each), steps });
-    });
-    return texts.find((text) => Buffer.byteLength(text) <= MAX_BYTES);
+    if (!step) return undefined;
+    const copies = orNothing(step.copies.events.slice(-MAX_EVENTS));
+    const choices: Stored[] = [];
+    if (EMPTY_RESULTS.includes(result)) {
+      // The step leaves no copy, but its write has outdated those of other steps.
+      const writes = orNothing(copies?.filter(([kind]) => kind !== "read") ?? []);
+      if (writes) choices.push({ copies: writes });
+    } else {
+      const { remembered, actions } = this.#run;
+      const steps = step.renewed.size > 0 ? [...this.#stale.keys()] : undefined;
+      const read_urls = orNothing(step.readUrls.filter((url) => !actions.isOutdated(url)));
+      const reads = remembered.save(step.reader, new Map() as DirectReads);
+      const whole = { reads: remembered.save(step.reader, step.renewed), steps, read_urls };
+      choices.push({ ...whole, copies }, whole, { reads });
+    }
+    return choices.map((each) => JSON.stringify(each)).find((text) => Buffer.byteLength(text) <= MAX_BYTES);
+  }
+
+  /** A replayed write outdates the copies at and above its URL, as it did when it was sent. */
+  #replayRequests({ target, outcome }: HistoryEntry, { read_urls = [], copies = [] }: Stored): void {
+    const [[method, address = ""], { actions }] = [target?.split(" ") ?? [], this.#run];
+    if (outcome === "done" && URL.canParse(address)) {
+      const { origin, pathname } = new URL(address);
+      actions.noteWrite(urlOf(origin, pathname));
+      if (method === "PUT") actions.noteSave(urlOf(origin, pathname), "");
+    }
+    for (const url of read_urls) actions.noteRead(url);
+    for (const event of copies) this.#run.copies.replay(event);
   }
 
   noteResult({ rerunnable }: Begin, { text, entry, isReplay, readPositions }: StepResult): void {
+    if (isReplay) this.#replayRequests(entry, parseStored(readPositions));
     if (EMPTY_RESULTS.includes(text)) return;
     const { reads, steps = [] } = parseStored(readPositions);
     const isDraft = entry.outcome === "not_done" || entry.outcome === "lost";

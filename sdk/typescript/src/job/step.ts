@@ -16,7 +16,6 @@ import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { StepReads } from "../request/reads.js";
 import type { Adapter } from "../request/send.js";
 import type { Run } from "../run.js";
-import { findByKey } from "../transport/operations.js";
 import { addAdvice, staleAdvice } from "./advice.js";
 import { type Begin, type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
 import { observers } from "./observer.js";
@@ -150,13 +149,6 @@ export class StepCall {
       await this.#fail(error, !hasReturned && noEffect?.(error));
       throw error;
     }
-  }
-
-  /** Returns whether the write has asked without positions before. With them, it would ask again. */
-  async hasUnboundApproval(): Promise<boolean> {
-    const { entry } = this.#write;
-    const request = entry && entry.sends > 1 && (await findByKey(this.recorder.lease.run, entry.key));
-    return Boolean(request && !request.read_positions);
   }
 
   /** Returns whether a lookup finds a write whose response was lost. From then on, only a copy of it is sent. */

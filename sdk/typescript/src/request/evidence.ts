@@ -72,3 +72,14 @@ export async function resourcesToRead(response: Response): Promise<string[]> {
   const isConflict = error === "stale_version" || error === "precondition_required";
   return isConflict && Array.isArray(resources) ? resources.map(String) : [];
 }
+
+/** Returns a copy of an error, with a remedy that only the client knows added to its problem. */
+export async function withAdvice(response: Response, advice: string): Promise<Response> {
+  const problem = (await response.json()) as Partial<Problem>;
+  const { status, statusText, url } = response;
+  const headers = new Headers(response.headers);
+  for (const name of ["Content-Encoding", "Content-Length"]) headers.delete(name);
+
+  const body = JSON.stringify({ ...problem, detail: [problem.detail, advice].filter(Boolean).join("; ") });
+  return Object.defineProperty(new Response(body, { status, statusText, headers }), "url", { value: url });
+}

@@ -1,7 +1,8 @@
 /**
  * The header `Ringfence-Read-Position`. This module does no I/O.
  *
- * A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
+ * A position is opaque, except that it starts with an epoch that names its database, and that the positions of one
+ * database sort by age.
  */
 export const READ_POSITION = "Ringfence-Read-Position";
 export const MAX_DIRECT_READS = 64;
@@ -11,8 +12,10 @@ const KEPT_VERSIONS = 8;
 const MAX_BYTES_WITH_KEPT_VERSIONS = 8000;
 /** A guard accepts 8,192 bytes, but the same limit of common servers includes the header's name. */
 const MAX_JOINED_BYTES = 8160;
-/** Of two epochs, one is foreign to the database, so a third would change nothing. */
+/** Of a database's two epochs, one has ended, so a third would change nothing. */
 const MAX_EPOCHS = 2;
+/** A database whose positions are dropped finds a conflict on every row without a direct read. */
+const MAX_GENERAL = 16;
 /** A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write. */
 export const FOREIGN = `${"0".repeat(20)}.${"0".repeat(13)}`;
 
@@ -21,6 +24,27 @@ const WRITER = /^writer=([0-9a-f]{32})$/;
 
 export function epochOf(position: string): string {
   return position.split(".")[0]!;
+}
+
+/** Returns the ID of a position's database. It is empty if the position counts for every database. */
+function databaseOf(position: string): string {
+  return position >= "8" ? position.slice(11, 15) : "";
+}
+
+export function ofSameDatabase(position: string, others: readonly string[]): string[] {
+  const database = databaseOf(position);
+  return others.filter((each) => !database || ["", database].includes(databaseOf(each)));
+}
+
+export function ofOtherDatabases(positions: readonly string[], known: readonly string[]): string[] {
+  const databases = new Set(known.map(databaseOf));
+  return positions.filter((each) => !databases.has(databaseOf(each)));
+}
+
+/** Returns a position that conflicts with every row in the database of this one. */
+export function foreignTo(position: string): string {
+  const database = databaseOf(position);
+  return database ? `8${FOREIGN.slice(1, 11)}${database}${FOREIGN.slice(15)}` : FOREIGN;
 }
 
 export function older(position: string, other = position): string {
@@ -83,21 +107,28 @@ export class PositionHeader {
   /** Returns a header that is no newer than either for any resource. An empty one stays empty. */
   limitedTo(other: PositionHeader): PositionHeader {
     if (this.isEmpty || other.isEmpty) return this;
-    const [oldest] = other.positions.sort();
-    const direct = new Map(
-      [...this.direct].map(([name, own]) => [name, older(own, other.direct.get(name) ?? oldest)]),
-    );
 
-    // Long transactions hold positions back, so a read at an equal one may have seen a later change.
-    const versions = [...this.versions].filter(
-      ([name, version]) =>
-        this.direct.get(name)! < (other.direct.get(name) ?? oldest!) || version === other.versions.get(name),
-    );
-    return new PositionHeader([...this.general, ...other.positions], direct, this.writer, new Map(versions));
+    const [direct, versions] = [new Map<string, string>(), new Map<string, string>()];
+    for (const [name, own] of this.direct) {
+      const limits = ofSameDatabase(own, other.positions).sort();
+      const limit = limits.find((each) => each === other.direct.get(name)) ?? limits[0];
+      direct.set(name, older(own, limit));
+
+      // Long transactions hold positions back, so a read at an equal one may have seen a later change.
+      const version = this.versions.get(name);
+      if (version && (!limit || own < limit || version === other.versions.get(name)))
+        versions.set(name, version);
+    }
+    return new PositionHeader([...this.general, ...other.positions], direct, this.writer, versions);
   }
 
   toString(): string {
-    const general = [...oldestByEpoch(this.general).values()].slice(0, MAX_EPOCHS);
+    const general: string[] = [];
+    for (const position of oldestByEpoch(this.general).values()) {
+      const epochs = general.filter((each) => databaseOf(each) === databaseOf(position));
+      if (epochs.length < MAX_EPOCHS && general.length < MAX_GENERAL) general.push(position);
+    }
+
     const direct = [...this.direct].slice(-MAX_DIRECT_READS);
     const writer = this.writer ? [`writer=${this.writer}`] : [];
     const text = (versions: string[]) =>

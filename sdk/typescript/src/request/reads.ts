@@ -4,22 +4,31 @@
  * JavaScript has no identity for a task, so a read renews a resource only for a line of work that the program has
  * marked: a step, or a `guardFetch` with `rereads`.
  */
-import { warnOnce } from "../common/errors.js";
+import { type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
 import { isSuccess, problemOf, resourcesToRead } from "./evidence.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
-import type { Prepared } from "./prepare.js";
+import { isWrite, type Prepared } from "./prepare.js";
 import {
+  Actions,
   type DirectReads,
   directReads,
   type PendingWrite,
-  put,
   Reader,
   RememberedReads,
+  urlOf,
 } from "./remembered.js";
 import { parseUrl } from "./url.js";
 import { type Rereader, RunWriter } from "./writers.js";
 
 const OWN_CONDITIONS = [READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version"];
+const REREADS =
+  "to retry, read and write through `guardFetch(lease, { rereads })`, with the IDs from `resourcesToRead`";
+const SHARED =
+  "the run has read this resource twice before a write, or has used it concurrently, so its own writes conflict " +
+  `too; ${REREADS}, and give a loop that polls one such function for all its requests`;
+const OLD_BODY =
+  "this body was first sent before that read, so the read does not count for it; build the body from the new read, " +
+  "or if you have decided on the same one, send that read's ETag in `If-Match`";
 const runs = new WeakMap<object, RunReads>();
 
 /** The reads of a running step. */
@@ -29,14 +38,15 @@ export interface StepReads {
   /** If the step runs again because of a 412, all of its direct reads are renewals for these steps. */
   readonly redoneFor: readonly Reader[];
   readonly renewed: DirectReads;
+  readonly copies: StepCopies;
+  /** The URLs that it has read after a write below them. */
+  readonly readUrls: string[];
 }
 
 /** The line of work to which a request belongs. */
 export interface Caller {
   rereader?: Rereader;
   step?: StepReads;
-  /** Returns whether the write has a request for approval without positions, which must not be replaced. */
-  hasUnboundApproval?(): Promise<boolean>;
 }
 
 /** A program's stub for `fetch` can return a read without headers. */
@@ -52,43 +62,42 @@ export function readsOf(run: object): RunReads {
 export class RunReads {
   readonly remembered = new RememberedReads();
   readonly writers = new RunWriter();
-  /** The resources on which an unmarked caller has had a conflict. */
-  readonly #conflicts = new Map<string, true>();
+  readonly copies = new RunCopies();
+  /** Those of all callers without `rereads`, which count as one task. */
+  readonly actions = new Actions();
 
   newReader(): Reader {
-    return new Reader(this.writers.writer);
+    return new Reader(this.writers.writer, this.actions);
   }
 
-  noteRead(url: string, response: Response, { rereader, step }: Caller): void {
+  /** `began` is the moment of the request, from `copies.tick`. */
+  noteRead(address: string, response: Response, { rereader, step }: Caller, began: number): void {
     const read = positionsIn(response);
-    // A program's own `fetch` can accept a relative URL, to which no write can go.
-    const absolute = URL.canParse(url) ? url : response.url;
-    if (read.isEmpty || !URL.canParse(absolute)) return;
-    const [{ origin, pathname }, direct] = [parseUrl(absolute), directReads(read)];
-    this.remembered.noteRead(origin, pathname, response.status, read);
+    if (read.isEmpty || !URL.canParse(address)) return;
+    const [{ origin, pathname }, direct] = [parseUrl(address), directReads(read)];
+    const url = urlOf(origin, pathname);
+    this.remembered.noteRead(origin, pathname, read);
+
     if (rereader) rereader.hasRead = true;
+    else if (direct.size === 0) this.copies.noteRead(url, "", undefined, began, step?.copies);
+    else for (const each of direct) this.copies.noteRead(url, ...each, began, step?.copies);
+    if ((rereader ?? this).actions.noteRead(url) && !rereader) step?.readUrls.push(url);
 
     const unrenewed = [...direct.keys()].filter((name) => !step?.renewed.has(name));
     for (const reader of step?.redoneFor ?? []) reader.expect(unrenewed);
     for (const reader of [rereader, step?.reader, ...(step?.redoneFor ?? [])])
       for (const renewal of reader?.renew(direct) ?? []) step?.renewed.set(...renewal);
   }
-
-  warnIfRepeated(resources: string[]): void {
-    if (resources.some((name) => this.#conflicts.has(name)))
-      warnOnce(
-        "a write got 412 on a resource that has conflicted before in its run",
-        "to retry, read and write through `guardFetch(lease, { rereads })`, with the IDs from `resourcesToRead`",
-      );
-    for (const name of resources) put(this.#conflicts, name, true);
-  }
 }
 
 /** Gives one write its positions, and takes note of its responses. */
 export class WriteReads {
+  /** The remedy for the last response, if that is a conflict whose cause only the client knows. */
+  advice?: string;
   readonly #reader: Reader;
   #write?: PendingWrite;
-  #hasBegun = false;
+  #copy?: CopyWrite;
+  #began = 0;
   #hasRunWriter = false;
 
   constructor(
@@ -99,14 +108,19 @@ export class WriteReads {
   }
 
   /** Sets the header before the first send. Every later copy keeps it. */
-  prepare({ url, init: { headers, method } }: Prepared): void {
-    if (this.#hasBegun) return;
-    this.#hasBegun = true;
-    const [{ origin, pathname }, { remembered }] = [parseUrl(url), this.reads];
-    if (OWN_CONDITIONS.some((name) => headers.has(name))) remembered.noteOwnCondition(origin);
-    else {
-      this.#hasRunWriter = this.reads.writers.beginWrite(this.caller.rereader);
-      this.#write = remembered.begin(origin, pathname, this.#reader, method);
+  prepare({ url: address, digest, init }: Prepared): void {
+    if (this.#began) return;
+    const [{ origin, pathname }, { headers, method }] = [parseUrl(address), init];
+    const [{ remembered, copies, writers, actions }, { rereader, step }] = [this.reads, this.caller];
+    const url = urlOf(origin, pathname);
+    this.#began = copies.tick();
+    if (isWrite(address, init)) this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies);
+    for (const each of [actions, this.#reader.actions]) each.noteWrite(url);
+
+    if (!OWN_CONDITIONS.some((name) => headers.has(name))) {
+      const copy = rereader ? undefined : this.#copy;
+      this.#hasRunWriter = !copy?.isShared && writers.beginWrite(rereader);
+      this.#write = remembered.begin(origin, pathname, this.#reader, method, digest, copy);
     }
 
     const text = this.#write ? String(this.#write.sent) : shortenJoined(headers.get(READ_POSITION) ?? "");
@@ -114,21 +128,23 @@ export class WriteReads {
   }
 
   /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
-  end({ status }: Response): void {
-    if (this.#hasRunWriter && status !== 408 && status < 499) this.reads.writers.endWrite();
+  end(response?: Response): void {
+    this.#copy?.end(response?.headers.get("Ringfence-Resource") ?? undefined);
+    const isDefinite = response && response.status !== 408 && response.status < 499;
+    if (this.#hasRunWriter && isDefinite) this.reads.writers.endWrite();
   }
 
   /** Returns whether the request has got further positions, and must be resent. */
   async receive({ url, init }: Prepared, response: Response): Promise<boolean> {
-    const received = positionsIn(response);
+    const [received, { remembered }] = [positionsIn(response), this.reads];
+    this.advice = undefined;
     // Only a guarded write has a writer, so this was a read by POST.
     if (!received.isEmpty && !received.writer) {
-      this.reads.noteRead(url, response, this.caller);
+      this.reads.noteRead(url, response, this.caller, this.#began);
     } else if (isSuccess(response)) {
       const isReplay = response.headers.get("Idempotency-Replayed") === "true";
-      const { origin } = parseUrl(url);
-      this.reads.remembered.noteWritten(origin, this.#reader, positionsIn(init), received, isReplay);
-      if (this.#write) this.#reader.useUp(this.#write.target);
+      if (this.#write) remembered.noteSuccess(this.#write, received, isReplay);
+      else remembered.noteWritten(parseUrl(url).origin, this.#reader, positionsIn(init), received, isReplay);
     } else if (this.#write && (await this.#noteRejection(this.#write, response))) {
       init.headers.set(READ_POSITION, String(this.#write.sent));
       return true;
@@ -138,12 +154,16 @@ export class WriteReads {
 
   async #noteRejection(write: PendingWrite, response: Response): Promise<boolean> {
     const { error } = (await problemOf(response).catch(() => undefined)) ?? {};
-    const [resources, { rereader, step }] = [await resourcesToRead(response), this.caller];
-    if (error === "stale_version" && !rereader && !step) this.reads.warnIfRepeated(resources);
-
-    const withholdsPositions = write.sent.isEmpty && !write.basis.isEmpty;
-    if (error === "approval_required" && withholdsPositions && (await this.caller.hasUnboundApproval?.()))
-      return false;
+    const resources = await resourcesToRead(response);
+    if (error === "stale_version" && resources.length > 0) this.advice = this.#adviceFor(write, resources);
     return this.reads.remembered.noteRejection(write, error, resources);
+  }
+
+  #adviceFor({ unseen }: PendingWrite, resources: string[]): string | undefined {
+    const { rereader, step } = this.caller;
+    if (resources.some((name) => unseen.includes(name))) return OLD_BODY;
+    if (rereader) return undefined;
+    if (this.#copy?.isShared) return SHARED;
+    return step ? undefined : REREADS;
   }
 }

@@ -3,11 +3,20 @@
  *
  * The SDK cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read may be
  * another task's, or a check whose content the program ignores. It therefore counts only after a 412, and only for
- * the retry of the rejected write.
+ * the retry of the rejected write. A PUT with the rejected body is not built on that read at all.
+ *
  * `sdk/vectors/remembered-reads.json` has the rule's cases.
  */
 import { randomBytes } from "node:crypto";
-import { epochOf, FOREIGN, MAX_DIRECT_READS, oldestByEpoch, PositionHeader } from "./position-header.js";
+import {
+  epochOf,
+  FOREIGN,
+  MAX_DIRECT_READS,
+  ofOtherDatabases,
+  ofSameDatabase,
+  oldestByEpoch,
+  PositionHeader,
+} from "./position-header.js";
 
 /** A read that is evicted must be made again. */
 const MAX_SHOWN = 10_000;
@@ -19,7 +28,25 @@ export function put<T>(entries: Map<string, T>, name: string, value: T, limit = 
   if (entries.size > limit) entries.delete(entries.keys().next().value!);
 }
 
-export type DirectReads = Map<string, { position: string; version?: string }>;
+export function urlOf(origin: string, path: string): string {
+  let end = path.length;
+  while (path[end - 1] === "/") end--;
+  return origin + path.slice(0, end);
+}
+
+/** Returns the URLs above this one, nearest first. */
+export function urlsAbove(url: string): string[] {
+  const urls = [];
+  for (let end = url.length - 1, first = url.indexOf("//") + 2; end >= first; end--)
+    if (url[end] === "/") urls.push(url.slice(0, end));
+  return urls;
+}
+
+export interface DirectRead {
+  position: string;
+  version?: string;
+}
+export type DirectReads = Map<string, DirectRead>;
 /** The headers on which a step's result can be based, by origin. */
 export type Saved = Record<string, string>;
 
@@ -28,7 +55,41 @@ export function directReads({ direct, versions }: PositionHeader): DirectReads {
 }
 
 /** The resources that a 412 has named, each with the next direct read of it. */
-type Named = Map<string, ReturnType<DirectReads["get"]>>;
+type Named = Map<string, DirectRead | undefined>;
+
+/**
+ * The writes of a task that can have changed the resource at a URL above their own.
+ *
+ * A task's own changes do not conflict. So after `POST /orders/1/ship`, a PUT of its earlier copy of `/orders/1` would
+ * undo the shipment. That PUT must count as another writer.
+ */
+export class Actions {
+  readonly #outdated = new Map<string, true>();
+  /** The IDs of such PUTs that have succeeded. The task keeps each for that URL and those below it. */
+  readonly #writers = new Map<string, string>();
+
+  noteWrite(url: string): void {
+    for (const each of urlsAbove(url)) put(this.#outdated, each, true);
+  }
+
+  /** Returns whether the task's copy was outdated. */
+  noteRead(url: string): boolean {
+    return this.#outdated.delete(url);
+  }
+
+  noteSave(url: string, writer: string): void {
+    this.#outdated.delete(url);
+    if (writer) put(this.#writers, url, writer);
+  }
+
+  isOutdated(url: string): boolean {
+    return this.#outdated.has(url);
+  }
+
+  writerAt(url: string): string | undefined {
+    return [url, ...urlsAbove(url)].map((each) => this.#writers.get(each)).find(Boolean);
+  }
+}
 
 /** One line of work. What resolves its conflicts must not resolve those of another. */
 export class Reader {
@@ -36,9 +97,14 @@ export class Reader {
   readonly #renewed: Named = new Map();
   /** These count for the retry of one write, by method and URL. Other writes may be built on an earlier copy. */
   readonly #retries = new Map<string, Named>();
+  /** Its latest direct read of each resource. */
+  readonly latest: DirectReads = new Map();
 
   /** Readers that share `writer` do not conflict with each other's writes. */
-  constructor(public writer = { id: "" }) {}
+  constructor(
+    public writer = { id: "" },
+    readonly actions = new Actions(),
+  ) {}
 
   renewedFor(target: string): DirectReads {
     const named = [...this.#renewed, ...(this.#retries.get(target) ?? [])];
@@ -55,6 +121,7 @@ export class Reader {
   /** Takes the reads that are expected, and returns them. */
   renew(reads: DirectReads): DirectReads {
     const taken: DirectReads = new Map();
+    for (const [name, read] of reads) put(this.latest, name, read);
     for (const named of [this.#renewed, ...this.#retries.values()])
       for (const [name, read] of reads) {
         if (!named.has(name) || named.get(name)) continue;
@@ -83,28 +150,43 @@ export class Reader {
 
 class Service {
   readonly epochs = new Set<string>();
-  /** Whether a write has got 428. Until then, one that only creates rows is sent without a position. */
-  needsPositions = false;
-  /** The resources that the run has read directly. */
-  readonly shown = new Map<string, true>();
-  /** By path, those that the run has found, and of whose deletion it cannot have learned since. */
-  readonly found = new Map<string, string>();
+  /** The resources that the run has read directly, each with the position of such a read. */
+  readonly shown = new Map<string, string>();
 }
 
 export interface PendingWrite {
   readonly origin: string;
+  readonly url: string;
   /** The method and the URL. */
   readonly target: string;
   readonly reader: Reader;
   /** The positions at the start of the write. A later read cannot have influenced its body. */
-  basis: PositionHeader;
   sent: PositionHeader;
+  /** For a PUT, its URL and the digest of its content. */
+  readonly body?: string;
+  /** The latest reads from which that body can have been built. */
+  seen: DirectReads;
+  /** The resources whose renewal does not count, because the body is older. */
+  readonly unseen: string[];
+  readonly isNewWriter: boolean;
+}
+
+/** The facts about a write that the order of its run's requests shows. */
+export interface CopyFacts {
+  /** Whether its copy may be older than another task's write. */
+  isShared?: boolean;
+  /** The only read of its URL on which it can be based. */
+  read?: DirectRead;
 }
 
 /** The reads of one run. An epoch names one database, so its services share their oldest position. */
 export class RememberedReads {
   #oldest = new Map<string, string>();
   readonly #services = new Map<string, Service>();
+  /** The resource that a direct read of each URL has shown. */
+  readonly #resources = new Map<string, string>();
+  /** The PUTs that have got 412, each with the reads from before its first send. */
+  readonly #staleBodies = new Map<string, DirectReads>();
   readonly #restoredWriters = new Set<string>();
   #hasUnknownReads = false;
 
@@ -116,73 +198,127 @@ export class RememberedReads {
     return service;
   }
 
-  noteRead(origin: string, path: string, status: number, read: PositionHeader): void {
+  noteRead(origin: string, path: string, read: PositionHeader): void {
     if (read.isEmpty) return;
-    const { shown, found } = this.#add(origin, read.positions);
-
-    // A list can show that a row is gone.
-    if (read.direct.size === 0) found.clear();
-    for (const name of read.direct.keys()) {
-      put(shown, name, true);
-      if (status === 200) put(found, path, name);
-      else for (const [at, each] of found) if (each === name) found.delete(at);
+    const { shown } = this.#add(origin, read.positions);
+    for (const [name, position] of read.direct) {
+      put(shown, name, position);
+      put(this.#resources, urlOf(origin, path), name);
     }
   }
 
-  /** Takes note of a write with its own position or version, which may delete a row. */
-  noteOwnCondition(origin: string): void {
-    this.#services.get(origin)?.found.clear();
+  begin(
+    origin: string,
+    path: string,
+    reader: Reader,
+    method: string,
+    digest = "",
+    copy: CopyFacts = {},
+  ): PendingWrite {
+    const [service, url, isPut] = [this.#services.get(origin), urlOf(origin, path), method === "PUT"];
+    const write: PendingWrite = {
+      origin,
+      url,
+      target: `${method} ${origin}${path}`,
+      reader,
+      sent: new PositionHeader(),
+      body: isPut && service ? `${url} ${digest}` : undefined,
+      seen: new Map(),
+      unseen: [],
+      isNewWriter: copy.isShared === true || (isPut && reader.actions.isOutdated(url)),
+    };
+    reader.actions.noteWrite(url);
+    if (!service) return write;
+
+    const renewed = reader.renewedFor(write.target);
+    const general = this.#hasUnknownReads ? [FOREIGN] : this.#general(service);
+    write.sent = headerOf(service, general, isPut ? this.#readsBehindBody(write, renewed, copy) : renewed);
+
+    // The route may require a direct read of its own resource.
+    const own = [url, ...urlsAbove(url)].map((each) => this.#resources.get(each)).find(Boolean);
+    this.#show(write, own ? [own] : []);
+    return write;
   }
 
-  begin(origin: string, path: string, reader: Reader, method: string): PendingWrite {
-    const [service, target] = [this.#services.get(origin), `${method} ${origin}${path}`];
-    if (!service) return { origin, target, reader, basis: new PositionHeader(), sent: new PositionHeader() };
+  /** Returns the renewals of a PUT. A generic retry reads again, and then sends its old body. */
+  #readsBehindBody(write: PendingWrite, renewed: DirectReads, copy: CopyFacts): DirectReads {
+    const [own, seen] = [this.#resources.get(write.url), this.#staleBodies.get(write.body!)];
+    write.seen = seen ?? new Map(renewed);
+    if (!seen) {
+      const latest = own && (write.reader.latest.get(own) ?? copy.read);
+      if (latest) write.seen.set(own, latest);
+      return renewed;
+    }
 
-    const found = service.found.get(path);
-    const general = this.#hasUnknownReads ? [FOREIGN] : this.#general(service);
-    const basis = showing(headerOf(service, general, reader.renewedFor(target)), found ? [found] : []);
-    const write = { origin, target, reader, basis, sent: new PositionHeader().withWriter(reader.writer.id) };
-
-    // A row that the run has found gets a position at once, because its upsert after a deletion gets no 428.
-    if (service.needsPositions || found) sendBasis(write);
-    return write;
+    const counted: DirectReads = new Map();
+    for (const [name, renewal] of renewed) {
+      // The body does not depend on another row that the handler changes.
+      const isOwn = !own || `${name}/`.startsWith(`${own}/`);
+      const read = isOwn ? seen.get(name) : renewal;
+      if (isOwn) write.unseen.push(name);
+      if (read) counted.set(name, read);
+    }
+    return counted;
   }
 
   #general({ epochs }: Service): string[] {
     return [...epochs].map((each) => this.#oldest.get(each)!).sort();
   }
 
+  /** Adds the direct reads that a route can require. With the oldest position, they excuse nothing. */
+  #show(write: PendingWrite, resources: readonly string[]): void {
+    const [{ reader, sent }, { shown }] = [write, this.#services.get(write.origin)!];
+    const direct = new Map(sent.direct);
+    for (const name of resources.filter((each) => shown.has(each))) {
+      const [oldest] = ofSameDatabase(shown.get(name)!, sent.general);
+      if (oldest) put(direct, name, direct.get(name) ?? oldest);
+    }
+    write.sent = new PositionHeader(sent.general, direct, "", sent.versions);
+
+    // A guard gives a write without an ID a new one. An ID from here would keep the cluster from seeing that every
+    // attempt is rejected alike.
+    if (write.isNewWriter) return;
+    if (write.sent.positions.some((each) => each !== FOREIGN)) reader.ensureWriter();
+    write.sent = write.sent.withWriter(reader.actions.writerAt(write.url) ?? reader.writer.id);
+  }
+
   /** Returns whether to resend the write, whose `sent` has then changed. */
   noteRejection(write: PendingWrite, error: string | undefined, resources: readonly string[]): boolean {
-    if (error === "stale_version") write.reader.expect(resources, write.target);
-    if (write.basis.isEmpty) return false;
-
-    const [service, before] = [this.#services.get(write.origin)!, String(write.sent)];
-    if (error === "precondition_required" && resources.length > 0) {
-      service.needsPositions = true;
-      const shown = resources.filter((name) => service.shown.has(name));
-      write.basis = showing(write.basis, shown);
-      sendBasis(write);
-    } else if (error === "approval_required") {
-      // An approval can be requested before the handler has run, and must be bound to the positions.
-      sendBasis(write);
+    if (error === "stale_version") {
+      write.reader.expect(resources, write.target);
+      if (write.body) put(this.#staleBodies, write.body, write.seen);
     }
+    if (error !== "precondition_required" || write.sent.isEmpty) return false;
+
+    const before = String(write.sent);
+    this.#show(write, resources);
     return String(write.sent) !== before;
   }
 
-  /** The response to a create shows the new row, so it counts as a read. */
+  noteSuccess(write: PendingWrite, received: PositionHeader, isReplay: boolean): void {
+    const { origin, url, target, reader, sent, body, isNewWriter } = write;
+    reader.useUp(target);
+    if (body) this.#staleBodies.delete(body);
+    if (isNewWriter && !isReplay && reader.actions.isOutdated(url))
+      reader.actions.noteSave(url, received.writer);
+    this.noteWritten(origin, reader, sent, received, isReplay || isNewWriter);
+  }
+
+  /**
+   * The response to a create shows the new row, so it counts as a read. `isAnothers` is whether its writer ID can be
+   * that of other work, as in a replay.
+   */
   noteWritten(
     origin: string,
     reader: Reader,
     sent: PositionHeader,
     received: PositionHeader,
-    isReplay: boolean,
+    isAnothers: boolean,
   ): void {
     if (received.general.length === 0) return;
-    // Otherwise the response repeats the position that was sent.
-    if (sent.isEmpty || !this.#services.has(origin)) this.#add(origin, received.general);
-    // A replay can have the writer of another task or attempt.
-    if (!isReplay) reader.writer.id ||= received.writer;
+    // For a database from which the write had a position, the response only repeats that.
+    this.#add(origin, ofOtherDatabases(received.general, this.#services.has(origin) ? sent.positions : []));
+    if (!isAnothers) reader.writer.id ||= received.writer;
   }
 
   /** `renewed` has the renewals of the step. */
@@ -209,12 +345,6 @@ export class RememberedReads {
   }
 }
 
-function sendBasis(write: PendingWrite): void {
-  // A random ID would keep the cluster from seeing that every attempt is rejected alike.
-  if (write.basis.positions.some((each) => each !== FOREIGN)) write.reader.ensureWriter();
-  write.sent = write.basis.withWriter(write.reader.writer.id);
-}
-
 function headerOf({ epochs }: Service, general: readonly string[], reads: DirectReads): PositionHeader {
   const [direct, versions] = [new Map<string, string>(), new Map<string, string>()];
   for (const [name, { position, version }] of reads) {
@@ -223,11 +353,4 @@ function headerOf({ epochs }: Service, general: readonly string[], reads: Direct
     if (version) versions.set(name, version);
   }
   return new PositionHeader(general, direct, "", versions);
-}
-
-/** Adds the direct reads that a route can require. With the oldest position, they excuse nothing. */
-function showing(header: PositionHeader, resources: readonly string[]): PositionHeader {
-  const direct = new Map(header.direct);
-  for (const name of resources) put(direct, name, direct.get(name) ?? header.general[0]!);
-  return new PositionHeader(header.general, direct, "", header.versions);
 }

@@ -1,11 +1,13 @@
 import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
 import type { Lease } from "../lease.js";
-import { evidenceOf, markUnsent } from "./evidence.js";
+import { evidenceOf, markUnsent, problemOf, withAdvice } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
 import type { WriteReads } from "./reads.js";
 
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+/** A renewal that is already in progress can bring another outdated grant. */
+const MAX_RENEWALS = 3;
 
 /** The settings of one `guardFetch` or `gatewayFetch`. */
 export interface Adapter {
@@ -29,13 +31,14 @@ export interface Rejection {
 
 /**
  * Sends a request, and adds it to `rejections` if it is one. Throws `OutcomeUnknown` if a write gets no response.
- * It is resent only if a guard has rejected it for lack of the positions in `reads`.
+ * It is resent only if a guard has rejected it for lack of a direct read that `reads` has, or of a newer grant of `lease`.
  */
 export async function send(
   fetch: Fetch,
   request: Prepared,
   rejections?: Rejection[],
   reads?: WriteReads,
+  lease?: Lease,
 ): Promise<Response> {
   const { url, init } = request;
   init.signal?.throwIfAborted();
@@ -44,10 +47,13 @@ export async function send(
   const retract = isWrite(url, init) ? noteWrite() : undefined;
   try {
     let response = await fetch(url, init);
-    while (await reads?.receive(request, response)) {
+    let renewals = 0;
+    const hasNewGrant = async () => renewals++ < MAX_RENEWALS && (await renewGrant(request, response, lease));
+    while ((response.status === 503 && (await hasNewGrant())) || (await reads?.receive(request, response))) {
       await response.arrayBuffer();
       response = await fetch(url, init);
     }
+    if (reads?.advice) response = await withAdvice(response, reads.advice);
     const evidence = retract && (await evidenceOf(response));
     if (evidence === "rejected" || (evidence === "spent" && rejections)) {
       retract!();
@@ -66,4 +72,16 @@ export async function send(
     const isSingleSend = fetch === globalThis.fetch && !init.dispatcher;
     throw isSingleSend && hasCode(reasons[1], ...CONNECT_ERRORS) ? markUnsent(error) : error;
   }
+}
+
+/**
+ * Returns whether a guard has asked for a newer grant, as after a change of policy or a failover, and the request now has
+ * one. With a long TTL, the lease's next renewal can be minutes away.
+ */
+async function renewGrant({ init }: Prepared, response: Response, lease?: Lease): Promise<boolean> {
+  const { error, field } = (await problemOf(response).catch(() => undefined)) ?? {};
+  const grant =
+    error === "busy" && field === "grant" && (await lease?.renewGrant(init.headers.get("Ringfence-Grant")));
+  if (grant) init.headers.set("Ringfence-Grant", grant);
+  return Boolean(grant);
 }

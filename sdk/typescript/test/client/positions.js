@@ -10,13 +10,13 @@ import { Writing } from "../../dist/agents/execution/requests.js";
 import { routes } from "../../dist/agents/execution/routes.js";
 import { Versions } from "../../dist/agents/conversation/versions.js";
 import { relevantRequests, WritePositions } from "../../dist/agents/checks/write-positions.js";
+import { expandPositions } from "../support/positions.js";
 
 const vectors = (file) =>
   JSON.parse(readFileSync(new URL(`../../../vectors/${file}.json`, import.meta.url))).cases;
 
 const expand = (text) =>
-  text
-    .replace(/([A-D])(\d)/g, (_, epoch, age) => `${epoch.toLowerCase().repeat(20)}.${age.padStart(13, "0")}`)
+  expandPositions(text)
     .replace(/W(\d)/g, (_, digit) => digit.repeat(32))
     .replaceAll("FOREIGN", FOREIGN);
 const positions = (receipts = []) => new Positions("job", receipts.map(expand));

@@ -5,7 +5,8 @@ import { guardFetch, resourcesToRead } from "ringfence";
 import { Positions, readReceipts } from "../../dist/agents/conversation/positions.js";
 import { parseStored } from "../../dist/job/step-reads.js";
 import { FOREIGN, PositionHeader, shortenJoined } from "../../dist/request/position-header.js";
-import { directReads, Reader, RememberedReads } from "../../dist/request/remembered.js";
+import { directReads, Reader, RememberedReads, urlOf } from "../../dist/request/remembered.js";
+import { expandPositions } from "../support/positions.js";
 
 const POSITION = "Ringfence-Read-Position";
 const { cases } = JSON.parse(
@@ -13,8 +14,7 @@ const { cases } = JSON.parse(
 );
 
 const expand = (text) =>
-  text
-    .replace(/([A-D])(\d)/g, (_, epoch, age) => `${epoch.toLowerCase().repeat(20)}.${age.padStart(13, "0")}`)
+  expandPositions(text)
     .replace(/W(\d)/g, (_, digit) => digit.repeat(32))
     .replaceAll("FOREIGN", FOREIGN);
 const header = (text = "") => PositionHeader.parse(expand(text));
@@ -34,27 +34,35 @@ function checkEvents({ events }) {
       (id) => `N${writers.indexOf(id) + 1 || writers.push(id)}`,
     );
 
-  for (const { origin = "shop", status = 200, ...event } of events) {
+  for (const [number, { origin = "shop", ...event }] of events.entries()) {
     const reader = readers[event.reader ?? "main"];
     if (event.read) {
-      reads.noteRead(origin, event.path, status, header(event.read));
+      reads.noteRead(origin, event.path, header(event.read));
+      reader.actions.noteRead(urlOf(origin, event.path));
       for (const renewal of reader.renew(directReads(header(event.read)))) renewed.set(...renewal);
-    } else if (event.own_condition) {
-      reads.noteOwnCondition(origin);
     } else if (event.save) {
       assert.deepEqual(mapValues(reads.save(reader, renewed), named), mapValues(event.save, expand));
     } else if ("restore" in event) {
       reads.restore(reader, event.restore ? mapValues(event.restore, expand) : undefined);
     } else {
-      const write = reads.begin(origin, event.write, reader, event.method ?? "PUT");
+      const write = reads.begin(
+        origin,
+        event.write,
+        reader,
+        event.method ?? "PUT",
+        event.body ?? String(number),
+      );
       for (const send of event.sends) {
         assert.equal(named(write.sent), expand(send.header));
         assert.equal(
           reads.noteRejection(write, send.error, send.resources ?? []),
           send !== event.sends.at(-1),
         );
-        if (!send.error) reader.useUp(write.target);
-        reads.noteWritten(origin, reader, write.sent, header(send.received), send.is_replay);
+        assert.equal(
+          write.unseen.some((name) => send.resources?.includes(name)),
+          "is_old_body" in send,
+        );
+        if (!send.error) reads.noteSuccess(write, header(send.received), send.is_replay);
       }
     }
   }
@@ -101,7 +109,7 @@ describe("the remembered reads of a run", () => {
     const rereads = await resourcesToRead(await shared(DOC, { method: "PUT" }));
     const retry = guardFetch(lease, { fetch, rereads });
     for (const send of [shared, retry]) await send(DOC);
-    for (const send of [shared, retry]) await send(DOC, { method: "PUT" });
+    for (const send of [shared, retry]) await send(DOC, { method: "PUT", body: "new" });
 
     const positions = sent.map((each) => header(each).direct.get("doc/1"));
     assert.deepEqual(positions, ["A1", "A1", "A3"].map(expand));

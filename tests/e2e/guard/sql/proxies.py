@@ -33,8 +33,8 @@ def _serve(program: str, config: str, port: int, *flags: str) -> Iterator[None]:
 
 
 @contextmanager
-def nginx(directives: str, tls: bool = False) -> Iterator[str]:
-    """Run one `server` block with otherwise default settings and yield its URL."""
+def nginx(directives: str, tls: bool = False, shared: str = "") -> Iterator[str]:
+    """Run one `server` block and yield its URL. `shared` has the directives for the `http` block."""
     port = reserve_port()
     modules = ("client_body", "proxy", "fastcgi", "scgi", "uwsgi")
     config = f"""
@@ -42,7 +42,7 @@ def nginx(directives: str, tls: bool = False) -> Iterator[str]:
         {"user root;" if os.geteuid() == 0 else ""}
         events {{}}
         http {{
-            access_log off;
+            access_log off; {shared}
             {" ".join(f"{module}_temp_path {module};" for module in modules)}
             server {{ listen 127.0.0.1:{port} {"ssl" if tls else ""}; {directives} }}
         }}"""

@@ -27,6 +27,13 @@ def catalog(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
         yield catalog.start(shop, postgres.create_database())
 
 
+@pytest.fixture(scope="module")
+def stock(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
+    routes = '{ method = "GET", path = "/products", resource = "products/all" }'
+    with Catalog() as stock:
+        yield stock.start(shop, postgres.create_database(), "stock", routes)
+
+
 @pytest.fixture
 def order(shop: Shop) -> Order:
     return Order(shop)

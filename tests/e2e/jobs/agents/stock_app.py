@@ -4,15 +4,17 @@ import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated
+from urllib.parse import quote
 
-from fastapi import Depends, FastAPI, HTTPException
+from fastapi import Depends, FastAPI, HTTPException, Response
+from fastapi.responses import PlainTextResponse, RedirectResponse
 from psycopg import Connection
 from pydantic import BaseModel
 from ringfence.guard import Guard, migrate
 from ringfence.guard.fastapi import etag, guarded, install
 
 DSN = os.environ["DATABASE_URL"]
-PRODUCT = "product/{id}"
+PRODUCT, NOTE = "product/{id}", "note/{id}"
 
 with Connection.connect(DSN) as setup:
     migrate(setup)
@@ -21,6 +23,8 @@ with Connection.connect(DSN) as setup:
     # A discount withdraws its product's offer, which is another resource.
     setup.execute("CREATE TABLE offers (id text PRIMARY KEY, price int)")
     setup.execute("SELECT ringfence.protect('offers', 'offer/{id}')")
+    setup.execute("CREATE TABLE notes (id text PRIMARY KEY, text text)")
+    setup.execute("SELECT ringfence.protect('notes', %s)", [NOTE])
     # Each row makes a customer buy its product while a handler runs.
     setup.execute("CREATE TABLE races (id text, number serial)")
 
@@ -42,9 +46,13 @@ class Change(BaseModel):
     others: list[str] = []
 
 
+class Text(BaseModel):
+    text: str
+
+
 Db = Annotated[Connection, Depends(connect)]
 customers = ThreadPoolExecutor(1)
-guard = Guard(DSN, unguarded=["POST /products"])
+guard = Guard(DSN, unguarded=["POST /products", "POST /people/{id}"])
 app = FastAPI(lifespan=guard.lifespan)
 install(app)
 
@@ -93,3 +101,40 @@ def save_whole_row(id: str, change: Change, db: Db) -> int:
 def create_at_a_discount(id: str, change: Change, db: Db) -> int:
     db.execute("INSERT INTO products VALUES (%s, %s, 5)", [id, change.value])
     return change.value
+
+
+@app.get("/notes/{id}")
+@etag(guard, NOTE, direct=True)
+def read_note(id: str, db: Db, store: str = "") -> Response:
+    """With `store`, the content comes from that file store."""
+    [(text,)] = db.execute("SELECT text FROM notes WHERE id = %s", [id])
+    return RedirectResponse(f"{store}?text={quote(text)}", 302) if store else PlainTextResponse(text)
+
+
+@app.put("/notes/{id}")
+@guarded(guard, NOTE, "edit", protected=True, positions=True)
+def save_note(id: str, note: Text, db: Db) -> None:
+    db.execute("UPDATE notes SET text = %s WHERE id = %s", [note.text, id])
+
+
+@app.post("/notes/{id}/append")
+@guarded(guard, NOTE, "append", protected=True, positions=True)
+def append_to_note(id: str, note: Text, db: Db) -> Response:
+    db.execute("UPDATE notes SET text = text || %s WHERE id = %s", [note.text, id])
+    return RedirectResponse(f"/notes/{id}", 303)
+
+
+@app.post("/notes/{id}/pin")
+@guarded(guard, NOTE, "pin", protected=True, positions=True)
+def pin_note(id: str, note: Text, db: Db) -> None:
+    db.execute("UPDATE notes SET text = text || %s WHERE id = %s", [note.text, id])
+
+
+@app.post("/people/{id}")
+def append_as_a_person(id: str, note: Text, db: Db) -> str:
+    sql = (
+        "INSERT INTO notes VALUES (%s, %s) ON CONFLICT (id) DO UPDATE SET text = notes.text || excluded.text"
+    )
+    db.execute(sql, [id, note.text])
+    db.commit()
+    return str(db.execute("SELECT text FROM notes WHERE id = %s", [id]).fetchall()[0][0])

@@ -11,21 +11,13 @@ import psycopg
 import pytest
 import requests
 import ringfence
-from ringfence._common.log import warn_once
 
 from harness.api import HTTP
 from harness.selection import first_in_ci
 
-from .catalog import Catalog, Product
+from .catalog import Product
 from .drivers import POSITION
 from .shop import Order
-
-
-@pytest.fixture(scope="module")
-def stock(shop, postgres):
-    routes = '{ method = "GET", path = "/products", resource = "products/all" }'
-    with Catalog() as stock:
-        yield stock.start(shop, postgres.create_database(), "stock", routes)
 
 
 @pytest.fixture
@@ -151,7 +143,7 @@ def send(auth, op, **options):
 
 
 @pytest.mark.parametrize("library", first_in_ci("requests", "httpx"))
-def test_a_streamed_body_is_resent_with_the_position_of_a_list(lease, row, library):
+def test_a_streamed_body_has_the_position_of_a_list(lease, row, library):
     with requests.Session() if library == "requests" else httpx.Client(trust_env=False, timeout=60) as client:
         client.auth = ringfence.GuardAuth(lease)
         if library == "requests":
@@ -199,25 +191,32 @@ def test_a_reread_counts_once_and_only_for_the_rejected_write(lease, row):
     assert send(auth, row.post(170)).status_code == 200 and row.price == 170
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("has_rereads", [False, True])
-def test_calls_in_separate_tasks_need_rereads(lease, row, caplog, has_rereads):
-    auth = ringfence.GuardAuth(lease, rereads=[]) if has_rereads else ringfence.GuardAuth(lease)
-
-    warn_once.cache_clear()
-
-    async def request(op):
-        async with httpx.AsyncClient(auth=auth, trust_env=False, timeout=60) as client:
+def in_new_task(auth, op):
+    async def request():
+        async with httpx.AsyncClient(auth=auth, trust_env=False, verify=False, timeout=60) as client:
             return await client.request(op["method"], op["url"], json=op.get("json"))
 
-    def call(op):
-        return asyncio.run(request(op)).status_code
+    return asyncio.run(request())
 
-    call(row.get())
+
+def test_a_loop_whose_calls_each_have_a_new_task_finishes(lease, row):
+    auth = ringfence.GuardAuth(lease)
+    for cents in (200, 300):
+        in_new_task(auth, row.get())
+        row.edit(cents)
+        statuses = [in_new_task(auth, op).status_code for op in (row.post(90), row.get(), row.post(180))]
+        assert statuses == [412, 200, 200] and row.price == 180
+
+
+@pytest.mark.parametrize("rereads", [None, []])
+def test_such_calls_need_rereads_if_two_tasks_may_have_a_copy(lease, row, rereads):
+    auth = ringfence.GuardAuth(lease, rereads=rereads)
+    for _ in range(2):
+        in_new_task(auth, row.get())
     row.edit()
-    statuses = [call(op) for op in (row.post(90), row.get(), row.post(180))]
-    assert statuses == [412, 200, 200 if has_rereads else 412]
-    assert ("rereads=[]" in caplog.text) != has_rereads
+    first, _, retry = [in_new_task(auth, op) for op in (row.post(90), row.get(), row.post(180))]
+    assert (first.status_code, retry.status_code) == (412, 412 if rereads is None else 200)
+    assert ("rereads=[]" in retry.text) == (rereads is None)
 
 
 @pytest.mark.matrix
@@ -240,12 +239,11 @@ def test_two_threads_do_not_overwrite_each_other(lease, row):
     assert send(auth, row.post(80)).status_code == 412
 
 
-@pytest.mark.matrix
-def test_a_program_that_only_creates_can_reuse_a_deleted_id(lease, row):
+def test_a_first_write_recreates_a_deleted_row_only_after_a_new_read(lease, row):
     auth = ringfence.GuardAuth(lease)
     send(auth, row.get(""))
     row.delete()
-    assert send(auth, row.post(90)).status_code == 200
+    assert [send(auth, op).status_code for op in (row.post(90), row.get(), row.post(90))] == [412, 404, 200]
 
 
 @pytest.mark.matrix

@@ -6,17 +6,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from .catalog import Catalog, Product
+from .catalog import Product
 from .shop import Order
 
 SAVED = {"status": 200, "resources": []}
-
-
-@pytest.fixture(scope="module")
-def stock(shop, postgres):
-    routes = '{ method = "GET", path = "/products", resource = "products/all" }'
-    with Catalog() as stock:
-        yield stock.start(shop, postgres.create_database(), "stock", routes)
 
 
 @pytest.fixture

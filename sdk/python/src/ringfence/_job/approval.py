@@ -77,6 +77,10 @@ async def start_approved(session: Session, operation: Json) -> str | None:
 async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadline: float) -> Decision:
     """Request an approval, or continue the key's request. Raise `ApprovalPending` or `ApprovalDenied`."""
     try:
+        # A create can have asked before the job had read anything. With positions, it would ask again.
+        earlier = await find(session, key) if "read_positions" in claim and "summary" not in claim else None
+        if earlier and not earlier.get("read_positions"):
+            claim = {name: each for name, each in claim.items() if name != "read_positions"}
         return await _claim_until_decided(job, session, key, claim, deadline)
     except Error as error:
         if error.code in ("fingerprint_conflict", "key_retired"):

@@ -146,6 +146,10 @@ class _RecordedExchange(JobExchange):
         self._is_announced = False
         """Whether the next send of a prepared request is already recorded."""
 
+    def expect_resend(self) -> None:
+        super().expect_resend()
+        self._is_announced = True
+
     def _renew_grant(self, request: Any) -> None:
         if not self._is_gateway:
             request.headers["Ringfence-Grant"] = self._job.lease.required_grant()
@@ -252,7 +256,6 @@ class ResumedExchange(_RecordedExchange):
         if not is_success(response):
             await self._read(response)
         if self._add_positions(request, response):
-            self._is_announced = True
             return True
         if kind := evidence_in(response):
             finding = self._finding_in(response, kind)
@@ -407,9 +410,7 @@ class StepExchange(_RecordedExchange):
         if self._has_earlier_statement and kind == "rejected" and response.status_code in (409, 412):
             await self._drop_earlier_statement(request, send)
             return True
-        if (self._resend and self._resend(request, response)) or (
-            not await self._has_unbound_approval(response) and self._add_positions(request, response)
-        ):
+        if (self._resend and self._resend(request, response)) or self._add_positions(request, response):
             await self._prepare_resend(request, response, send)
             return True
 
@@ -441,14 +442,6 @@ class StepExchange(_RecordedExchange):
         await self._announce()
         self._authorize(request)
         return True
-
-    async def _has_unbound_approval(self, response: Any) -> bool:
-        """Return whether the write has asked without positions before. With them, it would ask again."""
-        may_have_asked = self._entry.sends > 1 and self.reads and self.reads.withholds_positions
-        if not (may_have_asked and field_of(response, "error") == "approval_required"):
-            return False
-        request = await find(self._session, self._entry.key)
-        return bool(request and not request.get("read_positions"))
 
     async def _prepare_resend(self, request: Any, response: Any, send: Send) -> None:
         """Continue a write that has got its version or its positions."""

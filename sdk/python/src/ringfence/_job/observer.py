@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from .._lease.step_context import current_step
+from .._request.redirects import hops_of
 
 if TYPE_CHECKING:
     from .records import Begin
@@ -43,6 +44,8 @@ def note_request() -> None:
 
 def note_read(request: Any, response: Any, is_gateway: bool) -> None:
     if observer := OBSERVER.get():
+        for hop in hops_of(request, response)[:-1]:
+            observer.on_read(hop.request, hop, is_gateway)
         observer.on_read(request, response, is_gateway)
 
 

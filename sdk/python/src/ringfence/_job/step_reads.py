@@ -3,9 +3,10 @@
 import json
 from typing import TYPE_CHECKING
 
+from .._common.types import present
 from .._request.position_header import PositionHeader
-from .._request.reads import RunReads, StepReads, reads_of
-from .._request.remembered import ALL_WRITES, direct_reads, header_of
+from .._request.reads import RunReads, StepReads, location_of, reads_of
+from .._request.remembered import ALL_WRITES, direct_reads, header_of, url_of
 from .records import Begin, Entry
 
 if TYPE_CHECKING:
@@ -23,6 +24,13 @@ def saved_in(stored: str | None, member: str = "reads") -> dict[str, str] | None
         return {origin: str(each) for origin, each in json.loads(stored or "")[member].items()}
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
+
+
+def _read_urls_in(stored: str | None) -> list[str]:
+    try:
+        return list(map(str, json.loads(stored or "")["read_urls"]))
+    except (ValueError, LookupError, TypeError):
+        return []
 
 
 def _open_retries(step: StepReads) -> dict[str, str]:
@@ -78,11 +86,17 @@ class JobReads:
         with self._run.lock:
             save, retries = self._run.remembered.save, _open_retries(reads)
             whole = {"reads": save(reads.reader, reads.renewed.get(ALL_WRITES, {}))}
-            choices = [whole | ({"retries": retries} if retries else {}), {"reads": save(reads.reader, {})}]
+            read_urls = [each for each in reads.read_urls if not reads.reader.actions.is_outdated(each)]
+            choices = [
+                whole | present(retries=retries or None, read_urls=read_urls or None),
+                {"reads": save(reads.reader, {})},
+            ]
         texts = (json.dumps(each, separators=(",", ":")) for each in choices)
         return next((text for text in texts if len(text) <= _MAX_BYTES), None)
 
     def note_result(self, begin: Begin, result: "StepResult") -> None:
+        if result.is_replay:
+            self._replay_requests(result)
         if result.text in _EMPTY_RESULTS:
             return
         saved = saved_in(result.read_positions)
@@ -92,3 +106,16 @@ class JobReads:
                 self._run.remembered.restore(self._run.reader(), saved)
                 for target, text in (saved_in(result.read_positions, "retries") or {}).items():
                     self._run.reader().restore(target, direct_reads(PositionHeader.parse(text)))
+
+    def _replay_requests(self, result: "StepResult") -> None:
+        """A replayed write outdates the copies above its URL, as it did when it was sent."""
+        method, _, address = (result.entry.target or "").partition(" ")
+        with self._run.lock:
+            actions = self._run.reader().actions
+            if address and result.entry.outcome == "done":
+                url = url_of(*location_of(address))
+                actions.note_write(url)
+                if method == "PUT":
+                    actions.note_save(url, writer="")
+            for url in _read_urls_in(result.read_positions):
+                actions.note_read(url)

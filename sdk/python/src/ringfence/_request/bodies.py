@@ -81,6 +81,12 @@ def _replace_stream(request: Any, body: _FileBody, content: object) -> None:
         request.extensions[_KEPT] = request.stream, body
 
 
+def is_repeatable(request: Any) -> bool:
+    if hasattr(request, "stream"):
+        return _repeatable_chunks(request) is not None
+    return isinstance(request.body, bytes | bytearray | memoryview | str | _FileBody | None)
+
+
 def keep_body(request: Any) -> None:
     """Make the body of a blocking request repeatable."""
     if not hasattr(request, "stream"):
@@ -100,7 +106,7 @@ async def keep_async_body(request: Any) -> None:
 
 def _keep_prepared_body(request: Any) -> None:
     source = request.body
-    if isinstance(source, bytes | bytearray | memoryview | str | _FileBody | None):
+    if is_repeatable(request):
         return
     body = _file_body(source, _read_chunks(source) if hasattr(source, "read") else source)
     request.body = body if len(body) > MAX_MEMORY_BYTES else b"".join(body)

@@ -14,11 +14,13 @@ from .._common.green import has_green_threads
 from .._keys.route import RoutingNames, header_text, headers_of
 from .._keys.write_keys import Identity, Outcome, Write, WriteKeys
 from .._lease.evidence import Writes, count_write
+from .._lease.lease import LeaseState
 from .._transport.session import key_header, new_key
 from .attempt import CURRENT
 from .bodies import body_digest
+from .grants import MAX_RENEWALS, may_need_renewal, renew_grant
 from .reads import WriteReads
-from .responses import evidence_in, field_of, is_gateway_read
+from .responses import deciding_response, evidence_in, field_of, is_gateway_read
 
 KEY = "Idempotency-Key"
 READS = ("GET", "HEAD", "OPTIONS")
@@ -74,6 +76,8 @@ class Exchange:
         self._discount: Callable[[], None] = lambda: None
         self._was_sent = False
         self.reads: WriteReads | None = None
+        self.lease: LeaseState | None = None
+        """The lease whose grant the request has."""
         self.rejections: list[Any] | None = None
         """For a run-once function in a job, collects the response if the write had no effect."""
 
@@ -93,12 +97,17 @@ class Exchange:
         return self._add_positions(request, response)
 
     def _add_positions(self, request: Any, response: Any) -> bool:
-        """Return whether the guard has asked for the run's read positions, which the request now has."""
-        if not (self.reads and request.method == self._method and self.reads.receive(request, response)):
+        """Return whether the guard has asked for a direct read, which the request now has."""
+        if not (self.reads and request.method == self._method):
             return False
-        # The rejected copy has had no effect, so the next one takes its place.
-        self._was_sent = False
+        if not self.reads.receive(request, deciding_response(request, response)):
+            return False
+        self.expect_resend()
         return True
+
+    def expect_resend(self) -> None:
+        """Note that a rejected copy has had no effect, so that the next one takes its place."""
+        self._was_sent = False
 
     def add_key(self, request: Any) -> None:
         is_immediate_retry = False
@@ -246,7 +255,14 @@ def exchange_of(prepared: Any) -> Exchange | None:
 
 def resend_prepared(response: Any, **options: Any) -> Any:
     request, exchange = response.request, exchange_of(response.request)
-    while exchange and block(exchange.receive(request, response)):
+    renewals = 0
+    while exchange:
+        lease = exchange.lease if renewals < MAX_RENEWALS and may_need_renewal(request, response) else None
+        if lease and block(renew_grant(lease, response.request, response)):
+            renewals += 1
+            exchange.expect_resend()
+        elif not block(exchange.receive(request, response)):
+            break
         response.close()
         response = response.connection.send(response.request, **options)
     return response

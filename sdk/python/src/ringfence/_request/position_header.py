@@ -1,6 +1,7 @@
 """The header `Ringfence-Read-Position`. This module does no I/O.
 
-A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
+A position is opaque, except that it starts with an epoch that names its database, and that the positions of
+one database sort by age.
 """
 
 import re
@@ -14,8 +15,10 @@ KEPT_VERSIONS = 8
 MAX_BYTES_WITH_KEPT_VERSIONS = 8000
 # A guard accepts 8,192 bytes, but the same limit of common servers includes the header's name.
 MAX_JOINED_BYTES = 8160
-# Of two epochs, one is foreign to the database, so a third would change nothing.
+# Of a database's two epochs, one has ended, so a third would change nothing.
 MAX_EPOCHS = 2
+# A database whose positions are dropped finds a conflict on every row without a direct read.
+MAX_GENERAL = 16
 FOREIGN = f"{'0' * 20}.{'0' * 13}"
 """A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write."""
 
@@ -27,6 +30,27 @@ _WRITER = re.compile(r"writer=([0-9a-f]{32})")
 
 def epoch_of(position: str) -> str:
     return position.partition(".")[0]
+
+
+def database_of(position: str) -> str:
+    """Return the ID of a position's database. It is empty if the position counts for every database."""
+    return position[11:15] if position >= "8" else ""
+
+
+def of_same_database(position: str, others: Iterable[str]) -> list[str]:
+    database = database_of(position)
+    return [each for each in others if not database or database_of(each) in ("", database)]
+
+
+def of_other_databases(positions: Iterable[str], known: Iterable[str]) -> list[str]:
+    databases = set(map(database_of, known))
+    return [each for each in positions if database_of(each) not in databases]
+
+
+def foreign_to(position: str) -> str:
+    """Return a position that conflicts with every row in the database of this one."""
+    database = database_of(position)
+    return f"8{FOREIGN[1:11]}{database}{FOREIGN[15:]}" if database else FOREIGN
 
 
 def oldest_by_epoch(positions: Iterable[str]) -> dict[str, str]:
@@ -75,19 +99,26 @@ class PositionHeader:
         """Return a header that is no newer than either for any resource. An empty one stays empty."""
         if not (self.general and other.positions):
             return self
-        oldest = min(other.positions)
-        direct = {name: min(own, other.direct.get(name, oldest)) for name, own in self.direct.items()}
 
-        # Long transactions hold positions back, so a read at an equal one may have seen a later change.
-        versions = {
-            name: version
-            for name, version in self.versions.items()
-            if self.direct[name] < other.direct.get(name, oldest) or version == other.versions.get(name)
-        }
+        direct, versions = {}, {}
+        for name, own in self.direct.items():
+            limits = of_same_database(own, other.positions)
+            limit = other.direct[name] if other.direct.get(name) in limits else min(limits, default=None)
+            direct[name] = min(own, limit or own)
+
+            # Long transactions hold positions back, so a read at an equal one may have seen a later change.
+            version = self.versions.get(name)
+            if version and (not limit or own < limit or version == other.versions.get(name)):
+                versions[name] = version
         return PositionHeader([*self.general, *other.positions], direct, self.writer, versions)
 
     def __str__(self) -> str:
-        general = list(oldest_by_epoch(self.general).values())[:MAX_EPOCHS]
+        general: list[str] = []
+        for position in oldest_by_epoch(self.general).values():
+            epochs = list(map(database_of, general)).count(database_of(position))
+            if epochs < MAX_EPOCHS and len(general) < MAX_GENERAL:
+                general.append(position)
+
         direct = list(self.direct.items())[-MAX_DIRECT_READS:]
         reads = [f"{name}={each}" for name, each in direct]
         writer = [f"writer={self.writer}"] if self.writer else []

@@ -11,18 +11,28 @@ from typing import Any
 from urllib.parse import urlsplit
 from weakref import WeakKeyDictionary
 
-from .._common.log import warn_once
 from .._lease.run import RunState
 from .._lease.step_context import current_step
+from .bodies import body_digest
 from .position_header import PositionHeader, shorten_joined
-from .remembered import ALL_WRITES, PendingWrite, Reader, RememberedReads, Renewals, direct_reads
-from .responses import READ_POSITION, field_of, is_success, resources_to_read
+from .relay import Relay, tick
+from .remembered import ALL_WRITES, PendingWrite, Reader, RememberedReads, Renewals, direct_reads, url_of
+from .responses import READ_POSITION, extend_detail, field_of, is_success, resources_to_read
 
-_CONDITIONS = ("If-Match", "If-None-Match", "Ringfence-If-Version")
+_OWN_CONDITIONS = (READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 _RUNS: WeakKeyDictionary[RunState, "RunReads"] = WeakKeyDictionary()
 # A task can leave the reads after its 412 to child tasks, which inherit this.
 _REJECTED: ContextVar[tuple["RunReads", Reader] | None] = ContextVar("ringfence_rejected", default=None)
+_OLD_BODY = (
+    "this body was first sent before that read, so the read does not count for it; build the body from the "
+    "new read, or if you have decided on the same one, send that read's ETag in `If-Match`"
+)
+_UNCOUNTED_READ = (
+    "the run has read the resource again, but that counts only for the same method and URL, and not for "
+    "another task; give each task one `GuardAuth(lease, rereads=[])` for all its calls, and if the URL "
+    "changes, pass the IDs from `resources_to_read` as `rereads`"
+)
 
 
 @dataclass
@@ -34,6 +44,8 @@ class StepReads:
     redone_for: str | None = None
     """If the step runs again because of a 412, all of its direct reads are renewals for this target."""
     renewed: Renewals = field(default_factory=dict)
+    read_urls: list[str] = field(default_factory=list)
+    """The URLs that it has read after a write below them."""
 
 
 def rereader_of(rereads: Iterable[str]) -> Reader:
@@ -55,9 +67,9 @@ def _task_or_thread() -> object:
     return threading.current_thread()
 
 
-def _location_of(request: Any) -> tuple[str, str]:
-    """Return the origin, without a user or password, and the path."""
-    url = urlsplit(str(request.url))
+def location_of(text: object) -> tuple[str, str]:
+    """Return a URL's origin, without a user or password, and its path."""
+    url = urlsplit(str(text))
     host = url.netloc.rpartition("@")[2].lower().removesuffix(_DEFAULT_PORTS.get(url.scheme, ""))
     return f"{url.scheme}://{host}", url.path
 
@@ -74,6 +86,7 @@ class RunReads:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.remembered = RememberedReads()
+        self.relay = Relay()
         self._readers: WeakKeyDictionary[object, Reader] = WeakKeyDictionary()
         self._conflicts: dict[str, bool] = {}
         """The resources that a 412 has named since the last success, each with whether it was read since."""
@@ -86,73 +99,82 @@ class RunReads:
         step = self.step()
         return step.reader if step else self._readers.setdefault(_task_or_thread(), Reader())
 
-    def note_read(self, request: Any, response: Any, rereader: Reader | None) -> None:
+    def is_first_request(self) -> bool:
+        return not self.step() and _task_or_thread() not in self._readers
+
+    def note_read(self, response: Any, rereader: Reader | None, began: int) -> None:
         read = _positions_in(response)
         if not read.positions:
             return
         direct, step, rejected = direct_reads(read), self.step(), _REJECTED.get()
+        location = location_of(response.request.url)
         with self.lock:
-            self.remembered.note_read(*_location_of(request), response.status_code, read)
+            self.remembered.note_read(*location, read)
             self._conflicts |= dict.fromkeys(direct.keys() & self._conflicts.keys(), True)
-            if rereader:
-                rereader.renew(direct)
             if step and step.redone_for:
                 step.reader.expect(step.redone_for, direct.keys() - step.renewed.get(step.redone_for, {}))
 
-            for target, reads in self.reader().renew(direct).items():
-                if step:
-                    step.renewed.setdefault(target, {}).update(reads)
-            if rejected and rejected[0] is self:
-                rejected[1].renew(direct)
+            parent = rejected[1] if rejected and rejected[0] is self else None
+            for reader in dict.fromkeys(filter(None, (self.reader(), parent, rereader))):
+                was_outdated, renewals = reader.actions.note_read(url_of(*location)), reader.renew(direct)
+                if step and reader is step.reader:
+                    step.read_urls += [url_of(*location)] if was_outdated else []
+                    for target, reads in renewals.items():
+                        step.renewed.setdefault(target, {}).update(reads)
+                # This task retries its own write, so the read is not for a later one.
+                for target in renewals:
+                    self.relay.reader.use_up(target)
+            self.relay.note_read(direct, began)
 
-    def note_conflict(self, write: PendingWrite, resources: list[str]) -> None:
-        """Warn if a new read has not counted, because a retry loop would then never finish."""
-        unrenewed = (
-            name for name in resources if write.basis.direct.get(name) in (None, *write.basis.general)
-        )
-        if any(self._conflicts.get(name) for name in unrenewed):
-            warn_once(
-                "a write got 412 although its run has read the resource again; that read counts only for the "
-                "same method and URL, in the same thread or task. If each call is a new task, as with "
-                "`asyncio.wait_for`, read and write through one `GuardAuth(lease, rereads=[])`. If the URL "
-                "changes, pass the IDs from `resources_to_read` as `rereads`"
-            )
+    def note_conflict(self, write: PendingWrite, resources: list[str]) -> bool:
+        """Return whether a new read has not counted, so that a retry loop would never finish."""
+        unrenewed = (name for name in resources if write.sent.direct.get(name) in (None, *write.sent.general))
+        was_read = any(self._conflicts.get(name) for name in unrenewed)
         self._conflicts |= dict.fromkeys(resources, False)
+        return was_read
 
-    def note_success(self, write: PendingWrite) -> None:
-        write.reader.use_up(write.target)
+    def note_success(self, write: PendingWrite, received: PositionHeader, is_replay: bool) -> None:
+        self.remembered.note_success(write, received, is_replay)
+        self.relay.reader.use_up(write.target)
         self._conflicts.clear()
 
-    def has_own_condition(self, request: Any, rereader: Reader | None) -> bool:
-        # A request object that is sent again still has the writer that it got here.
-        own = request.headers.get(READ_POSITION)
-        has_position = own is not None and own != f"writer={(rereader or self.reader()).writer}"
-        return has_position or any(name in request.headers for name in _CONDITIONS)
+    def gives_positions(self, request: Any) -> bool:
+        """Return whether a write gets positions, for which its body must be repeatable."""
+        return self.remembered.knows(location_of(request.url)[0]) and not _has_own_condition(request)
 
-    def may_resend(self, request: Any, rereader: Reader | None) -> bool:
-        return self.remembered.knows(_location_of(request)[0]) and not self.has_own_condition(
-            request, rereader
-        )
+
+def _has_own_condition(request: Any) -> bool:
+    return any(name in request.headers for name in _OWN_CONDITIONS)
 
 
 class WriteReads:
     """Gives one write its positions, and takes note of its responses."""
 
-    def __init__(self, reads: RunReads, request: Any, rereader: Reader | None) -> None:
-        self._reads, self._rereader, self._reader = reads, rereader, rereader or reads.reader()
-        self._origin, path = _location_of(request)
+    def __init__(self, reads: RunReads, request: Any, rereader: Reader | None, has_kept_body: bool) -> None:
+        self._reads, self._rereader, self._began = reads, rereader, tick()
+        self._origin, path = location_of(request.url)
         self._write: PendingWrite | None = None
-        with reads.lock:
-            if reads.has_own_condition(request, rereader):
-                reads.remembered.note_own_condition(self._origin)
-            else:
-                step = running.target if (running := reads.step()) else ""
-                self._write = reads.remembered.begin(self._origin, path, self._reader, request.method, step)
-        self._set_header(request)
+        is_compared = request.method == "PUT" and has_kept_body
+        digest = f"{urlsplit(str(request.url)).query} {body_digest(request)}" if is_compared else ""
 
-    @property
-    def withholds_positions(self) -> bool:
-        return bool(self._write and self._write.basis.general and not self._write.sent.general)
+        with reads.lock:
+            self._is_relayed = not rereader and reads.is_first_request()
+            self._reader = rereader or reads.reader()
+            if _has_own_condition(request):
+                self._reader.actions.note_write(url_of(self._origin, path))
+            else:
+                target, step = f"{request.method} {self._origin}{path}", reads.step()
+                own = reads.remembered.resource_at(url_of(self._origin, path))
+                self._write = reads.remembered.begin(
+                    self._origin,
+                    path,
+                    self._reader,
+                    request.method,
+                    digest,
+                    step.target if step else "",
+                    reads.relay.lender(target, own) if self._is_relayed else None,
+                )
+        self._set_header(request)
 
     def _set_header(self, request: Any) -> None:
         own = request.headers.get(READ_POSITION)
@@ -166,24 +188,41 @@ class WriteReads:
         reads, received = self._reads, _positions_in(response)
         # Only a guarded write has a writer, so this was a read by POST.
         if received.positions and not received.writer:
-            reads.note_read(request, response, self._rereader)
+            reads.note_read(response, self._rereader, self._began)
         elif is_success(response):
             is_replay = response.headers.get("Idempotency-Replayed") == "true"
             with reads.lock:
-                sent = _positions_in(request)
-                reads.remembered.note_written(self._origin, self._reader, sent, received, is_replay)
+                reads.relay.note_write(
+                    filter(None, [response.headers.get("Ringfence-Resource")]), self._began
+                )
                 if self._write:
-                    reads.note_success(self._write)
-        elif self._write and response.status_code in (409, 412, 428):
+                    reads.note_success(self._write, received, is_replay)
+                else:
+                    sent = _positions_in(request)
+                    reads.remembered.note_written(self._origin, self._reader, sent, received, is_replay)
+        elif self._write and response.status_code in (412, 428):
             return self._note_rejection(self._write, request, response)
         return False
 
     def _note_rejection(self, write: PendingWrite, request: Any, response: Any) -> bool:
-        error, resources = field_of(response, "error"), resources_to_read(response)
-        with self._reads.lock:
-            if error == "stale_version" and not self._rereader:
-                _REJECTED.set((self._reads, self._reader))
-                self._reads.note_conflict(write, resources)
-            must_resend = self._reads.remembered.note_rejection(write, error, resources)
+        reads, error, resources = self._reads, field_of(response, "error"), resources_to_read(response)
+        with reads.lock:
+            if error == "stale_version":
+                self._note_conflict(write, resources, response)
+            must_resend = reads.remembered.note_rejection(write, error, resources)
         self._set_header(request)
         return must_resend
+
+    def _note_conflict(self, write: PendingWrite, resources: list[str], response: Any) -> None:
+        reads, is_uncounted = self._reads, False
+        reads.relay.note_write(resources, self._began)
+        if self._is_relayed:
+            reads.relay.reader.expect(write.target, resources)
+        if not self._rereader:
+            _REJECTED.set((reads, self._reader))
+            is_uncounted = reads.note_conflict(write, resources)
+
+        if set(write.unseen) & set(resources):
+            extend_detail(response, _OLD_BODY)
+        elif is_uncounted:
+            extend_detail(response, _UNCOUNTED_READ)

@@ -1,4 +1,4 @@
-"""Keeps a write's tokens from following a redirect to another host.
+"""Finds the hops of a redirected request, and keeps a write's tokens from following it to another host.
 
 httpx and requests remove only `Authorization` on a redirect, and neither calls `auth=` again.
 """
@@ -7,6 +7,23 @@ from typing import Any
 from urllib.parse import urljoin, urlsplit
 
 TOKENS = ("Ringfence-Grant", "Ringfence-Approval")
+
+
+def is_redirect(response: Any) -> bool:
+    return response.status_code in (301, 302, 303, 307, 308)
+
+
+def hops_of(request: Any, response: Any) -> list[Any]:
+    """Return the responses since the last send of `request`, in their order.
+
+    httpx shows an `auth=` only the last one. requests calls its hooks for each, without a history.
+    """
+    hops: list[Any] = []
+    for hop in reversed([*response.history, response]):
+        hops.insert(0, hop)
+        if hop.request is request:
+            break
+    return hops
 
 
 def strip_on_redirect(response: Any, **_: Any) -> None:

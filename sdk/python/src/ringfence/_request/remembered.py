@@ -2,7 +2,8 @@
 
 The SDK cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read
 may be another task's, or a check whose content the program ignores. It therefore counts only after a 412,
-and only for the retry of the rejected write.
+and only for the retry of the rejected write. A PUT with the rejected body is not built on that read at all.
+
 `sdk/vectors/remembered-reads.json` has the rule's cases.
 """
 
@@ -11,7 +12,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from .position_header import FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, oldest_by_epoch
+from .position_header import (
+    FOREIGN,
+    MAX_DIRECT_READS,
+    PositionHeader,
+    epoch_of,
+    of_other_databases,
+    of_same_database,
+    oldest_by_epoch,
+)
 
 T = TypeVar("T")
 # A read that is evicted must be made again.
@@ -20,11 +29,20 @@ _MAX_TARGETS = 1_000
 ALL_WRITES = "*"
 
 
-def _put(entries: dict[str, T], name: str, value: T, limit: int) -> None:
+def _put(entries: dict[str, T], name: str, value: T, limit: int = _MAX_SHOWN) -> None:
     entries.pop(name, None)
     entries[name] = value
     if len(entries) > limit:
         del entries[next(iter(entries))]
+
+
+def url_of(origin: str, path: str) -> str:
+    return origin + path.rstrip("/")
+
+
+def _above(url: str) -> list[str]:
+    """Return the URLs above this one, nearest first."""
+    return [url[:end] for end in range(len(url) - 1, url.find("//") + 1, -1) if url[end] == "/"]
 
 
 @dataclass(frozen=True)
@@ -41,6 +59,40 @@ Renewals = dict[str, dict[str, DirectRead]]
 """By target, the reads that have renewed a resource."""
 
 
+class Actions:
+    """The writes of a task that can have changed the resource at a URL above their own.
+
+    A task's own changes do not conflict. So after `POST /orders/1/ship`, a PUT of its earlier copy of
+    `/orders/1` would undo the shipment. That PUT must count as another writer.
+    """
+
+    def __init__(self) -> None:
+        self._outdated: dict[str, None] = {}
+        self._writers: dict[str, str] = {}
+        """The IDs of such PUTs that have succeeded. The task keeps each for that URL and those below it."""
+
+    def note_write(self, url: str) -> None:
+        for each in _above(url):
+            _put(self._outdated, each, None)
+
+    def note_read(self, url: str) -> bool:
+        """Return whether the task's copy was outdated."""
+        is_outdated = url in self._outdated
+        self._outdated.pop(url, None)
+        return is_outdated
+
+    def note_save(self, url: str, writer: str) -> None:
+        self._outdated.pop(url, None)
+        if writer:
+            _put(self._writers, url, writer)
+
+    def is_outdated(self, url: str) -> bool:
+        return url in self._outdated
+
+    def writer_at(self, url: str) -> str:
+        return next(filter(None, map(self._writers.get, [url, *_above(url)])), "")
+
+
 class Reader:
     """A thread or task. What resolves its conflicts must not resolve those of another.
 
@@ -50,6 +102,9 @@ class Reader:
 
     def __init__(self) -> None:
         self.writer = ""
+        self.actions = Actions()
+        self.latest: dict[str, DirectRead] = {}
+        """Its latest direct read of each resource."""
         self._targets: dict[str, dict[str, DirectRead | None]] = {}
         """The resources that a 412 has named, each with the next direct read of it."""
 
@@ -63,6 +118,8 @@ class Reader:
     def renew(self, reads: Mapping[str, DirectRead]) -> Renewals:
         """Take the reads that are expected, and return them."""
         taken: Renewals = {}
+        for name, read in reads.items():
+            _put(self.latest, name, read)
         for target, named in self._targets.items():
             for name, read in reads.items():
                 if named.get(name, read) is None:
@@ -89,22 +146,25 @@ class Reader:
 @dataclass
 class _Service:
     epochs: set[str] = field(default_factory=set)
-    needs_positions: bool = False
-    """Whether a write has got 428. Until then, one that only creates rows is sent without a position."""
-    shown: dict[str, None] = field(default_factory=dict)
-    """The resources that the run has read directly."""
-    found: dict[str, str] = field(default_factory=dict)
-    """By path, those that the run has found, and of whose deletion it cannot have learned since."""
+    shown: dict[str, str] = field(default_factory=dict)
+    """The resources that the run has read directly, each with the position of such a read."""
 
 
 @dataclass
 class PendingWrite:
     origin: str
+    url: str
     target: str
     reader: Reader
-    basis: PositionHeader
+    sent: PositionHeader = field(default_factory=PositionHeader)
     """The positions at the start of the write. A later read cannot have influenced its body."""
-    sent: PositionHeader
+    body: str = ""
+    """For a PUT, its URL and the digest of its content."""
+    seen: dict[str, DirectRead] = field(default_factory=dict)
+    """The latest reads from which that body can have been built."""
+    unseen: list[str] = field(default_factory=list)
+    """The resources whose renewal does not count, because the body is older."""
+    is_new_writer: bool = False
 
 
 class RememberedReads:
@@ -113,6 +173,10 @@ class RememberedReads:
     def __init__(self) -> None:
         self._oldest: dict[str, str] = {}
         self._services: dict[str, _Service] = {}
+        self._resources: dict[str, str] = {}
+        """The resource that a direct read of each URL has shown."""
+        self._stale_bodies: dict[str, dict[str, DirectRead]] = {}
+        """The PUTs that have got 412, each with the reads from before its first send."""
         self._restored_writers: set[str] = set()
         self._has_unknown_reads = False
 
@@ -125,85 +189,118 @@ class RememberedReads:
     def knows(self, origin: str) -> bool:
         return origin in self._services
 
-    def note_read(self, origin: str, path: str, status: int, read: PositionHeader) -> None:
+    def note_read(self, origin: str, path: str, read: PositionHeader) -> None:
         if not read.positions:
             return
         service = self._add(origin, read.positions)
+        for name, position in read.direct.items():
+            _put(service.shown, name, position)
+            _put(self._resources, url_of(origin, path), name)
 
-        # A list can show that a row is gone.
-        if not read.direct:
-            service.found.clear()
-        for name in read.direct:
-            _put(service.shown, name, None, _MAX_SHOWN)
-            if status == 200:
-                _put(service.found, path, name, _MAX_SHOWN)
-            else:
-                service.found = {at: each for at, each in service.found.items() if each != name}
+    def resource_at(self, url: str) -> str | None:
+        return self._resources.get(url)
 
-    def note_own_condition(self, origin: str) -> None:
-        """Take note of a write with its own position or version, which may delete a row."""
-        if service := self._services.get(origin):
-            service.found.clear()
+    def begin(
+        self,
+        origin: str,
+        path: str,
+        reader: Reader,
+        method: str,
+        digest: str = "",
+        step: str = "",
+        lender: Reader | None = None,
+    ) -> PendingWrite:
+        """`step` is the target of the step that makes the write. The reads of `lender` count for it too."""
+        url, target = url_of(origin, path), f"{method} {origin}{path}"
+        write = PendingWrite(origin, url, target, reader)
+        write.is_new_writer = method == "PUT" and reader.actions.is_outdated(url)
+        reader.actions.note_write(url)
+        if not (service := self._services.get(origin)):
+            return write
 
-    def begin(self, origin: str, path: str, reader: Reader, method: str, step: str = "") -> PendingWrite:
-        """`step` is the target of the step that makes the write."""
-        service = self._services.get(origin, _Service())
-        found, target = service.found.get(path), f"{method} {origin}{path}"
-        basis = self._basis(service, reader.renewed(ALL_WRITES, step, target), [found] if found else [])
-        write = PendingWrite(
-            origin, target, reader, basis, PositionHeader(writer=reader.writer if basis.general else "")
-        )
+        renewed = (lender or reader).renewed(ALL_WRITES, step, target)
+        if method == "PUT":
+            write.body = f"{url} {digest}"
+            renewed = self._reads_behind_body(write, renewed, (lender or reader).latest)
+        general = [FOREIGN] if self._has_unknown_reads else self._general(service)
+        write.sent = _header(service, general, renewed)
 
-        # A row that the run has found gets a position at once. Its upsert after a deletion would get no 428.
-        if service.needs_positions or found:
-            self._send_basis(write)
+        # The route may require a direct read of its own resource.
+        own = next(filter(None, map(self._resources.get, [url, *_above(url)])), None)
+        self._show(write, [own] if own else [])
         return write
 
-    def _basis(
-        self, service: _Service, renewed: Mapping[str, DirectRead], shown: Iterable[str]
-    ) -> PositionHeader:
-        if not service.epochs:
-            return PositionHeader()
-        general = [FOREIGN] if self._has_unknown_reads else self._general(service)
-        return _showing(_header(service, general, renewed), shown)
+    def _reads_behind_body(
+        self, write: PendingWrite, renewed: dict[str, DirectRead], latest: Mapping[str, DirectRead]
+    ) -> dict[str, DirectRead]:
+        """Return the renewals of a PUT. A generic retry reads again, and then sends its old body."""
+        own = self.resource_at(write.url)
+        if write.body not in self._stale_bodies:
+            write.seen = renewed | ({own: latest[own]} if own and own in latest else {})
+            return renewed
+
+        write.seen, counted = self._stale_bodies[write.body], {}
+        for name, read in renewed.items():
+            # The body does not depend on another row that the handler changes.
+            if own and not f"{name}/".startswith(f"{own}/"):
+                counted[name] = read
+                continue
+            write.unseen.append(name)
+            if name in write.seen:
+                counted[name] = write.seen[name]
+        return counted
 
     def _general(self, service: _Service) -> list[str]:
         return sorted(self._oldest[each] for each in service.epochs)
 
-    def _send_basis(self, write: PendingWrite) -> None:
-        # A random ID would keep the cluster from seeing that every attempt is rejected alike.
-        if set(write.basis.positions) != {FOREIGN}:
-            write.reader.writer = write.reader.writer or secrets.token_hex(16)
-        write.sent = replace(write.basis, writer=write.reader.writer)
+    def _show(self, write: PendingWrite, resources: Iterable[str]) -> None:
+        """Add the direct reads that a route can require. With the oldest position, they excuse nothing."""
+        direct, shown = dict(write.sent.direct), self._services[write.origin].shown
+        for name in filter(shown.__contains__, resources):
+            for oldest in of_same_database(shown[name], write.sent.general)[:1]:
+                direct[name] = direct.pop(name, oldest)
+        write.sent = replace(write.sent, direct=direct)
+
+        # A guard gives a write without an ID a new one. An ID from here would keep the cluster from seeing
+        # that every attempt is rejected alike.
+        if not write.is_new_writer:
+            if set(write.sent.positions) != {FOREIGN}:
+                write.reader.writer = write.reader.writer or secrets.token_hex(16)
+            writer = write.reader.actions.writer_at(write.url) or write.reader.writer
+            write.sent = replace(write.sent, writer=writer)
 
     def note_rejection(self, write: PendingWrite, error: object, resources: Sequence[str]) -> bool:
         """Return whether to resend the write, whose `sent` has then changed."""
         if error == "stale_version":
             write.reader.expect(write.target, resources)
-        if not write.basis.general:
+            if write.body:
+                _put(self._stale_bodies, write.body, write.seen)
+        if error != "precondition_required" or not write.sent.general:
             return False
 
-        service, before = self._services[write.origin], str(write.sent)
-        if error == "precondition_required" and resources:
-            service.needs_positions = True
-            write.basis = _showing(write.basis, (name for name in resources if name in service.shown))
-            self._send_basis(write)
-        # An approval can be requested before the handler has run, and must be bound to the positions.
-        elif error == "approval_required":
-            self._send_basis(write)
+        before = str(write.sent)
+        self._show(write, resources)
         return str(write.sent) != before
 
+    def note_success(self, write: PendingWrite, received: PositionHeader, is_replay: bool) -> None:
+        write.reader.use_up(write.target)
+        self._stale_bodies.pop(write.body, None)
+        if write.is_new_writer and not is_replay:
+            write.reader.actions.note_save(write.url, received.writer)
+        self.note_written(write.origin, write.reader, write.sent, received, is_replay or write.is_new_writer)
+
     def note_written(
-        self, origin: str, reader: Reader, sent: PositionHeader, received: PositionHeader, is_replay: bool
+        self, origin: str, reader: Reader, sent: PositionHeader, received: PositionHeader, is_anothers: bool
     ) -> None:
-        """The response to a create shows the new row, so it counts as a read."""
+        """The response to a create shows the new row, so it counts as a read.
+
+        `is_anothers` is whether its writer ID can be that of other work, as in a replay.
+        """
         if not received.general:
             return
-        # Otherwise the response repeats the position that was sent.
-        if not (sent.positions and self.knows(origin)):
-            self._add(origin, received.general)
-        # A replay can have the writer of another task or attempt.
-        if not is_replay:
+        # For a database from which the write had a position, the response only repeats that.
+        self._add(origin, of_other_databases(received.general, sent.positions if self.knows(origin) else ()))
+        if not is_anothers:
             reader.writer = reader.writer or received.writer
 
     def save(self, reader: Reader, renewed: Mapping[str, DirectRead]) -> dict[str, str]:
@@ -239,11 +336,3 @@ def _header(service: _Service, general: Sequence[str], reads: Mapping[str, Direc
 def header_of(general: Sequence[str], reads: Mapping[str, DirectRead]) -> PositionHeader:
     versions = {name: read.version for name, read in reads.items() if read.version}
     return PositionHeader(general, {name: read.position for name, read in reads.items()}, versions=versions)
-
-
-def _showing(header: PositionHeader, resources: Iterable[str]) -> PositionHeader:
-    """Add the direct reads that a route can require. With the oldest position, they excuse nothing."""
-    direct = dict(header.direct)
-    for name in resources:
-        direct[name] = direct.pop(name, header.general[0])
-    return replace(header, direct=direct)

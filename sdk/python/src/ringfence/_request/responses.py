@@ -1,9 +1,10 @@
 """Reads from a response of httpx, httpx2 or requests whether its write took effect."""
 
+import json
 import re
 from typing import Any, Literal
 
-from .redirects import trace_of
+from .redirects import hops_of, trace_of
 
 READ_POSITION = "Ringfence-Read-Position"
 # These errors describe the earlier request that has the key.
@@ -30,6 +31,16 @@ def resources_to_read(response: Any) -> list[str]:
     return list(map(str, resources)) if isinstance(resources, list) else []
 
 
+def extend_detail(response: Any, advice: str) -> None:
+    """Add a remedy that only the client knows to the problem in a response, whose body has been read."""
+    problem = response.json()
+    problem["detail"] = "; ".join(filter(None, (problem.get("detail"), advice)))
+    response._content = json.dumps(problem).encode()
+    vars(response).pop("_text", None)
+    response.headers.pop("Content-Encoding", None)
+    response.headers["Content-Length"] = str(len(response._content))
+
+
 def guard_of(response: Any) -> str | None:
     guard: str = response.headers.get("Ringfence-Guard", "")
     return guard if re.fullmatch(r"[\w.-]{1,64}", guard, re.ASCII) else None
@@ -49,13 +60,8 @@ def is_gateway_read(response: Any) -> bool:
 
 def deciding_response(request: Any, response: Any) -> Any:
     """Return the response to the write itself, rather than to a GET with which httpx followed a redirect."""
-    writes = []
-    for hop in reversed([*response.history, response]):
-        if hop.request.method == request.method:
-            writes.append(hop)
-        if hop.request is request:
-            break
-    return next(filter(is_success, reversed(writes)), writes[0] if writes else response)
+    writes = [hop for hop in hops_of(request, response) if hop.request.method == request.method]
+    return next(filter(is_success, writes), writes[-1] if writes else response)
 
 
 def evidence_in(response: Any) -> Literal["done", "rejected", "spent"] | None:

@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import { type Call, shortHash } from "../common/calls.js";
 import type { CallRecord, Ledger } from "../history/ledger.js";
-import { epochOf, PositionHeader } from "../../request/position-header.js";
+import { epochOf, ofOtherDatabases, PositionHeader } from "../../request/position-header.js";
 import { generalReceipts, NO_SERVICE, type PositionPin, type Positions } from "../conversation/positions.js";
 import { operationsOf } from "../history/table.js";
 
@@ -124,6 +124,7 @@ export class WritePositions {
     if (sent.isEmpty || isReplay) receipts.push(...generalReceipts(service, received.general));
     else if (this.seen.header(service).isEmpty)
       receipts.push(...generalReceipts(NO_SERVICE, received.general));
+    else receipts.push(...generalReceipts(service, ofOtherDatabases(received.general, sent.general)));
 
     // A replay has the writer of the call that first sent the write.
     const isOwn = isReplay ? !this.isRepetition : !sent.writer;

@@ -2,7 +2,7 @@
 import { shortHash } from "../common/calls.js";
 import {
   epochOf,
-  FOREIGN,
+  foreignTo,
   MAX_DIRECT_READS,
   newer,
   older,
@@ -66,7 +66,7 @@ export class PositionPin {
 
   limit(header: PositionHeader): PositionHeader {
     const pinned = oldestByEpoch(this.oldest);
-    const general = header.general.map((each) => pinned.get(epochOf(each)) ?? FOREIGN);
+    const general = header.general.map((each) => pinned.get(epochOf(each)) ?? foreignTo(each));
     return header.limitedTo(new PositionHeader(general));
   }
 }

@@ -4,6 +4,7 @@ import { targetOf } from "../../job/events.js";
 import type { Observer, Resend } from "../../job/observer.js";
 import { isSuccess, problemOf, resourcesToRead } from "../../request/evidence.js";
 import type { Prepared } from "../../request/prepare.js";
+import { REDIRECTS } from "../../request/redirects.js";
 import { type PositionConflict, readsBeforeAsking } from "../checks/conflicts.js";
 import { type Failure, isFinal, isOutage, kindOf } from "../common/failures.js";
 import { PositionHeader, READ_POSITION } from "../../request/position-header.js";
@@ -67,8 +68,9 @@ export class Reading implements Observer {
   }
 
   onResponse(method: string, url: string, response: Response, isGateway: boolean): void {
-    this.#responses++;
     const { ok, status, headers } = response;
+    // A redirect has no content. The response at its end counts for the whole read.
+    if (!REDIRECTS.includes(status)) this.#responses++;
     const [isGet, isFound] = [method === "GET", ok || status === 304];
     const isGone = isGet && (status === 404 || status === 410) && !headers.has("Ringfence-Error");
     const positions = readReceipts(serviceOf(parseUrl(url), isGateway), positionsIn(headers));

@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Mapping
 from dataclasses import replace
 
-from ..._request.position_header import PositionHeader, epoch_of
+from ..._request.position_header import PositionHeader, epoch_of, of_other_databases
 from .._common.calls import Call, short_hash
 from .._conversation.positions import NO_SERVICE, PositionPin, Positions, general_receipts
 from .._history.ledger import Ledger, Record
@@ -123,6 +123,8 @@ class WritePositions:
             receipts += general_receipts(service, received.general)
         elif not self.seen.header(service).general:
             receipts += general_receipts(NO_SERVICE, received.general)
+        else:
+            receipts += general_receipts(service, of_other_databases(received.general, sent.general))
 
         # A replay has the writer of the call that first sent the write.
         is_own = not self.is_repetition if is_replay else not sent.writer

@@ -4,7 +4,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from ..._request.position_header import FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, oldest_by_epoch
+from ..._request.position_header import (
+    MAX_DIRECT_READS,
+    PositionHeader,
+    epoch_of,
+    foreign_to,
+    oldest_by_epoch,
+)
 from .._common.calls import short_hash
 from .._common.receipts import DIRECT_VERSION, OLDEST, POSITION, WRITER, fields_of, receipt_of
 from .versions import tag
@@ -60,7 +66,7 @@ class PositionPin:
 
     def limit(self, header: PositionHeader) -> PositionHeader:
         pinned = oldest_by_epoch(self.oldest)
-        general = [pinned.get(epoch_of(each), FOREIGN) for each in header.general]
+        general = [pinned.get(epoch_of(each), foreign_to(each)) for each in header.general]
         return header.limited_to(PositionHeader(general))
 
 

@@ -9,6 +9,7 @@ from ..._job.lookup import origin_of
 from ..._job.observer import Observer, Resend
 from ..._lease.step_context import current_step
 from ..._request.position_header import PositionHeader
+from ..._request.redirects import is_redirect
 from ..._request.responses import READ_POSITION, field_of, is_success, resources_to_read
 from ...errors import Stale
 from .._checks.conflicts import PositionConflict, reads_before_asking
@@ -89,12 +90,13 @@ class Reading(Observer):
         return 0 < len(self.missing) == self._responses
 
     def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
-        self._responses += 1
         status, path, headers = response.status_code, _path_of(request), response.headers
         is_get, is_found = request.method == "GET", status < 300 or status == 304
         is_gone = is_get and status in (404, 410) and "Ringfence-Error" not in headers
         positions = read_receipts(_service_of(request, is_gateway), _positions_in(response))
         self.receipts += positions
+        # A redirect has no content. The response at its end counts for the whole read.
+        self._responses += not is_redirect(response)
         if not (is_found or is_gone):
             return
 

@@ -1,0 +1,124 @@
+/**
+ * Finds the writes whose copy may be older than a write of another task in their run. This module does no I/O.
+ *
+ * JavaScript has no identity for a task, so only the order of requests can show that there are several. A resource is
+ * shared once a write follows two reads of it, or a read or a write overlaps a write. That lasts, because no later
+ * request shows whose copy it has. Letting each read pay for one write would lose edits when a task retries.
+ */
+import { type CopyFacts, type DirectRead, put, urlsAbove } from "./remembered.js";
+
+/** The copies of one resource, or of the unknown resource at one URL. */
+class Copies {
+  resource?: string;
+  latest?: DirectRead;
+  /** The number of reads since the last write. */
+  reads = 0;
+  /** The number of writes that have not ended. */
+  writing = 0;
+  /** The moments at which the last read and the last write ended. */
+  readAt = 0;
+  writtenAt = 0;
+  isShared = false;
+}
+
+/** A request of a step, in the form that a later attempt replays. */
+export type CopyEvent = [kind: "read" | "write" | "shared", url: string, resource: string];
+
+/** A running step is one task, so its reads of a resource make one copy. */
+export class StepCopies {
+  readonly events: CopyEvent[] = [];
+  /** The moment at which its first read of each resource began. */
+  readonly firstReads = new Map<Copies, number>();
+}
+
+export interface CopyWrite extends CopyFacts {
+  /** Takes the resource that the response names. */
+  end(resource?: string): void;
+}
+
+export class RunCopies {
+  readonly #byUrl = new Map<string, Copies>();
+  readonly #byResource = new Map<string, Copies>();
+  #hasHadTwoCopies = false;
+  #time = 0;
+
+  /** Returns the next moment in the order of requests. */
+  tick(): number {
+    return ++this.#time;
+  }
+
+  /** `resource` is empty unless the read is direct. Any other read is a copy only of its own URL. */
+  noteRead(
+    url: string,
+    resource: string,
+    read: DirectRead | undefined,
+    began: number,
+    step?: StepCopies,
+  ): void {
+    const atUrl = this.#byUrl.get(url);
+    const copies =
+      this.#byResource.get(resource) ?? (atUrl && !(resource && atUrl.resource) ? atUrl : new Copies());
+    put(this.#byUrl, url, copies);
+    if (resource) put(this.#byResource, (copies.resource = resource), copies);
+
+    copies.isShared ||= [copies, atUrl].some((each) => each && (each.writing > 0 || each.writtenAt > began));
+    [copies.latest, copies.readAt] = [read, this.tick()];
+    if ((step?.firstReads.get(copies) ?? 0) > copies.writtenAt) return;
+
+    copies.reads++;
+    this.#hasHadTwoCopies ||= copies.reads > 1 && copies.resource !== undefined;
+    step?.firstReads.set(copies, began);
+    step?.events.push([copies.isShared ? "shared" : "read", url, resource]);
+  }
+
+  /** `ownCopies` is 0 for a function with `rereads`, whose reads are not counted here, and otherwise 1. */
+  beginWrite(url: string, method: string, ownCopies: 0 | 1, step?: StepCopies): CopyWrite {
+    const [copies, began] = [this.#byUrl.get(url) ?? new Copies(), this.tick()];
+    put(this.#byUrl, url, copies);
+
+    // POSTs to a URL without a resource are creates. They can be edits only if each can have a copy of its own.
+    const isCollection = method === "POST" && !copies.resource;
+    if (isCollection) copies.reads = 0;
+    copies.isShared ||= copies.writing > 0;
+    if (isCollection && !this.#hasHadTwoCopies) copies.isShared = false;
+
+    // The first write to `/notes/1/edit` has not yet shown its resource.
+    const known = [url, ...urlsAbove(url)]
+      .map((each) => this.#byUrl.get(each))
+      .find((each) => each?.resource);
+    const own = known ?? copies;
+    const isCurrent = own.writing + copies.writing === 0 && (step?.firstReads.get(own) ?? 0) > own.writtenAt;
+    const isShared = !isCurrent && (copies.isShared || own.isShared);
+    const read = copies.isShared || copies.reads > 1 ? undefined : copies.latest;
+
+    noteWrite(copies, ownCopies);
+    copies.writing++;
+    const end = (resource = "") => {
+      copies.writing--;
+      copies.writtenAt = this.tick();
+
+      const named = this.#byResource.get(resource) ?? copies;
+      if (named !== copies) {
+        named.isShared ||=
+          copies.isShared || named.writing > 0 || Math.max(named.readAt, named.writtenAt) > began;
+        noteWrite(named, ownCopies);
+        named.writtenAt = copies.writtenAt;
+        put(this.#byUrl, url, named);
+      }
+      if (named.readAt) step?.events.push([named.isShared ? "shared" : "write", url, named.resource ?? ""]);
+    };
+    return { isShared, read, end };
+  }
+
+  /** A replayed step has its copy without a request. */
+  replay([kind, url, resource]: CopyEvent): void {
+    if (kind === "write") return this.beginWrite(url, "PUT", 1).end(resource);
+    this.noteRead(url, resource, undefined, this.tick());
+    if (kind === "shared") this.#byUrl.get(url)!.isShared = true;
+  }
+}
+
+function noteWrite(copies: Copies, ownCopies: number): void {
+  copies.isShared ||= copies.reads > ownCopies;
+  copies.reads = 0;
+}

@@ -1,0 +1,99 @@
+"""A policy changes while a lease is held whose next renewal is far away."""
+
+import asyncio
+
+import httpx
+import pytest
+import requests
+import ringfence
+
+from harness import wait_until
+from harness.api import HTTP
+
+from .catalog import RULES, Product
+from .shop import Order
+from .test_rust_reads import SAVED, rust
+
+
+@pytest.fixture
+def order(shop):
+    return Order(shop, "product/{}")
+
+
+@pytest.fixture
+def row(stock, order):
+    return Product(stock, order, "guard")
+
+
+@pytest.fixture
+def change_policy(shop, row):
+    """Return a function that puts `RULES` and further ones, and waits until the guard rejects older grants."""
+    url, headers = f"{shop.cluster.urls[0]}/v1/policies", shop.cluster.role("admin").headers
+    other = f"{row.id}-probe"
+
+    def put(*rules):
+        current = {"If-Match": HTTP.get(url, headers=headers).headers["ETag"]}
+        HTTP.put(url, headers=headers | current, json={"rules": [*RULES, *rules]}).raise_for_status()
+
+    def change(*rules):
+        with shop.client.run("probe") as run, run.lease(f"product/{other}", ttl=600) as lease:
+            probe = {"json": {"value": 1}, "headers": lease.headers(other)}
+            put({"scope": f"product/{other}", "actions": ["dump"], "deny": True}, *rules)
+
+            def is_outdated():
+                # Without a position, this write of an existing row is always rejected.
+                return HTTP.post(row.post(0)["url"].replace(row.id, other), **probe).status_code == 503
+
+            wait_until("the guard knows the policy", is_outdated)
+
+    row._catalog.db.execute("INSERT INTO products VALUES (%s, 1, 1)", [other])
+    yield change
+    put()
+
+
+def through_httpx(auth, op):
+    return HTTP.post(op["url"], json=op["json"], auth=auth)
+
+
+def through_async_httpx(auth, op):
+    async def post():
+        async with httpx.AsyncClient(auth=auth, verify=False, trust_env=False, timeout=60) as client:
+            return await client.post(op["url"], json=op["json"])
+
+    return asyncio.run(post())
+
+
+def through_requests(auth, op):
+    with requests.Session() as session:
+        session.trust_env = False
+        return session.post(op["url"], json=op["json"], auth=auth)
+
+
+@pytest.mark.parametrize("post", [through_httpx, through_async_httpx, through_requests])
+def test_the_next_write_passes_unless_the_new_rule_holds_it(shop, row, change_policy, post):
+    with shop.client.run("edit") as run, run.lease(f"product/{row.id}", ttl=600) as lease:
+        auth = ringfence.GuardAuth(lease)
+        HTTP.get(row.get()["url"], auth=auth)
+        change_policy()
+        assert post(auth, row.post(90)).status_code == 200
+
+        change_policy({"scope": f"product/{row.id}", "actions": ["edit"], "approval": "per_operation"})
+        assert post(auth, row.post(80)).json()["error"] == "approval_required" and row.price == 90
+
+
+def test_a_step_does_not_notice(take, row, change_policy):
+    worker = take()
+    change_policy()
+    body = {"step": "save", "effect": {"runs": [[row.get(), row.post(90)]]}, "options": {}}
+    assert not worker.send("unwrapped", body=body).text and row.price == 90
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_a_rust_client_does_not_notice(shop, row, change_policy, is_job):
+    scope = f"product/{row.id}"
+    holding = ("job", shop.client.assign_job(f"rust-{row.id}", scope)) if is_job else ("lease", scope)
+    with rust(shop, *holding) as send:
+        send({"step": "read", "requests": [row.get()]} if is_job else row.get())
+        change_policy()
+        reply = send({"step": "save", "requests": [row.post(90)]} if is_job else row.post(90))
+        assert (reply, row.price) == ("done" if is_job else SAVED, 90)
