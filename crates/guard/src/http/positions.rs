@@ -7,13 +7,16 @@ pub type DisregardsIndependent = fn(&Value) -> bool;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PositionOptions {
     pub(super) is_checked: bool,
+    /// Whether the route has declined the check, which `ProtectLayer` otherwise adds.
+    pub(super) is_declined: bool,
     /// On a read, that it is a direct one. On a write, that it needs one of its own resource.
     pub(super) is_direct: bool,
     pub(super) disregards_independent: Option<DisregardsIndependent>,
 }
 
 impl PositionOptions {
-    pub(super) const NONE: Self = Self { is_checked: false, is_direct: false, disregards_independent: None };
+    pub(super) const NONE: Self =
+        Self { is_checked: false, is_declined: false, is_direct: false, disregards_independent: None };
 
     pub(super) const fn is_used(&self) -> bool {
         self.is_checked || self.is_direct
@@ -23,7 +26,8 @@ impl PositionOptions {
 // Functions have no reliable equality.
 impl PartialEq for PositionOptions {
     fn eq(&self, other: &Self) -> bool {
-        (self.is_checked, self.is_direct) == (other.is_checked, other.is_direct)
+        (self.is_checked, self.is_declined, self.is_direct)
+            == (other.is_checked, other.is_declined, other.is_direct)
     }
 }
 
@@ -44,16 +48,24 @@ impl super::Route {
 
     /// Checks every resource in which the write inserts, updates or deletes a row against the caller's read positions.
     ///
-    /// A version is then optional, and the resource can be a fixed name. Only `ProtectLayer` supports this.
+    /// A version is then optional, and the resource can be a fixed name. This is the default under `ProtectLayer`, and
+    /// no other layer supports it.
     #[must_use]
     pub const fn positions(mut self) -> Self {
-        self.positions.is_checked = true;
+        (self.positions.is_checked, self.positions.is_declined) = (true, false);
+        self
+    }
+
+    /// Compares only the version of the write's own resource. Its other rows are then checked only against the grant.
+    #[must_use]
+    pub const fn without_positions(mut self) -> Self {
+        (self.positions.is_checked, self.positions.is_declined) = (false, true);
         self
     }
 
     /// Declares that a read shows all of its resource, so that it resolves a conflict on that resource.
     ///
-    /// On a write with [`positions`](Self::positions), this requires such a read of the write's own resource.
+    /// If a resource has no such read, all of its reads count as one. On a write, this requires such a read of the write's own resource.
     #[must_use]
     pub const fn direct(mut self) -> Self {
         self.positions.is_direct = true;

@@ -82,7 +82,7 @@ impl Notes {
 
         let routes = [
             Route::read("/api/notes/{id}", "note/{id}"),
-            Route::write(Method::PUT, "/api/notes/{id}", "note/{id}", "edit"),
+            Route::write(Method::PUT, "/api/notes/{id}", "note/{id}", "edit").without_positions(),
         ];
         let agent = |head: Parts| async move {
             let is_agent = head.headers.contains_key(AGENT.0) || head.extensions.get() == Some(&Login(true));

@@ -61,7 +61,8 @@ impl Devices {
         db.batch_execute(DEVICES).await.unwrap();
         let [db, own] = [db, connect(&config).await.unwrap()].map(|it| Arc::new(Mutex::new(it)));
 
-        let route = |path| Route::write(Method::POST, path, "device/1", "remove").unversioned();
+        let route =
+            |path| Route::write(Method::POST, path, "device/1", "remove").unversioned().without_positions();
         let routes = [route("/summarized").summary(), route("/plain")];
         let cluster = Cluster::new();
         let agent = |_| async { Ok::<_, StatusCode>(Some("bot".to_owned())) };
@@ -192,6 +193,24 @@ async fn a_rule_on_deletions_holds_a_route_with_another_action() {
     let statement = devices.approve(&problem);
     let approval = Some(("ringfence-approval", statement.as_str()));
     let (status, problem) = devices.send_with("/summarized", &grant, approval).await;
+    assert_eq!((status, devices.rows().await), (204, (0, 1)), "{problem}");
+}
+
+#[tokio::test]
+async fn a_route_without_a_summary_asks_for_the_resources_that_a_rule_holds() {
+    let devices = Devices::start().await;
+    let mut grant = devices.grant(BOTH, "");
+    grant["rules"] = json!([{"s": "port/**", "a": ["delete"], "apr": true}]);
+    grant["judges_rows"] = true.into();
+
+    let (status, problem) = devices.send_with("/plain", &grant, None).await;
+    assert_eq!((status, &problem["action"]), (409, &json!("remove")), "{problem}");
+    assert_eq!(problem["summary"]["title"], "Delete device/1 and port/1, port/2");
+    assert_eq!(devices.rows().await, (2, 0));
+
+    let statement = devices.approve(&problem);
+    let approval = Some(("ringfence-approval", statement.as_str()));
+    let (status, problem) = devices.send_with("/plain", &grant, approval).await;
     assert_eq!((status, devices.rows().await), (204, (0, 1)), "{problem}");
 }
 

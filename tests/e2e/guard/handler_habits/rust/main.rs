@@ -230,7 +230,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Route::read("/orders/{id}", "order/{id}").direct(),
             Route::named_by_response("/slugs/{slug}"),
             Route::write(Method::PATCH, "/checked/{id}", "order/{id}", "edit").positions(),
-            Route::write(Method::PATCH, HABIT_PATH, "order/{id}", "edit"),
+            Route::write(Method::PATCH, HABIT_PATH, "order/{id}", "edit").without_positions(),
         ];
         let router = router.route("/slugs/{slug}", get(read_by_slug)).route("/checked/{id}", patch(checked));
         router.route(HABIT_PATH, patch(guarded)).layer(ProtectLayer::new(guard, routes, agent))

@@ -152,41 +152,6 @@ def test_a_write_may_only_insert_into_a_table_that_is_not_protected(note):
 
 
 @each_adapter
-def test_a_read_is_direct_only_if_it_queries_every_table(guard, note, build, adapter, caplog):
-    def is_direct(path, query):
-        def load():
-            note._person.execute(query)
-
-        headers = AGENT | {"x-resource": note.resource}
-        return "=" in build(adapter, guard, note, load).get(path, headers=headers).headers[POSITION]
-
-    note.sql("CREATE OR REPLACE VIEW threads AS TABLE comments")
-    _warn.cache_clear()
-    for path in (note.path, "/slugs/any"):
-        assert not is_direct(path, "SELECT FROM notes AS old_comments")
-        assert is_direct(path, 'SELECT FROM "notes", COMMENTS LIMIT 1')
-        assert is_direct(path, "SELECT FROM notes, threads LIMIT 1")
-    assert "does not query public.comments;" in caplog.text
-
-
-def test_a_read_with_an_etag_is_direct_unless_another_is_declared_so():
-    def read(template, direct):
-        return read_of(on_flask.etag(guard, template, direct=direct)(lambda: None))
-
-    guard = Guard("postgresql:///unused")
-    implied, other = read("note/{id}", None), read("tag/{id}", None)
-    assert implied.counts_as_direct and not read("note/{id}", False).counts_as_direct
-    read("note/{key}", True)
-    assert other.counts_as_direct and not implied.counts_as_direct
-
-
-def test_a_write_may_only_insert_into_a_table_that_is_not_protected(note):
-    note.sql("CREATE TABLE IF NOT EXISTS visits (n int)")
-    assert result(note.write(note.headers(), "INSERT INTO visits VALUES (1)")) == CREATED
-    assert result(note.write(note.headers(), "DELETE FROM visits")) == (403, "action_not_permitted")
-
-
-@each_adapter
 def test_an_adapter_carries_positions(guard, note, build, adapter):
     # A person edits while the application's middleware runs, which may have loaded the row.
     edits = [EDIT]
