@@ -27,7 +27,7 @@ def row(stock, order):
 
 @pytest.fixture
 def change_policy(shop, row):
-    """Return a function that puts `RULES` and further ones, and waits until the guard rejects older grants."""
+    """Return a function that puts further rules, and waits until the guard rejects older grants."""
     url, headers = f"{shop.cluster.urls[0]}/v1/policies", shop.cluster.role("admin").headers
     other = f"{row.id}-probe"
 
