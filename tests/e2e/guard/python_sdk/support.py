@@ -22,7 +22,7 @@ def claim(run: Api, name: str) -> Json:
 
 
 def approve(cluster: Cluster, run: Api, name: str) -> tuple[str, str, dict[str, str]]:
-    """Start the approved creation of a release. Return the operation's path, the grant and the write's headers."""
+    """Start the approved creation of a release. Return its path, the grant and the write's headers."""
     set_rules(cluster, {"scope": f"release/{name}", "approval": "per_operation"})
     operation = claim(run, name)
     approval = f"/v1/approvals/{operation['approval']}"

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from guard.sql.examples import Example
-from guard.sql.support import COMMAND, CREATE, PREVIEW, Releases, error_of
+from guard.sql.support import COMMAND, CREATE, PREVIEW, Releases, error_of, set_rules
 from harness import wait_until
 from harness.selection import in_ci
 

@@ -136,7 +136,7 @@ impl Cluster {
             return None;
         }
         let mut ended = PolledLease::new(id, LeaseState::Ended);
-        ended.error = Some(Problem::new(ErrorCode::WriteSetConflict, "waited in vain"));
+        ended.error = Some(Problem::new(ErrorCode::WriteSetConflict, "timed out waiting"));
         Some(ended)
     }
 
