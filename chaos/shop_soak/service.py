@@ -67,7 +67,8 @@ def create_app(settings: Settings) -> tuple[FastAPI, Declaration, Declaration]:
     guard = Guard(settings.dsn, agent=agent)
     app = FastAPI(lifespan=guard.lifespan)
     install(app)
-    writes = partial(guarded, guard, protected=True)
+    # A crash right after a real commit would leave an unknown outcome, for which the soak has no operator.
+    writes = partial(guarded, guard, protected=True, atomic=True)
     return app, partial(etag, guard, direct=True), writes
 
 

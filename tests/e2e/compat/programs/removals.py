@@ -30,6 +30,17 @@ REMOVALS = [
             ("readmes", "test_quickstart[sdk/typescript-js]"),
         ]
     ),
+    *(
+        Removal(module, test, "unexpected keyword argument 'commits'", "`commits`")
+        for module, test in [
+            ("guard_python", "test_existing_application"),
+            ("guard_python", "test_flask_on_a_table_that_alembic_protects"),
+            ("guard_python", "test_a_single_route"),
+            ("guard_python", "test_alembic_protects_a_table_with_a_transaction_per_migration"),
+            ("guard_python", "test_the_retry_loop_loses_no_edit"),
+            ("summaries", "test_an_approver_sees_a_cascade_before_it_happens"),
+        ]
+    ),
     Removal("superseded", "test_script[jobs.py]", "has no attribute 'run_jobs'", "`run_jobs`"),
     Removal("superseded", "test_script[jobs.ts]", "runJobs is not a function", "`runJobs`"),
 ]

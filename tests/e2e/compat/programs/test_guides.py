@@ -37,8 +37,12 @@ MODULES = {
 
 
 @pytest.fixture
-def run(binaries, tmp_path):
-    tree = extract_with_current_sdks(PREVIOUS, tmp_path / "tree")
+def tree(tmp_path):
+    return extract_with_current_sdks(PREVIOUS, tmp_path / "tree")
+
+
+@pytest.fixture
+def run(binaries, tree, tmp_path):
     shutil.copytree(Path(__file__).with_name("additions"), tree / "tests/e2e/additions")
     bin_dir = rust_programs.link_binaries(binaries, tmp_path / "bin")
 
@@ -52,7 +56,11 @@ def run(binaries, tmp_path):
 
 @pytest.mark.matrix_except("python", "typescript", "rust_client", "superseded")
 @pytest.mark.parametrize("module", MODULES)
-def test_programs_run_or_fail_at_a_removed_call(run, module):
+def test_programs_run_or_fail_at_a_removed_call(run, tree, module):
+    if module == "agent_jobs":
+        # These agents call the service of another guide, which gets its upgrade step so that they can run.
+        page = tree / "docs/guides/guard-python.md"
+        page.write_text(page.read_text().replace(", commits=True", ""))
     run(MODULES[module], [removal for removal in REMOVALS if removal.module == module])
 
 

@@ -23,7 +23,7 @@ from starlette.testclient import TestClient
 
 from guard.sql.support import error_of
 
-from .support import Note
+from .support import Note, agent_of
 
 READER = {"Authorization": "bot", "Ringfence-Read": "true"}
 OPTIONS = {"resource": "note/{id}", "action": "edit", "protected": True}
@@ -165,7 +165,8 @@ def test_only_an_agents_read_has_an_etag_and_no_cache_mixes_them_up(serve, guard
 
 
 def test_a_read_is_served_if_its_version_is_unavailable(engine, note, shared_dsn, caplog):
-    response = fastapi_client(Guard(f"{shared_dsn} dbname=missing"), engine).get(note.path, headers=READER)
+    client = fastapi_client(Guard(f"{shared_dsn} dbname=missing", agent=agent_of), engine)
+    response = client.get(note.path, headers={"Authorization": "bot"})
     assert response.status_code == 200 and "etag" not in response.headers and "no ETag" in caplog.text
 
 
@@ -219,6 +220,7 @@ def test_a_flask_view_that_calls_another_is_one_write(guard, engine, note, grant
     def edit(id):
         return replace(id=id) | {"method": "PATCH"}
 
+    on_flask.install(app)
     limited = note.headers() | {"Ringfence-Grant": grants.issue(note.resource, actions=["edit"])}
     assert app.test_client().patch(note.path, headers=limited).json["error"] == "action_not_permitted"
     response = app.test_client().patch(note.path, headers=note.headers())
@@ -244,6 +246,8 @@ def test_flask_restful_represents_a_result_as_for_a_person(guard, engine, note, 
         @on_flask.guarded(guard, database=db, **OPTIONS)
         def put(self, id):
             return save(db, db.get(Note, id), "new"), 201
+
+    on_flask.install(app)
 
     def put(headers):
         response = app.test_client().put(note.path, headers=headers | {"Accept": "text/plain"})

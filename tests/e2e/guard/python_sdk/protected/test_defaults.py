@@ -24,7 +24,7 @@ DEFAULTS = {
     "conflicts": "human",
     "versioned": True,
     **dict.fromkeys(("creates", "previews", "escape", "alone", "form", "protected", "atomic"), False),
-    **dict.fromkeys(("positions", "disregards_independent", "summary"), False),
+    **dict.fromkeys(("positions", "disregards_independent", "summary", "text_keys"), False),
     **dict.fromkeys(("validate", "command", "business_key", "effect", "idle_timeout", "add_actions")),
     **dict.fromkeys(("command_headers", "ignore", "further_actions", "covers"), ()),
 }
@@ -33,7 +33,7 @@ POSITIONS = PROTECTED | {"positions": True, "versioned": False}
 # Each option, with those that it needs or implies.
 SETTINGS = [
     {},
-    *({name: True} for name in ("previews", "escape", "alone", "form", "atomic")),
+    *({name: True} for name in ("previews", "escape", "alone", "form", "atomic", "text_keys")),
     *({name: str} for name in ("validate", "command", "business_key")),
     *({name: ("other",)} for name in ("command_headers", "ignore", "covers")),
     {"conflicts": "reread"},
@@ -74,7 +74,7 @@ def test_a_decorator_sets_only_the_options_that_it_gets(guard, adapter):
         assert options_of(endpoint_of(view).route) == DEFAULTS | options
 
 
-@pytest.mark.parametrize("options", [{}, {"atomic": True}, {"summary": True}])
+@pytest.mark.parametrize("options", [{}, {"summary": True}])
 def test_guard_router_sets_only_the_options_that_it_gets(guard, options):
     (app := fastapi.FastAPI()).api_route(PATH, methods=["GET", "PUT"])(lambda: None)
     on_fastapi.guard_router(guard, app, models=models, database=lambda: None, **options)
@@ -97,7 +97,7 @@ def test_a_handler_that_commits_does_not_run_before_its_approval(store):
     assert (problem["error"], "summary" in problem, calls) == ("approval_required", False, [])
 
 
-def test_a_read_is_not_direct_and_a_guard_shares_and_closes_nothing(guard):
+def test_a_read_is_not_direct_and_a_guard_shares_and_opens_nothing(guard):
     assert not read_of(on_fastapi.etag(guard, RESOURCE)(lambda: None)).is_direct
     assert (guard._agent, guard._unguarded.entries, guard._services.on_rollback) == (None, [], None)
     assert not guard._services.uses_positions

@@ -18,6 +18,7 @@ from ringfence.guard import starlette as on_starlette
 from ringfence.guard._protection.etags import read_of
 from ringfence.guard._protection.positions import Arrival, DirectRead, arrive
 from ringfence.guard._protection.read_tables import _warn
+from ringfence.guard._route.unguarded import UnguardedRoutes
 from ringfence.testing import local_grants
 from starlette.applications import Starlette
 from starlette.responses import Response
@@ -152,7 +153,9 @@ def test_a_write_may_only_insert_into_a_table_that_is_not_protected(note):
 
 
 @each_adapter
-def test_an_adapter_carries_positions(guard, note, build, adapter):
+def test_an_adapter_carries_positions(guard, note, build, adapter, monkeypatch):
+    monkeypatch.setattr(guard, "_unguarded", UnguardedRoutes(["POST /notes"]))
+
     # A person edits while the application's middleware runs, which may have loaded the row.
     edits = [EDIT]
     http = build(adapter, guard, note, lambda: note.sql(edits.pop()) if edits else None)

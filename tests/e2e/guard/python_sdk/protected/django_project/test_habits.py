@@ -224,7 +224,7 @@ class Habits(TransactionTestCase):
 
         problem = self.client.put(f"{self.url}/batch", headers=headers()).json()
         assert problem["error"] == "forbidden"
-        assert "plain function" in problem["detail"] and "`positions=True`" in problem["detail"]
+        assert "plain function" in problem["detail"] and "read positions" in problem["detail"]
 
         with override_settings(ROOT_URLCONF=BatchRemedies):
             for remedy in ("/function", "/positions"):

@@ -102,7 +102,9 @@ urlpatterns = [
     path("<int:id>/tags", shared(add_tags)),
     path(
         "<int:id>/commits",
-        guarded(guard, "note/{id}", "tag", protected=True, atomic=True, business_key=str)(add_tags),
+        guarded(guard, "note/{id}", "tag", protected=True, positions=False, atomic=True, business_key=str)(
+            add_tags
+        ),
     ),
     path("<int:id>/login", undeclared),
     path("<int:id>/archive", undeclared),
