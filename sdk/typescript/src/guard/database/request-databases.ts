@@ -2,6 +2,7 @@
 import type { ClientBase, Pool, PoolClient } from "pg";
 import { logError } from "../../common/log.js";
 import { debugGuard } from "../common/diagnostics.js";
+import { withMark } from "./marks.js";
 import { overlay, poolView } from "./pool.js";
 import { separateBatches } from "./prisma.js";
 import { type Send, withConventions } from "./queries.js";
@@ -33,9 +34,9 @@ export class Binding {
     private readonly isDurable: () => boolean,
   ) {}
 
-  /** Runs a hook of the handler's last commit now, or else if and when the guard commits. */
+  /** Runs a hook of the handler's last commit now, or else if and when the guard commits. It writes as a person does. */
   afterCommit(hook: () => unknown): unknown {
-    if (this.isDurable()) return hook();
+    if (this.isDurable()) return withMark(undefined, hook);
     this.committed
       .then((isCommitted) => isCommitted && hook())
       .catch((cause) => logError(new Error("ringfence: an after-commit hook failed", { cause })));

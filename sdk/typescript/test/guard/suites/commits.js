@@ -6,7 +6,7 @@ import { Rejection } from "ringfence/guard";
 import { inTransaction } from "../../../dist/guard/database/database.js";
 import { DELETION, assertDeletesOnceApproved, remove, serveDevices } from "../support/devices.js";
 import { FRAMEWORKS } from "../support/frameworks.js";
-import { APPEND, EDIT, UPDATE, notesPool, serveHandler, serveNotes, transact } from "../support/notes.js";
+import { APPEND, EFFECT, UPDATE, notesPool, serveHandler, serveNotes, transact } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, PREVIEW, READ, idOf, newKey, save, serve } from "../support/service.js";
 
@@ -221,7 +221,7 @@ export default function commits() {
       routes.effect(
         "POST",
         "/notes/:id",
-        { ...EDIT, deadlineMs: 60_000 },
+        EFFECT,
         handler(async (id, { fails }, db) => {
           await append(db, id);
           await (fails ? fail() : append(db, id));

@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Rejection } from "ringfence/guard";
-import { EDIT, UPDATE, notesPool, serveNotes } from "../support/notes.js";
+import { EDIT, EFFECT, UPDATE, notesPool, serveNotes } from "../support/notes.js";
 import { PREVIEW } from "../support/service.js";
 
 const ignore = () => {};
@@ -19,7 +19,7 @@ async function serveExplicit(t, work, { effect, ...options } = {}) {
   };
   const setup = (routes) =>
     effect
-      ? routes.effect("POST", "/notes/:id", { ...EDIT, deadlineMs: 60_000 }, handler)
+      ? routes.effect("POST", "/notes/:id", EFFECT, handler)
       : routes.post("/notes/:id", { ...EDIT, previews: true, atomic: true }, handler);
   const service = await serveNotes(t, { setup, ...options });
   const { etag, id, lease, path, send, text } = service;

@@ -7,7 +7,7 @@ import { Hono } from "hono";
 import { guardRoutes } from "ringfence/express";
 import { Guard } from "ringfence/guard";
 import { EXPRESS, FRAMEWORKS, HONO } from "../support/frameworks.js";
-import { EDIT, UPDATE, assertChecksPositions, serveNotes } from "../support/notes.js";
+import { EFFECT, UPDATE, assertChecksPositions, serveNotes } from "../support/notes.js";
 import { CHECKED, NODE_HTTP, POSITION, serveProducts } from "../support/products.js";
 import { CREATE, PREVIEW, newKey } from "../support/service.js";
 
@@ -162,8 +162,7 @@ export default function positions() {
 
   test("a protected effect records its writer", async (t) => {
     const work = async (id, _body, pool) => void (await pool.query(UPDATE, [id, "paid"]));
-    const setup = (routes, handler) =>
-      routes.effect("POST", "/notes/:id", { ...EDIT, deadlineMs: 60_000 }, handler(work));
+    const setup = (routes, handler) => routes.effect("POST", "/notes/:id", EFFECT, handler(work));
     const { agent, etag, lease, path, send } = await serveNotes(t, { route: { positions: true }, setup });
     const { headers } = await send("POST", path, { ...lease(), ...(await etag()) }, {});
     assert.equal((await agent({ [POSITION]: headers[POSITION] })).result, "200 created");
@@ -299,7 +298,11 @@ export default function positions() {
 
   test("a read with an ETag is direct if its resource has no other direct read", async (t) => {
     const work = (routes, handler, app) => {
-      for (const path of ["/tagged/:id", "/partial/:id"]) app.get(path, handler(async () => ({})));
+      for (const path of ["/tagged/:id", "/partial/:id"])
+        app.get(
+          path,
+          handler(async () => ({})),
+        );
       routes.etag("/tagged/:id", "note/{id}");
       routes.etag("/partial/:id", "note/{id}", { direct: false });
     };

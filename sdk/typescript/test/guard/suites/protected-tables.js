@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FRAMEWORKS } from "../support/frameworks.js";
-import { EDIT, UPDATE, serveNotes } from "../support/notes.js";
+import { EFFECT, UPDATE, serveNotes } from "../support/notes.js";
 import { CREATE, PREVIEW, newKey } from "../support/service.js";
 
 const RIVALS = {
@@ -44,8 +44,7 @@ export default function protectedTables() {
     test(`${framework.name}: an effect runs once, and its failure leaves the outcome unknown`, async (t) => {
       let calls = 0;
       const pay = async (id, { note = id }, pool) => void (await pool.query(UPDATE, [note, ++calls]));
-      const setup = (routes, handler) =>
-        routes.effect("POST", "/notes/:id", { ...EDIT, deadlineMs: 60_000 }, handler(pay));
+      const setup = (routes, handler) => routes.effect("POST", "/notes/:id", EFFECT, handler(pay));
       const { etag, id, lease, path, send, sql, text } = await serveNotes(t, { framework, setup });
       const post = async (headers, body = {}) => (await send("POST", path, headers, body)).result;
       const old = await etag();

@@ -86,7 +86,7 @@ function testVersion({ Sequelize, DataTypes, version }) {
     assert.equal((await edit("agent")).outcome, "200 created: b");
   });
 
-  test(`${version}: a hook runs once its changes are durable`, async (t) => {
+  test(`${version}: a hook runs once its changes are durable, and can write`, async (t) => {
     const { usual, save } = await connect(t);
     for (const [atomic, failed, hooks] of [
       [false, "b", ["b", "c"]],
@@ -96,13 +96,17 @@ function testVersion({ Sequelize, DataTypes, version }) {
       async function work(db, id, body) {
         await db.transaction(async (transaction) => {
           await save(id, body.text, transaction);
-          transaction.afterCommit(() => seen.push(text(id)));
+          transaction.afterCommit(() => seen.push(save(`${id}-log`, body.text).then(() => text(id))));
         });
         await Promise.all(seen);
         if (body.fails) await fail();
       }
 
-      const { edit, text } = await serveHandler(t, work, { usual, route: { atomic, versioned: false } });
+      const { edit, id, sql, text } = await serveHandler(t, work, {
+        usual,
+        route: { atomic, versioned: false },
+      });
+      await sql("INSERT INTO notes VALUES ($1)", `${id}-log`);
       const key = newKey();
       assert.equal((await edit("agent", { text: "b", fails: true })).outcome, `500 unhandled: ${failed}`);
       for (const outcome of ["created", "replayed"])

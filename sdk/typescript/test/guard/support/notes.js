@@ -14,6 +14,7 @@ const TABLES = `
   CREATE TABLE comments (id serial PRIMARY KEY, note text REFERENCES notes ON DELETE CASCADE);
   CREATE FUNCTION append(note text) RETURNS void LANGUAGE sql AS $$ UPDATE notes SET text = text || '!' WHERE id = note $$;
   SELECT ringfence.protect('notes', 'note/{id}'), ringfence.protect('comments', 'note/{note}')`;
+export const EFFECT = { resource: "note/{id}", action: "edit", protected: true, deadlineMs: 60_000 };
 export const EDIT = { resource: "note/{id}", action: "edit", protected: true, positions: false };
 export const UPDATE = "UPDATE notes SET text = $2 WHERE id = $1";
 export const APPEND = "UPDATE notes SET text = text || '!' WHERE id = $1";

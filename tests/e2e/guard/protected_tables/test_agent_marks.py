@@ -1,0 +1,96 @@
+"""A marked statement can change a protected row only in a guarded write."""
+
+import time
+
+import psycopg
+import pytest
+
+from guard.sql.support import value
+
+from .support import OK, edit, guarded, request, rows, version, write
+
+MARK = "/*ringfence:agent*/ "
+INDIRECT = """
+    CREATE VIEW note_view AS TABLE notes;
+    CREATE FUNCTION touch() RETURNS void LANGUAGE sql AS $$ UPDATE notes SET body = 'x' $$;
+    CREATE TABLE owners (id integer PRIMARY KEY); INSERT INTO owners VALUES (1);
+    ALTER TABLE notes ADD owner integer DEFAULT 1 REFERENCES owners ON DELETE CASCADE"""
+CHANGES = [
+    edit(1),
+    "INSERT INTO comments VALUES (13, 1)",
+    "INSERT INTO notes VALUES (4)",
+    "TRUNCATE comments",
+    "UPDATE note_view SET body = 'x'",
+    "SELECT touch()",
+    "DELETE FROM owners",
+]
+
+
+def assert_rejected(database, statement):
+    with pytest.raises(psycopg.DatabaseError, match="outside a guarded write") as caught:
+        database.execute(statement)
+    assert (caught.value.sqlstate, caught.value.diag.constraint_name) == ("RF500", "ringfence_agent")
+
+
+def test_every_way_to_change_a_row_is_rejected(agent):
+    agent.execute(INDIRECT)
+    before = rows(agent)
+    for statement in CHANGES:
+        assert_rejected(agent, MARK + statement)
+    assert_rejected(agent, f"/* a tracer's *comment* */\n{MARK}{edit(1)}")
+    agent.execute("SET application_name = 'ringfence:agent shop'")
+    assert_rejected(agent, edit(1))
+    assert rows(agent) == before
+
+
+def test_a_statement_that_changes_no_protected_value_passes(agent):
+    agent.execute("CREATE TABLE visits (id integer)")
+    seen = version(agent)
+    for statement in [
+        "SELECT FROM notes FOR UPDATE",
+        "INSERT INTO visits VALUES (1)",
+        "UPDATE notes SET last_seen = now()",
+        "UPDATE notes SET body = body",
+        edit(99),
+    ]:
+        agent.execute(MARK + statement)
+    assert version(agent) == seen
+
+
+def test_a_guarded_write_may_be_marked(agent):
+    assert write(agent, request(version(agent)), MARK + edit(1))["outcome"] == OK
+
+
+def test_only_a_leading_comment_marks_and_only_its_own_statement(person):
+    seen = version(person)
+    person.execute(f"/* tracer */ UPDATE notes SET body = '{MARK}' WHERE id = 1")
+    with person.transaction():
+        person.execute(f"{MARK}UPDATE notes SET last_seen = now()")
+        person.execute(f"/* tracer */ {edit(1)}")
+        with pytest.raises(psycopg.DatabaseError, match="outside a guarded write"), person.transaction():
+            person.execute(MARK + edit(1))
+    assert version(person) == seen + 2
+
+
+def test_a_helper_does_not_wait_for_its_own_request(agent, superuser):
+    superuser.execute("SET deadlock_timeout = '50ms'; SET statement_timeout = '10s'")
+    with guarded(agent, request(version(agent))) as result:
+        agent.execute(edit(1))
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            superuser.execute(MARK + edit(1))
+    assert result["outcome"] == OK
+
+    with superuser.transaction():
+        superuser.execute(f"/* tracer */ {edit(1)}")
+        assert value(superuser, "SHOW lock_timeout") == "0"
+
+
+def test_the_check_does_not_copy_a_long_statement_for_each_row(person):
+    def duration(padding):
+        with person.transaction(force_rollback=True):
+            start = time.perf_counter()
+            person.execute(f"INSERT INTO comments SELECT generate_series(100, 5100), 1 -- {padding}")
+            return time.perf_counter() - start
+
+    # 5,000 copies of 10 MB would take tens of seconds.
+    assert duration("x" * 10_000_000) < 5 + 10 * duration("")
