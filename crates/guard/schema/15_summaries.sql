@@ -25,6 +25,7 @@ CREATE TABLE ringfence.seal_key (
     is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row),
     secret bytea NOT NULL
 );
+INSERT INTO ringfence.seal_key VALUES (true, uuid_send(gen_random_uuid()) || uuid_send(gen_random_uuid()));
 
 -- One note for each row that a statement has written. No note is ever committed, and none has a value of a column that is not shown.
 CREATE UNLOGGED TABLE ringfence.row_notes (

@@ -196,6 +196,8 @@ impl Guard {
         mut transaction: S,
         attempt: &Attempt,
     ) -> Result<Admitted<S>, GuardError<S::Error>> {
+        let attempt = attempt.identified(&mut transaction).await?;
+        let attempt = &*attempt;
         match self.check_attempt(&mut transaction, attempt, Effect::Inside).await? {
             Verdict::Permitted { permit, record } => {
                 permit.protection.require(attempt)?;

@@ -1,5 +1,7 @@
 //! Work that an earlier release may have left open.
+use crate::Command;
 use ringfence_protocol::OperationId;
+use serde_json::Value;
 use std::num::NonZeroU64;
 
 /// Whether a key has the form `OPERATION.STEP.undo`, under which a saga undoes one of its writes.
@@ -11,4 +13,23 @@ pub(crate) fn is_compensation(key: &str) -> bool {
         return false;
     };
     operation.parse::<OperationId>().is_ok() && step.parse::<NonZeroU64>().is_ok()
+}
+
+/// Returns a command as it was before 0.2.0, when `secret_digest` wrote the digest without the member `secret` around it.
+pub(crate) fn with_plain_digests(command: &Command) -> Command {
+    fn unwrap(value: &mut Value) {
+        if value.as_object().is_some_and(|members| members.len() == 1)
+            && value["secret"]["sha256"].is_string()
+        {
+            *value = value["secret"].take();
+        } else if let Value::Array(items) = value {
+            items.iter_mut().for_each(unwrap);
+        } else if let Value::Object(members) = value {
+            members.values_mut().for_each(unwrap);
+        }
+    }
+
+    let mut command = command.clone();
+    unwrap(&mut command.form);
+    command
 }

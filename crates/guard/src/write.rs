@@ -283,6 +283,12 @@ impl<S: Transaction> Write<S> {
     async fn abort(mut self, error: GuardError<S::Error>) -> Result<Done, GuardError<S::Error>> {
         let error = self.roll_back(error).await?.about(&self.record.request.resource);
         self.transaction.free(&self.record).await?;
+        if let GuardError::Service(problem) = &error
+            && let Some(columns) = problem.members.as_ref().and_then(|it| it.value().get("columns").cloned())
+        {
+            let admission = self.guard.admission(&self.attempt, Effect::Inside)?;
+            self.transaction.note_failed_approval(&admission, columns).await?;
+        }
         let receipt =
             Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms()).refused(error.code());
         self.guard.commit(self.transaction, &receipt).await?;

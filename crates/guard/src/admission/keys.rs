@@ -20,7 +20,7 @@ pub(super) fn check_existing_record(
 ) -> Option<Verdict> {
     let state = record.state_at(now_unix_ms);
     let business_keys = record.business_key.as_deref().zip(admission.attempt.command.business_key());
-    if record.fingerprint != admission.attempt.fingerprint
+    if !admission.attempt.matches(record.fingerprint)
         || business_keys.is_some_and(|(first, now)| first != now)
     {
         return Some(Verdict::Refused(Reason::FingerprintConflict { state }));

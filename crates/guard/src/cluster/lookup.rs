@@ -2,6 +2,7 @@
 use super::store::{SharedStore, StoreTask, TaskResult, Work};
 use crate::{
     Guard, GuardError, Record, Transaction, VerifiedGrant, Version,
+    idempotency::route,
     idempotency::{RecordId, StoredResponse},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -218,7 +219,9 @@ impl PendingLookup {
             state: record.state_at(now_unix_ms),
             status: stored.map(|response| response.status),
             body: shown.as_ref().map(|response| BASE64_STANDARD.encode(&response.body)),
-            headers: shown.map(|response| response.headers),
+            headers: shown.map(|response| {
+                response.headers.into_iter().filter(|(name, _)| !route::is_private(name)).collect()
+            }),
         }
     }
 }

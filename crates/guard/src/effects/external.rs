@@ -141,6 +141,8 @@ impl Guard {
             return Err(Problem::new(ErrorCode::Internal, detail).into());
         }
         let effect = Effect::Outside { deadline_ms, lookup };
+        let attempt = attempt.identified(&mut transaction).await?;
+        let attempt = &*attempt;
         let verdict = self.check_attempt(&mut transaction, attempt, effect).await?;
         if let (Verdict::Permitted { .. }, Some(doubt)) = (&verdict, &attempt.doubt) {
             // Roll back rather than release the key, which may belong to an earlier attempt with an unknown

@@ -1,13 +1,14 @@
 //! Request extractors for guarded handlers.
 use super::{
     declarations::Declarations,
-    headers::{Credentials, GuardHeaders},
+    headers::{BuiltCommand, Credentials, DeclaredRoute, GuardHeaders},
     query::Query,
     response::{Rejection, internal},
+    spellings::is_unusual,
 };
 use crate::{
     effects::receipt::Trace,
-    idempotency::{attempt::Attempt, command::Command},
+    idempotency::{attempt::Attempt, command::Command, forms::Origin, route},
     precondition::{Expected, Preconditions},
     refusal::{Reason, Refusal},
     verify::{VerifiedApproval, VerifiedGrant},
@@ -21,10 +22,7 @@ use http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts};
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey, json};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Extracts the grant, idempotency key and expected version of a write.
 ///
@@ -62,7 +60,10 @@ struct AttemptParts {
     /// The handler's input, if the command wraps it.
     input: Option<Value>,
     trace: Trace,
-    command: Arc<OnceLock<Command>>,
+    command: Arc<BuiltCommand>,
+    route: Option<DeclaredRoute>,
+    /// The request as sent, which then takes the place of the handler's command.
+    sent: Option<Command>,
 }
 
 impl AttemptParts {
@@ -76,7 +77,14 @@ impl AttemptParts {
         }
 
         let command = command.with_inputs(&self.command_headers, &self.query);
-        self.command.get_or_init(|| command.clone());
+        let (command, extracted) = match self.sent.clone() {
+            Some(mut sent) => {
+                sent.extent.clone_from(&command.extent);
+                (sent, Some(command))
+            }
+            None => (command, None),
+        };
+        self.command.plain.get_or_init(|| command.clone());
         let mut attempt = Attempt::new(grant.clone(), self.key.clone(), command);
         attempt.doubt = failure;
         if let Some(expected) = expected {
@@ -90,9 +98,41 @@ impl AttemptParts {
         let parameters =
             attempt.command.request().resource.as_str().split_once('/').map_or("", |(_, rest)| rest);
         let request = self.trace.method.as_ref().zip(self.trace.route.as_ref());
-        attempt.route =
-            request.map(|(method, path)| crate::idempotency::route::digest(method, path, parameters));
+        attempt.route = request.map(|(method, path)| route::digest(method, path, parameters));
+
+        let declared = self.route.as_ref();
+        let from_path = || request.map(|(method, path)| route::name(method, path, parameters));
+        attempt.origin = Origin {
+            route: declared.map(|route| route.name.clone()).or_else(from_path),
+            is_shared: declared.and_then(|route| route.is_shared),
+            unusual_key: self.unusual_key(attempt.command.request().resource.as_str()),
+            extracted,
+            shown: Some(Arc::clone(&self.command.shown)),
+        };
         if self.preview { attempt.as_preview() } else { attempt }
+    }
+
+    /// Finds a key such as `07`, which could reach the row of `7` past that row's leases and rules.
+    fn unusual_key(&self, resource: &str) -> Option<String> {
+        let route = self.route.as_ref();
+        if route.is_some_and(|route| route.has_text_keys) {
+            return None;
+        }
+        let mut templates = route.map_or("", |route| route.resource).split('/');
+        let keys = resource.split('/').filter_map(|segment| match templates.next() {
+            Some(template) if template == segment => None,
+            Some(template) if template.contains('{') => {
+                let (prefix, suffix) = (template.split_once('{')?.0, template.rsplit_once('}')?.1);
+                Some(
+                    segment
+                        .strip_prefix(prefix)
+                        .and_then(|rest| rest.strip_suffix(suffix))
+                        .unwrap_or(segment),
+                )
+            }
+            Some(_) | None => Some(segment),
+        });
+        keys.into_iter().find(|key| is_unusual(key)).map(str::to_owned)
     }
 }
 
@@ -109,6 +149,19 @@ impl GuardedAction {
     #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
     pub(super) fn set_input(&mut self, input: &Value) {
         self.base.input = self.base.declarations.as_ref().map(|_| input.clone());
+    }
+
+    /// Makes the request as sent the command, with all of its query, and with the route's headers and these.
+    #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+    pub(super) fn set_sent(&mut self, mut sent: Command, mut headers: serde_json::Map<String, Value>) {
+        let listed = self.base.command_headers.iter();
+        headers.extend(listed.map(|(name, value)| (name.to_ascii_lowercase(), Value::from(value.clone()))));
+        for (name, members) in [("headers", headers), ("query", self.base.query.missing_from(&Value::Null))] {
+            if !members.is_empty() {
+                sent = sent.with_member(name, members.into());
+            }
+        }
+        self.base.sent = Some(sent);
     }
 
     /// Builds an attempt for `command` on a route that does not check versions.
@@ -181,6 +234,8 @@ impl GuardHeaders {
             input: None,
             trace,
             command: Arc::clone(&self.command),
+            route: self.route.clone(),
+            sent: None,
         }
     }
 }

@@ -35,7 +35,24 @@ pub(super) struct GuardHeaders {
     /// The declarations of the route with the parameters of the path, if it has any.
     pub(super) declarations: Option<Arc<(Declarations, BTreeMap<&'static str, String>)>>,
     /// The command that the handler builds, with which the layer describes its response.
-    pub(super) command: Arc<OnceLock<Command>>,
+    pub(super) command: Arc<BuiltCommand>,
+    pub(super) route: Option<DeclaredRoute>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct BuiltCommand {
+    pub(super) plain: OnceLock<Command>,
+    /// Set by admission, if an approver gets another form.
+    pub(super) shown: Arc<OnceLock<Command>>,
+}
+
+/// The part of a request's [`Route`](super::Route) that identifies its command.
+#[derive(Debug, Clone)]
+pub(super) struct DeclaredRoute {
+    pub(super) name: String,
+    pub(super) resource: &'static str,
+    pub(super) is_shared: Option<bool>,
+    pub(super) has_text_keys: bool,
 }
 
 /// The grant and idempotency key that every write requires.
@@ -80,6 +97,7 @@ impl GuardHeaders {
             query: Query::default(),
             declarations: None,
             command: Arc::default(),
+            route: None,
         })
     }
 

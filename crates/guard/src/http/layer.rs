@@ -1,6 +1,6 @@
 //! Middleware that rejects writes without the required grant, idempotency key or version.
 use super::{
-    headers::{GuardHeaders, is_write, read_positions},
+    headers::{BuiltCommand, DeclaredRoute, GuardHeaders, is_write, read_positions},
     query::Query,
     response::{RETRY_HEADER, Rejection, apply_resolver, describe_approval, name_resource},
     route::{Conflicts, Route, Routes},
@@ -25,7 +25,7 @@ use ringfence_protocol::{
 use std::{
     mem,
     pin::Pin,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::{Context, Poll},
 };
 use tower_layer::Layer;
@@ -121,14 +121,15 @@ where
             let resource = route.and_then(|route| route.resource_at(request.uri().path())?.parse().ok());
             let checks_positions = route.is_some_and(|route| route.positions.is_checked);
             let positions = if checks_positions { read_positions(request.headers()) } else { None };
-            let command = Arc::default();
+            let command = Arc::<BuiltCommand>::default();
             let (response, warning) =
                 match layer.admit(&mut request, route, resource.as_ref(), &command).await {
                     Ok(warning) => (ready.call(request).await?.into_response(), warning),
                     Err(reply) => (reply.into_response(), None),
                 };
             let mut response = apply_resolver(resolver, response);
-            describe(route, resource.as_ref(), command.get(), positions.as_deref(), &mut response);
+            let command = command.shown.get().or_else(|| command.plain.get());
+            describe(route, resource.as_ref(), command, positions.as_deref(), &mut response);
             if let Some(warning) = warning {
                 let warning = HeaderValue::from_static(warning.as_str());
                 response.headers_mut().insert(KEY_WARNING_HEADER, warning);
@@ -161,7 +162,7 @@ impl GuardLayer {
         request: &mut Request,
         route: Option<&Route>,
         resource: Option<&ResourceId>,
-        command: &Arc<OnceLock<Command>>,
+        command: &Arc<BuiltCommand>,
     ) -> Result<Option<KeyWarning>, Rejection> {
         let is_versioned = route.map_or_else(|| is_write(request.method()), Route::is_versioned);
         // Such a caller wants to choose the version once it knows the resource, which the rejection names.
@@ -212,7 +213,13 @@ impl GuardLayer {
             .filter(|route| !route.declarations.is_empty())
             .map(|route| Arc::new((route.declarations.clone(), route.parameters(request.uri().path()))));
         let command = Arc::clone(command);
-        request.extensions_mut().insert(GuardHeaders { query, declarations, command, ..inspected });
+        let route = route.map(|route| DeclaredRoute {
+            name: route.name(),
+            resource: route.resource,
+            is_shared: route.is_shared,
+            has_text_keys: route.has_text_keys,
+        });
+        request.extensions_mut().insert(GuardHeaders { query, declarations, command, route, ..inspected });
         Ok(warning)
     }
 }

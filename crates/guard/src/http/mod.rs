@@ -32,6 +32,7 @@ mod route;
 #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
 mod router;
 mod secret;
+mod spellings;
 mod task;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod writer;

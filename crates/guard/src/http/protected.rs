@@ -89,7 +89,7 @@ impl ProtectLayer {
     ///
     /// # Panics
     /// If a write has no valid action, a resource names anything but parameters of its path, or a write has an option of
-    /// [`Route::positions`] without it.
+    /// read positions after [`Route::without_positions`].
     pub fn new<F, E>(
         guard: impl Into<StartingGuard>,
         routes: impl IntoIterator<Item = Route>,
@@ -99,7 +99,9 @@ impl ProtectLayer {
         F: Future<Output = Result<Option<String>, E>> + Send + 'static,
         E: IntoResponse,
     {
-        let routes = Routes(routes.into_iter().collect());
+        let mut routes: Vec<_> = routes.into_iter().collect();
+        super::positions::apply_defaults(&mut routes);
+        let routes = Routes::of(routes);
         for route @ Route { method, path, resource, action, positions, .. } in &*routes.0 {
             let is_write = !method.is_safe() && action.is_some_and(|action| action.parse::<Action>().is_ok());
             assert!(
@@ -114,7 +116,7 @@ impl ProtectLayer {
                 is_write && (positions.is_direct || positions.disregards_independent.is_some());
             assert!(
                 positions.is_checked || !needs_positions,
-                "the options of {method} {path} need `positions`; add it"
+                "the options of {method} {path} need positions; remove `without_positions`"
             );
         }
         let uses_positions = routes.0.iter().any(|route| route.positions.is_used());

@@ -60,6 +60,10 @@ pub struct Route {
     retry_for_ms: Option<u64>,
     headers: Vec<&'static str>,
     exempt_query: Vec<&'static str>,
+    pub(super) exempt_headers: Vec<&'static str>,
+    pub(super) has_text_keys: bool,
+    /// Whether another route has the same resource and action. `None` if one of them declares no action.
+    pub(super) is_shared: Option<bool>,
     pub(super) declarations: Declarations,
     pub(super) positions: PositionOptions,
     pub(super) has_summary: bool,
@@ -81,6 +85,9 @@ impl Route {
             retry_for_ms: None,
             headers: Vec::new(),
             exempt_query: Vec::new(),
+            exempt_headers: Vec::new(),
+            has_text_keys: false,
+            is_shared: None,
             declarations: Declarations::NONE,
             positions: PositionOptions::NONE,
             has_summary: false,
@@ -199,6 +206,51 @@ impl Route {
     pub fn exempt_query(mut self, names: &[&'static str]) -> Self {
         self.exempt_query.extend(names);
         self
+    }
+
+    /// Names headers that have no effect, and that a retry may change.
+    ///
+    /// If a handler of `GuardedRouter` has an extractor that can read headers, the command has every other one, apart
+    /// from the usual headers of credentials, proxies and HTTP itself.
+    #[must_use]
+    pub fn exempt_headers(mut self, names: &[&'static str]) -> Self {
+        self.exempt_headers.extend(names);
+        self
+    }
+
+    /// Declares that keys such as `07` and `7` name different rows.
+    ///
+    /// Otherwise a write that is not protected accepts only the usual spelling of a number or UUID in its resource.
+    #[must_use]
+    pub const fn text_keys(mut self) -> Self {
+        self.has_text_keys = true;
+        self
+    }
+
+    /// Returns the method and the fixed part of the path, as in `POST flags/enable`.
+    pub(super) fn name(&self) -> String {
+        let path: String =
+            self.path.split('{').map(|part| part.split_once('}').map_or(part, |(_, fixed)| fixed)).collect();
+        crate::idempotency::route::name(self.method.as_str(), &path, "")
+    }
+
+    /// Returns whether another of `routes` can write this one's resource with its action.
+    fn is_shared_among(&self, routes: &[Self]) -> Option<bool> {
+        let overlaps = |other: &&Self| {
+            let (own, others) = (self.resource.split('/'), other.resource.split('/'));
+            own.clone().count() == others.clone().count()
+                && own
+                    .zip(others)
+                    .all(|(own, other)| own == other || own.contains('{') || other.contains('{'))
+        };
+        let writes = routes.iter().filter(|other| !other.method.is_safe()).filter(overlaps);
+        let actions: Vec<_> =
+            writes.filter(|other| other.name() != self.name()).map(|other| other.action).collect();
+
+        if self.action.is_some() && actions.contains(&self.action) {
+            return Some(true);
+        }
+        (actions.is_empty() || (self.action.is_some() && !actions.contains(&None))).then_some(false)
     }
 
     /// Declares further actions, such as `large_refund`, and a function that adds any of them to the route's own.
@@ -327,6 +379,16 @@ pub struct RouteError {
 pub struct Routes(pub(super) Arc<[Route]>);
 
 impl Routes {
+    pub(super) fn of(routes: impl IntoIterator<Item = Route>) -> Self {
+        let routes: Vec<_> = routes.into_iter().collect();
+        Self(
+            routes
+                .iter()
+                .map(|route| Route { is_shared: route.is_shared_among(&routes), ..route.clone() })
+                .collect(),
+        )
+    }
+
     /// Validates routes against the guard's retention period.
     ///
     /// # Errors
@@ -336,7 +398,7 @@ impl Routes {
     /// If a route uses read positions, which only `ProtectLayer` checks.
     pub fn new(guard: &Guard, routes: impl IntoIterator<Item = Route>) -> Result<Self, RouteError> {
         let retention_ms = guard.retention().retention_ms;
-        let routes: Arc<[Route]> = routes.into_iter().collect();
+        let Self(routes) = Self::of(routes);
         assert!(
             !routes.iter().any(|route| route.positions.is_used()),
             "only `ProtectLayer` checks read positions; pass it the routes"

@@ -3,11 +3,10 @@ use serde::{Serialize, Serializer, ser::Error};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// Serializes a field as its SHA-256 digest, so that a secret does not reach approvers, and a retry or an approval is
-/// still bound to it. `None` stays `null`.
+/// Serializes a field so that approvers get only an HMAC of it, as they do for a field with a name such as `password`.
+/// A retry or an approval is still bound to it. `None` stays `null`.
 ///
-/// This applies whenever the type is serialized, so do not also store or return it through `Serialize`. Someone who
-/// sees the digest can test guesses against it.
+/// The field becomes its SHA-256 whenever the type is serialized, so do not also store or return it through `Serialize`.
 ///
 /// ```
 /// #[derive(serde::Serialize, serde::Deserialize)]
@@ -18,7 +17,7 @@ use sha2::{Digest, Sha256};
 /// }
 ///
 /// let command = serde_json::json!(Webhook { url: "https://hooks.test".into(), key: "abc".into() });
-/// assert_eq!(command["key"]["sha256"], "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+/// assert_eq!(command["key"]["secret"]["sha256"], "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
 /// ```
 ///
 /// # Errors
@@ -27,17 +26,22 @@ pub fn secret_digest<T: Serialize + ?Sized, S: Serializer>(
     value: &T,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let text = match serde_json::to_value(value).map_err(S::Error::custom)? {
-        Value::Null => return serializer.serialize_none(),
-        Value::String(text) => text,
-        other @ (Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_)) => {
-            let mut sorted = other;
-            // With serde_json's `preserve_order`, a `HashMap` would have another digest in each request.
-            sorted.sort_all_objects();
-            sorted.to_string()
-        }
-    };
-    digest_of(text.as_bytes()).serialize(serializer)
+    let value = serde_json::to_value(value).map_err(S::Error::custom)?;
+    if value.is_null() {
+        return serializer.serialize_none();
+    }
+    // The guard conceals a member with this name.
+    json!({"secret": digest_of_value(&value)}).serialize(serializer)
+}
+
+pub(super) fn digest_of_value(value: &Value) -> Value {
+    if let Value::String(text) = value {
+        return digest_of(text.as_bytes());
+    }
+    let mut sorted = value.clone();
+    // With serde_json's `preserve_order`, a `HashMap` would have another digest in each request.
+    sorted.sort_all_objects();
+    digest_of(sorted.to_string().as_bytes())
 }
 
 pub(super) fn digest_of(bytes: &[u8]) -> Value {

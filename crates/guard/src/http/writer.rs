@@ -12,7 +12,7 @@ use axum_core::{
 use http::request::Parts;
 use ringfence_protocol::{ErrorCode, Problem};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use std::error::Error;
 
 /// The response waits in memory until the transaction has ended.
@@ -60,6 +60,15 @@ pub struct Writer(Option<Box<AgentWrite>>);
 struct AgentWrite {
     agent: Agent,
     request: GuardedAction,
+    sent: Option<Sent>,
+}
+
+/// The inputs of a request to `GuardedRouter`, as its caller has sent them.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub(super) body: Value,
+    /// The headers that the handler can read, and that could change its effect.
+    pub(super) headers: Map<String, Value>,
 }
 
 impl<S: Sync> FromRequestParts<S> for Writer {
@@ -72,7 +81,7 @@ impl<S: Sync> FromRequestParts<S> for Writer {
             Some(Caller::Unknown(caller)) => caller.require_person(parts).await.map(|()| Self(None)),
             Some(Caller::Agent(agent)) => {
                 let request = GuardedAction::from_request_parts(parts, state).await?;
-                Ok(Self(Some(Box::new(AgentWrite { agent: *agent, request }))))
+                Ok(Self(Some(Box::new(AgentWrite { agent: *agent, request, sent: None }))))
             }
         }
     }
@@ -131,6 +140,15 @@ impl Writer {
         self.0.is_some()
     }
 
+    /// Takes the command from the request. The route's declarations still get the handler's input.
+    #[cfg(feature = "sqlx")]
+    pub(super) fn with_sent(mut self, sent: Sent) -> Self {
+        if let Some(write) = &mut self.0 {
+            write.sent = Some(sent);
+        }
+        self
+    }
+
     /// The error is the response to a request whose statements must not run.
     pub(super) async fn begin<S: Session<Error: Error + 'static>>(
         self,
@@ -169,6 +187,19 @@ impl AgentWrite {
 
         let mut parameters = route.parameters(path);
         parameters.retain(|name, _| !route.resource.contains(&format!("{{{name}}}")));
+        if let Some(Sent { body, mut headers }) = self.sent.take() {
+            headers.retain(|name, _| {
+                !route.exempt_headers.iter().any(|exempt| exempt.eq_ignore_ascii_case(name))
+            });
+            // A body with this member could pass for another request together with its query or route.
+            let is_ambiguous = body.get("body").is_some()
+                && ["headers", "params", "query", "route"].iter().any(|name| body.get(name).is_some());
+            let mut sent = Command::new(&resource, action, &body)?;
+            if is_ambiguous || !parameters.is_empty() {
+                sent = sent.with_member("params", json!(parameters));
+            }
+            self.request.set_sent(sent, headers);
+        }
         if !parameters.is_empty() {
             self.request.set_input(command.form());
             command =

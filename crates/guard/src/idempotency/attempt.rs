@@ -1,5 +1,5 @@
 //! An attempt at an operation: a grant, an idempotency key and a command.
-use super::command::Command;
+use super::{command::Command, forms::Origin};
 use crate::{
     effects::receipt::Trace,
     precondition::Expected,
@@ -16,6 +16,11 @@ pub struct Attempt {
     pub(crate) key: IdempotencyKey,
     pub(crate) command: Command,
     pub(crate) fingerprint: Fingerprint,
+    /// The other fingerprints that the key's record can have. No approval is accepted for them.
+    pub(crate) other_fingerprints: Vec<Fingerprint>,
+    /// The one among them that only a record from before 0.2.0 may have.
+    pub(crate) extracted_fingerprint: Option<Fingerprint>,
+    pub(crate) origin: Origin,
     pub(crate) expected: Option<Expected>,
     pub(crate) approval: Option<VerifiedApproval>,
     pub(crate) preview: bool,
@@ -50,6 +55,9 @@ impl Attempt {
             key,
             command,
             fingerprint,
+            other_fingerprints: Vec::new(),
+            extracted_fingerprint: None,
+            origin: Origin::default(),
             expected,
             approval,
             preview,
@@ -128,7 +136,7 @@ impl Attempt {
         &self.command
     }
 
-    /// Returns the command's fingerprint.
+    /// Returns the command's fingerprint, before the guard conceals its credentials or adds its route.
     #[must_use]
     pub const fn fingerprint(&self) -> Fingerprint {
         self.fingerprint

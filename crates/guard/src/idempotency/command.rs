@@ -38,12 +38,16 @@ impl Request {
 
 /// A validated command: a resource, an action and all arguments that determine the effect.
 ///
+/// Approvers and receipts get a member with the name of a credential, such as `password`, only as an HMAC.
+///
 /// The expected version and the client's identity are excluded, so the same command can be retried with a
 /// newer grant or against a newer version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Command {
     request: Request,
-    form: Value,
+    pub(crate) form: Value,
+    /// Whether `form` has the arguments in `body`, and the guard's additions beside it.
+    pub(crate) is_wrapped: bool,
     business_key: Option<Box<str>>,
     pub(crate) extent: Extent,
 }
@@ -73,7 +77,7 @@ impl Command {
             problem.field = (!path.is_empty()).then_some(path);
             return Err(problem);
         }
-        Ok(Self { request, form, business_key: None, extent: Extent::default() })
+        Ok(Self { request, form, is_wrapped: false, business_key: None, extent: Extent::default() })
     }
 
     /// Creates a command from a non-JSON body, fingerprinted by its bytes and media type.
@@ -109,6 +113,7 @@ impl Command {
             headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value.into())).collect();
         if !headers.is_empty() {
             self.form = json!({"body": self.form, "headers": headers});
+            self.is_wrapped = true;
         }
         self
     }
@@ -121,14 +126,21 @@ impl Command {
         query: &crate::http::query::Query,
     ) -> Self {
         let query = query.missing_from(&self.form);
-        let mut command = self.with_headers(headers.iter().map(|(name, value)| (*name, value.as_deref())));
-        if !query.is_empty() {
-            if headers.is_empty() {
-                command.form = json!({"body": command.form});
-            }
-            command.form["query"] = query.into();
+        let command = self.with_headers(headers.iter().map(|(name, value)| (*name, value.as_deref())));
+        if query.is_empty() {
+            return command;
         }
-        command
+        // A command that has got headers from its handler is wrapped once more.
+        Self { is_wrapped: !headers.is_empty(), ..command }.with_member("query", query.into())
+    }
+
+    /// Adds a member beside `body`.
+    pub(crate) fn with_member(mut self, name: &str, value: Value) -> Self {
+        if !self.is_wrapped {
+            (self.form, self.is_wrapped) = (json!({"body": self.form}), true);
+        }
+        self.form[name] = value;
+        self
     }
 
     /// Sets the business key, an external ID such as an alert or invoice number.

@@ -6,6 +6,7 @@ pub(crate) mod attempt;
 pub(crate) mod command;
 mod credentials;
 pub(crate) mod extent;
+pub(crate) mod forms;
 pub mod key;
 pub(crate) mod preview;
 pub mod response;

@@ -1,16 +1,28 @@
 //! The route of a stored response, which keeps a key that was used for `/enable` from replaying for `/disable`.
 //!
-//! It is not part of the fingerprint, because clients compute that to request an approval. It is stored among the
+//! It is usually not part of the fingerprint, because clients compute that to request an approval. It is stored among the
 //! response's headers, as the other guards do, and is never sent.
 use super::{Record, StoredResponse, attempt::Attempt, response::Outcome};
 use crate::{Reason, admission::Verdict};
 
 const HEADER: &str = "ringfence-route";
+/// The fingerprint of a command that was taken from the body as sent. It is stored in the same way.
+const COMMAND_HEADER: &str = "ringfence-command";
 
-/// Identifies a route by the parts of its path that are neither a parameter nor an API prefix. See `sdk/vectors`.
+/// Returns whether a stored header is for the guard's own use.
+pub(crate) fn is_private(name: &str) -> bool {
+    matches!(name, HEADER | COMMAND_HEADER)
+}
+
 #[cfg(feature = "axum")]
 pub(crate) fn digest(method: &str, path: &str, parameters: &str) -> String {
     use sha2::{Digest, Sha256};
+    hex::encode(&Sha256::digest(name(method, path, parameters))[..8])
+}
+
+/// Names a route by the parts of its path that are neither a parameter nor an API prefix. See `sdk/vectors`.
+#[cfg(feature = "axum")]
+pub(crate) fn name(method: &str, path: &str, parameters: &str) -> String {
     let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy().to_ascii_lowercase();
     let is_version = |segment: &str| {
         segment
@@ -24,7 +36,7 @@ pub(crate) fn digest(method: &str, path: &str, parameters: &str) -> String {
             segments.remove(index);
         }
     }
-    hex::encode(&Sha256::digest(format!("{method} {}", segments.join("/")))[..8])
+    format!("{method} {}", segments.join("/"))
 }
 
 pub(crate) fn store(record: &mut Record, attempt: &Attempt) {
@@ -33,6 +45,9 @@ pub(crate) fn store(record: &mut Record, attempt: &Attempt) {
         (&mut record.answer, &attempt.route, &record.business_key)
     {
         response.headers.push((HEADER.to_owned(), route.clone()));
+        if attempt.origin.extracted.is_some() {
+            response.headers.push((COMMAND_HEADER.to_owned(), attempt.fingerprint.to_string()));
+        }
     }
 }
 
@@ -40,10 +55,14 @@ pub(crate) fn store(record: &mut Record, attempt: &Attempt) {
 pub(crate) fn check(verdict: Verdict, attempt: &Attempt) -> Verdict {
     let Verdict::Done(mut done) = verdict else { return verdict };
     let routes = done.answer.header(HEADER).zip(attempt.route.as_deref());
-    if done.outcome == Outcome::Replayed && routes.is_some_and(|(stored, own)| stored != own) {
+    // The extracted form of this request can be the whole of another, as when that one has `null` for an absent member.
+    let commands = done.answer.header(COMMAND_HEADER).zip(attempt.extracted_fingerprint);
+    let is_other = routes.is_some_and(|(stored, own)| stored != own)
+        || commands.is_some_and(|(stored, extracted)| stored == extracted.to_string());
+    if done.outcome == Outcome::Replayed && is_other {
         return Verdict::Refused(Reason::FingerprintConflict { state: done.state });
     }
-    done.answer.headers.retain(|(name, _)| name != HEADER);
+    done.answer.headers.retain(|(name, _)| !is_private(name));
     Verdict::Done(done)
 }
 

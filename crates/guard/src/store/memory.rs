@@ -85,6 +85,10 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         check_admission(&mut self.working.rows, admission).map_err(GuardError::Store)
     }
 
+    async fn command_key(&mut self) -> Result<Vec<u8>, GuardError<Infallible>> {
+        Ok(b"the key of a store for tests".to_vec())
+    }
+
     async fn undo(&mut self) -> Result<(), GuardError<Infallible>> {
         self.working.data = self.store.data.clone();
         Ok(())

@@ -44,6 +44,24 @@ pub trait Transaction: Sized + Send {
         admission: &Admission<'_>,
     ) -> impl Future<Output = Result<Verdict, GuardError<Self::Error>>> + Send;
 
+    /// Returns the store's random key, under which the credentials in a command are concealed. It must never change,
+    /// and must exist before this transaction, which may be rolled back. The default fails.
+    fn command_key(&mut self) -> impl Future<Output = Result<Vec<u8>, GuardError<Self::Error>>> + Send {
+        let detail =
+            "the command has a credential, but this store does not implement `Transaction::command_key`";
+        async move { Err(Problem::new(ErrorCode::Internal, detail).into()) }
+    }
+
+    /// Counts an approval whose write has differed from its summary in these columns.
+    #[doc(hidden)]
+    fn note_failed_approval(
+        &mut self,
+        _admission: &Admission<'_>,
+        _columns: serde_json::Value,
+    ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
+        async { Ok(()) }
+    }
+
     /// Checks the rows that a [protected](crate::Attempt::protected) write has changed. The default fails.
     fn check_rows(
         &mut self,

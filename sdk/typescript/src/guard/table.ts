@@ -351,6 +351,7 @@ export class RouteTable<Context = void> {
           disregardsIndependent: independence?.disregardsIndependent,
           failure: wrongSpelling(request.params, options) ?? derived?.failure ?? independence?.failure,
           identity,
+          checkInputs: () => headerReads.check(),
           isShared: this.#approvals.has(route),
           hasShortForms,
           businessKey: options.businessKey?.(command, context),

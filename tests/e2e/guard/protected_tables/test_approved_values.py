@@ -216,6 +216,33 @@ def test_a_random_value_passes_once_it_is_listed_as_generated(inventory):
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+def test_two_failures_for_a_column_end_the_requests_until_it_is_listed_or_a_day_has_passed(inventory):
+    database, handler = inventory.database, "INSERT INTO payouts (account) VALUES (random())"
+
+    def fail(handler=handler):
+        attempt = approve(inventory, handler)
+        columns = inventory.run(attempt, handler)["columns"]
+        assert value(database, "SELECT ringfence.note_failed_approval(%s, %s)", attempt, columns)
+
+    def ask(**fields):
+        return inventory.run(inventory.attempt("device/**", resource="device") | fields, handler)["outcome"]
+
+    # A success starts the count again, and another column has its own.
+    fail()
+    assert inventory.run(approve(inventory, PRICE), PRICE)["outcome"] == OK
+    fail("INSERT INTO payouts (cents) VALUES (random() * 1e9)")
+    fail()
+    assert ask() == HELD
+
+    fail()
+    assert (ask(), ask(fingerprint="sha256:other")) == ("action_not_permitted", HELD)
+    with database.transaction(force_rollback=True):
+        database.execute("UPDATE ringfence.failed_approvals SET until_unix_ms = until_unix_ms - 86400000")
+        assert ask() == HELD
+    database.execute("SELECT ringfence.protect('payouts', 'note/payout/{id}', generated => '{account}')")
+    assert ask() == HELD
+
+
 def test_a_later_change_of_the_table_does_not_free_a_value(inventory):
     edit = f"ALTER TABLE payouts ALTER cents SET DEFAULT nextval('lines_id_seq'); {CHOOSE_OTHER}"
     handler = PAY.format("cents", "cents")

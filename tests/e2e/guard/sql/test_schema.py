@@ -60,6 +60,8 @@ def describe(postgres):
                 found.setdefault(f"function {name}", []).append((tokens(definition), privileges))
             # The timeline includes the table's object ID.
             database.execute(IS_TIMELINE_KNOWN if "ringfence.history" in script else "")
+            # The key is random.
+            database.execute("UPDATE ringfence.seal_key SET secret = ''" if "seal_key" in script else "")
             for (table,) in database.execute(TABLES):
                 rows = sql.SQL("SELECT stored::text FROM {} AS stored ORDER BY 1")
                 query = rows.format(sql.Identifier("ringfence", table))

@@ -1,11 +1,13 @@
 //! The handlers that can be opened to agents.
-use super::{Input, Tx, database::Database};
-use crate::http::{Writer, response::internal};
+use super::{Input, Tx, database::Database, sent};
+use crate::http::{Rejection, Writer, response::internal, writer::Sent};
 use axum_core::{
     extract::{FromRequest, FromRequestParts, Request},
     response::{IntoResponse, Response},
 };
-use serde_json::Value;
+use bytes::Bytes;
+use http::request::Parts;
+use serde_json::{Map, Value};
 
 /// An async function that takes a [`Tx`] and then axum's extractors, and returns a `Result`.
 ///
@@ -59,14 +61,22 @@ macro_rules! handler {
                 $(let $part = $part::from_request_parts(&mut head, &state).await.map_err(respond)?;)*
                 let writer = Writer::from_request_parts(&mut head, &state).await.map_err(respond)?;
 
-                let mut command = Value::Null;
+                let reads_headers = writer.is_agent() && [$(sent::may_read_headers::<$part>()),*].contains(&true);
+                let headers = if reads_headers { sent::headers_of(&head.headers) } else { Map::new() };
+
+                let (mut input, mut as_sent) = (Value::Null, Value::Null);
                 $(
-                    let request = Request::from_parts(head, body);
-                    let $body = $body::from_request(request, &state).await.map_err(respond)?;
-                    command = command_of(&writer, &$body)?;
+                    let $body: $body = if writer.is_agent() {
+                        let extractor;
+                        (extractor, input, as_sent) = extract_command(head, body, &state).await?;
+                        extractor
+                    } else {
+                        $body::from_request(Request::from_parts(head, body), &state).await.map_err(respond)?
+                    };
                 )?
 
-                let (loan, tx) = database.begin(writer, command).await?;
+                let writer = writer.with_sent(Sent { body: as_sent, headers });
+                let (loan, tx) = database.begin(writer, input).await?;
                 let result = keep_variant(self(tx, $($part,)* $($body)?).await);
                 loan.finish(result).await
             }
@@ -101,15 +111,24 @@ where
     if result.is_ok() { Ok(result.into_response()) } else { Err(result.into_response()) }
 }
 
-/// A person's write has no command, so it cannot fail here.
-fn command_of(writer: &Writer, body: &impl Input) -> Result<Value, Response> {
-    if !writer.is_agent() {
-        return Ok(Value::Null);
-    }
-    serde_json::to_value(body.command()).map_err(|error| {
+/// Runs the extractor of an agent's body. Returns it with the JSON forms of its value, and of the body as sent.
+async fn extract_command<B: FromRequest<S> + Input, S: Send + Sync>(
+    head: Parts,
+    body: axum::body::Body,
+    state: &S,
+) -> Result<(B, Value, Value), Response> {
+    // The head has the route's limit on the size of a body.
+    let bytes = Bytes::from_request(Request::from_parts(head.clone(), body), state).await.map_err(respond)?;
+    let headers = head.headers.clone();
+    let extractor =
+        B::from_request(Request::from_parts(head, bytes.clone().into()), state).await.map_err(respond)?;
+
+    let input = serde_json::to_value(extractor.command()).map_err(|error| {
         tracing::error!(%error, "failed to serialize a command");
         respond(internal(
             "the handler's input has no JSON form, so nothing was written; correct its `Serialize`",
         ))
-    })
+    })?;
+    let as_sent = if B::IS_UNPARSED { Ok(input.clone()) } else { sent::body_of(&headers, &bytes, &input) };
+    Ok((extractor, input, as_sent.map_err(|problem| respond(Rejection::from(problem)))?))
 }

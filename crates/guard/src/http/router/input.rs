@@ -4,13 +4,14 @@ use axum::Json;
 use bytes::Bytes;
 use serde::Serialize;
 
-/// An extractor of the request's body, whose value is the write's *command*.
+/// An extractor of the request's body.
 ///
-/// The command identifies a retry, approvers see it, and further actions are computed from it. It is the extracted value
-/// and not the raw body, because the two can differ: serde also reads `[5000]` as `{"cents": 5000}`.
+/// The write's *command* identifies a retry, and approvers see it. For JSON and forms, it is the body as sent, so equal
+/// requests have equal commands whatever the type does. Further actions and covered scopes are computed from the extracted
+/// value, because the two can differ: serde also reads `[5000]` as `{"cents": 5000}`.
 ///
-/// **The command must have everything that the handler uses.** An approval does not cover a field with
-/// `skip_serializing`, so hide a field with [`secret_digest`](crate::http::secret_digest) instead.
+/// Approvers get a field with a name such as `password` only as an HMAC. Hide one with another name with
+/// [`secret_digest`](crate::http::secret_digest).
 ///
 /// `Form` needs the feature `form`. For an extractor of your own, return the value that it has validated:
 ///
@@ -26,7 +27,11 @@ use serde::Serialize;
 /// }
 /// ```
 pub trait Input {
-    /// Returns the command.
+    /// Whether the value is the body itself.
+    #[doc(hidden)]
+    const IS_UNPARSED: bool = false;
+
+    /// Returns the extracted value. It is also the command, if the body is neither JSON nor a URL-encoded form.
     fn command(&self) -> impl Serialize;
 }
 
@@ -50,6 +55,8 @@ impl<T: Serialize> Input for axum::Form<T> {
 }
 
 impl Input for String {
+    const IS_UNPARSED: bool = true;
+
     fn command(&self) -> impl Serialize {
         self
     }
@@ -57,19 +64,25 @@ impl Input for String {
 
 /// The command is the digest of the bytes.
 impl Input for Bytes {
+    const IS_UNPARSED: bool = true;
+
     fn command(&self) -> impl Serialize {
         digest_of(self)
     }
 }
 
 impl<T: Input> Input for Option<T> {
+    const IS_UNPARSED: bool = T::IS_UNPARSED;
+
     fn command(&self) -> impl Serialize {
         self.as_ref().map(T::command)
     }
 }
 
-/// The command is `null` if the extractor has rejected the body.
+/// The value is `null` if the extractor has rejected the body.
 impl<T: Input, E> Input for Result<T, E> {
+    const IS_UNPARSED: bool = T::IS_UNPARSED;
+
     fn command(&self) -> impl Serialize {
         self.as_ref().ok().map(T::command)
     }

@@ -5,6 +5,7 @@ mod handler;
 mod input;
 mod paths;
 mod protected;
+mod sent;
 mod table;
 mod tx;
 
@@ -269,7 +270,6 @@ impl GuardedRouter {
     /// is usually that of `ringfence.protect_schema`. `agent` returns the caller's account if the caller is an agent,
     /// and `None` for a person or a caller who does not authenticate. Its error becomes the response.
     ///
-    /// This logs a warning for each DELETE whose action is not `delete`, because a rule on that action can miss it.
     /// Agents' writes get 500 until the tables of all direct reads are protected.
     ///
     /// # Panics
@@ -286,9 +286,6 @@ impl GuardedRouter {
         E: IntoResponse,
     {
         let routes = self.table.routes(prefix);
-        for warning in routes.iter().filter_map(table::deletion_warning) {
-            tracing::warn!("{warning}");
-        }
 
         let mut layer = ProtectLayer::new(guard, routes, agent);
         for (method, path) in self.table.unguarded() {

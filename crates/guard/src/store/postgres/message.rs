@@ -45,6 +45,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "grant": &*attempt.grant().0,
         "key": attempt.key.as_str(),
         "fingerprint": attempt.fingerprint(),
+        "other_fingerprints": attempt.other_fingerprints,
         "resource": command.request().resource,
         "action": command.request().action,
         "business_key": command.business_key(),
@@ -58,14 +59,15 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "preview": attempt.preview,
         "alone": attempt.alone,
         "compare": attempt.is_protected,
+        "check_tables": attempt.is_protected,
         "account": attempt.account,
     });
     command.extent.add_to(&mut encoded);
     if attempt.has_summary {
         encoded["summary"] = true.into();
         encoded["denied"] = attempt.denied.as_deref().into();
-        encoded["route"] = attempt.route.as_deref().into();
     }
+    encoded["route"] = attempt.route.as_deref().into();
     if let Some(positions) = &attempt.positions {
         encoded["positions"] = positions.header.as_str().into();
         encoded["check_positions"] =

@@ -50,7 +50,8 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
         return None;
     }
     let verdict: Json = serde_json::from_str(detail?).ok()?;
-    if let Some(reason) = position_refusal(&verdict) {
+    let has_columns = verdict.get("columns").is_some();
+    if let Some(reason) = position_refusal(&verdict).filter(|_| !has_columns) {
         return Some(Refusal::from(reason).into());
     }
 
@@ -66,7 +67,10 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
 
     let mut problem = Problem::new(code, text);
     problem.resource = verdict["resource"].as_str().map(str::to_owned);
-    let members = ["summary", "covers", "further_actions", "scopes"]
+    if has_columns {
+        problem.resources = Vec::deserialize(&verdict["resources"]).ok();
+    }
+    let members = ["columns", "summary", "covers", "further_actions", "scopes"]
         .into_iter()
         .filter_map(|name| Some((name, verdict.get(name)?.clone())));
     problem.members =

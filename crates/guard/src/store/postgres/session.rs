@@ -114,6 +114,23 @@ impl<S: Session> Transaction for S {
         Ok(verdict)
     }
 
+    async fn command_key(&mut self) -> Result<Vec<u8>, GuardError<S::Error>> {
+        let key = send_one(self, Statement::new("SELECT to_jsonb(ringfence.command_key())", [])).await?;
+        let key = key.and_then(|key| hex::decode(key.as_str()?).ok());
+        key.ok_or_else(|| Problem::new(ErrorCode::Internal, "`ringfence.command_key` returned no key").into())
+    }
+
+    async fn note_failed_approval(
+        &mut self,
+        admission: &Admission<'_>,
+        columns: Json,
+    ) -> Result<(), GuardError<S::Error>> {
+        let values = [Value::Json(Some(message::attempt(admission))), Value::Json(Some(columns))];
+        send_one(self, Statement::new("SELECT to_jsonb(ringfence.note_failed_approval($1, $2))", values))
+            .await
+            .map(drop)
+    }
+
     async fn check_rows(&mut self, id: &RecordId) -> Result<FinalVersion, GuardError<S::Error>> {
         Ok(self.check_created_rows(id).await?.0)
     }

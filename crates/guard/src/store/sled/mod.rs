@@ -43,6 +43,8 @@ const TREE: &str = "ringfence";
 const FORMAT: &str = "1";
 /// Read by every transaction and incremented by every commit, which serializes them even across two stores.
 const COMMITS: &str = "commits";
+/// Created at its first use, outside the transaction, so that a rollback keeps it.
+const COMMAND_KEY: &str = "command_key";
 /// Maximum age of a grant at the time of a reseed, in seconds. The cluster eventually evicts ended leases, so the
 /// stream may lack the lease that superseded an older grant.
 const MAX_GRANT_AGE_S: u64 = 60;
@@ -161,6 +163,13 @@ impl super::Transaction for Transaction<'_> {
             self.store.check_reseeded(admission.attempt.grant.claims())?;
         }
         Ok(verdict)
+    }
+
+    async fn command_key(&mut self) -> Result<Vec<u8>> {
+        let key = self.store.tree.update_and_fetch(COMMAND_KEY, |found| {
+            Some(found.map_or_else(|| rand::random::<[u8; 32]>().to_vec(), <[u8]>::to_vec))
+        })?;
+        Ok(key.expect("the update leaves a value").to_vec())
     }
 
     async fn undo(&mut self) -> Result<()> {

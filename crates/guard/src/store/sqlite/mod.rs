@@ -190,6 +190,10 @@ impl super::Transaction for Transaction<'_> {
         Ok(verdict)
     }
 
+    async fn command_key(&mut self) -> Result<Vec<u8>, GuardError<rusqlite::Error>> {
+        Ok(self.connection.query_row("SELECT secret FROM ringfence_command_key", [], |row| row.get(0))?)
+    }
+
     async fn undo(&mut self) -> Result<(), GuardError<rusqlite::Error>> {
         Ok(run(self.connection, UNDO)?)
     }

@@ -1,7 +1,12 @@
 //! Guarded `POST` routes, headers that are part of the command, and published route metadata.
 use super::target::{LOW, Served, Target};
 use crate::cluster::Cluster;
-use axum::{Router, extract::State, http::Method, routing::post};
+use axum::{
+    Router,
+    extract::{Path, State},
+    http::Method,
+    routing::post,
+};
 use ringfence_guard::{
     Command, Done, Guard, GuardError, MemoryStore, RetentionConfig, WriteResponse,
     http::{
@@ -93,6 +98,37 @@ async fn replayed_create_returns_the_location_but_not_the_cookie() {
     assert_eq!(tickets.store.lock().unwrap().data().len(), 1);
     let keyless = served.send("POST", "/tickets", &headers[..2], DISK).await;
     assert_eq!((keyless.status, keyless.error()), (400, "idempotency_key_missing"));
+}
+
+#[tokio::test]
+async fn an_unusual_spelling_needs_text_keys_but_a_stored_write_is_still_replayed() {
+    async fn reopen(
+        State(tickets): State<Tickets>,
+        Path(id): Path<String>,
+        action: GuardedAction,
+    ) -> Result<Done, Rejection> {
+        let attempt = action.attempt(Command::new(&format!("tickets/{id}"), "reopen", &())?)?;
+        let mut store = tickets.store.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(tickets.guard.write(store.begin(), &attempt, |_| Ok(WriteResponse::new(200)))?)
+    }
+
+    let cluster = Cluster::new();
+    let (guard, _clock) = cluster.guard();
+    let route = |path| Route::new(Method::POST, path, "tickets/{id}");
+    let routes = Routes::new(&guard, [route("/v1/{id}"), route("/v2/{id}").text_keys()]).unwrap();
+    let tickets = Tickets { guard: guard.clone(), store: Arc::new(Mutex::new(MemoryStore::new(Vec::new()))) };
+    let router = Router::new().route("/v1/{id}", post(reopen)).route("/v2/{id}", post(reopen));
+    let served =
+        Served::start(router.route_layer(GuardLayer::new(guard).with_routes(routes)).with_state(tickets))
+            .await;
+
+    let grant = cluster.token(5, &[("tickets/**", Mode::Optimistic)]);
+    for (path, key, status) in
+        [("/v1/7", "one", 200), ("/v1/07", "two", 400), ("/v2/07", "two", 200), ("/v1/07", "two", 200)]
+    {
+        let headers = [("ringfence-grant", &*grant), ("idempotency-key", key)];
+        assert_eq!(served.send("POST", path, &headers, "").await.status, status, "{path}");
+    }
 }
 
 #[tokio::test]

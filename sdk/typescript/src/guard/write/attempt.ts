@@ -79,6 +79,8 @@ export interface Change {
   route?: string;
   routeId?: string;
   routeName?: string;
+  /** Throws if the handler has used an input that its command lacks. */
+  checkInputs?: () => void;
   /** On the clock of `performance.now()`. */
   arrivedAt?: number;
   /** Set if the effect is outside the database. */

@@ -43,6 +43,7 @@ export class HandlerCommits implements Committer {
   async prepare(): Promise<(() => Promise<void>) | undefined> {
     const state = await this.record.prepareCommit();
     if (state === undefined) return undefined;
+    this.attempt.checkInputs?.();
     await this.check?.();
     if (this.attempt.preview) throw new PreviewEnd();
 

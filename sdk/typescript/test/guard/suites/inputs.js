@@ -11,6 +11,8 @@ import { CREATE, PREVIEW, ROUTE, newKey, serve } from "../support/service.js";
 
 const FORM = { "content-type": "application/x-www-form-urlencoded" };
 const UNVERSIONED = { ...ROUTE, versioned: false };
+const CONCEALED = { hmac: "HMAC" };
+const withoutHmac = (name, value) => (name === "hmac" ? "HMAC" : value);
 const digest = (text) => `sha256:${createHash("sha256").update(text).digest("hex")}`;
 
 /** `commandOf` returns the fingerprinted command of a request, or its error. */
@@ -23,7 +25,7 @@ async function previewer(t, { route, ...options }) {
       { ...PREVIEW, ...headers },
       body,
     );
-    return "command" in json ? json.command : result;
+    return "command" in json ? JSON.parse(JSON.stringify(json.command), withoutHmac) : result;
   };
   return { ...service, commandOf };
 }
@@ -62,7 +64,7 @@ export default function inputs() {
         query: { other: ["5", "a b"] },
       });
       assert.deepEqual(await commandOf("?amount=5&checked=6"), { body, query: { checked: ["6"] } });
-      assert.deepEqual(await commandOf("?amount=5&token=t"), { body, query: { token: [digest("t")] } });
+      assert.deepEqual(await commandOf("?amount=5&token=t"), { body, query: { token: CONCEALED } });
       assert.equal(await commandOf("?amount=5&a=%FF"), "400 invalid_field");
     });
   }
@@ -145,7 +147,7 @@ export default function inputs() {
     const { commandOf } = await previewer(t, { framework: FASTIFY, app, route: { route: { schema } } });
     assert.deepEqual(await commandOf("?force=1", "{}", { "x-mode": "a", "x-api-key": "k" }), {
       body: { n: 1 },
-      headers: { "x-mode": "a", "x-api-key": digest("k") },
+      headers: { "x-mode": "a", "x-api-key": CONCEALED },
       query: { force: ["1"] },
     });
     assert.equal(await commandOf("", '{"n": "many"}'), "400 unhandled");
@@ -167,7 +169,7 @@ export default function inputs() {
       {
         body: { n: 1 },
         headers: { mode: "a" },
-        cookies: { account: digest("b") },
+        cookies: { account: CONCEALED },
         query: { force: ["1"] },
       },
     );

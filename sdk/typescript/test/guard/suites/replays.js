@@ -15,8 +15,9 @@ async function switches(t, { framework, paths = PATHS, ...options } = {}) {
   const setup = (routes) => paths.forEach((path) => add(routes, path, () => ({ body: path })));
   const service = await serve(t, { framework, setup });
   const key = newKey();
-  const post = async (path, headers) => (await service.send("POST", path, { ...key, ...headers })).result;
-  return { ...service, key, post };
+  const reply = (path, headers) => service.send("POST", path, { ...key, ...headers });
+  const post = async (path, headers) => (await reply(path, headers)).result;
+  return { ...service, key, post, reply };
 }
 
 export default function replays() {
@@ -56,23 +57,29 @@ export default function replays() {
     );
   });
 
-  test("an approval that would fit another route is reported once", async (t) => {
-    for (const [paths, count] of [
-      [PATHS, 1],
-      [PATHS.slice(0, 2), 0],
-    ]) {
-      const { errors, issuer, post } = await switches(t, { paths });
-      await post("/items/7/enable");
-      assert.deepEqual(errors, []);
-      const approval = issuer.approval({
-        tenant: "default",
-        resource: "item/7",
-        action: "save",
-        fingerprint: "f",
-      });
-      for (const id of [7, 8]) await post(`/items/${id}/enable`, approval);
-      assert.equal(errors.length, count);
-      if (count) assert.match(errors[0].message, /enable also fits POST \/items\/\{id\}\/disable/);
-    }
+  for (const framework of FRAMEWORKS) {
+    test(`${framework.name}: an approval fits only the route that asked for it`, async (t) => {
+      const { issuer, reply } = await switches(t, { framework });
+      const headers = { ...issuer.held(), ...newKey() };
+      const { command } = (await reply("/items/7/enable", headers)).json;
+      assert.deepEqual(command, { body: null, route: "POST items/enable" });
+
+      // This is also the form of an approval that was open during the upgrade.
+      const computed = await reply("/items/7/enable", issuer.approving(headers, "item/7", null));
+      assert.deepEqual([computed.result, /its own action/.test(computed.text)], ["409 approval_mismatch", true]);
+
+      const results = [];
+      for (const path of ["disable", "enable", "enable", "disable"])
+        results.push((await reply(`/items/7/${path}`, issuer.approving(headers, "item/7", command))).result);
+      assert.deepEqual(results, ["409 approval_mismatch", "200 created", "200 replayed", "422 fingerprint_conflict"]);
+    });
+  }
+
+  test("a key that was stored without its route is replayed once its command names it", async (t) => {
+    const { issuer, reply } = await switches(t);
+    const key = newKey();
+    assert.equal((await reply("/items/7/enable", key)).result, "200 created");
+    assert.equal((await reply("/items/7/enable", { ...issuer.held(), ...key })).result, "200 replayed");
+    assert.equal((await reply("/items/7/disable", { ...issuer.held(), ...key })).result, "422 fingerprint_conflict");
   });
 }

@@ -69,6 +69,7 @@ export default function versions() {
       const { read, save } = await notes(type);
       const { race } = await racing(t, (pause) => ({
         framework,
+        route: { textKeys: true },
         pool: patientPool(),
         handler: async (write) => save(write, await read(write.db, idOf(write)).finally(pause)),
       }));
@@ -90,7 +91,7 @@ export default function versions() {
     const pay = async (id) => (await send("POST", `/items/${id}`, at(1))).result;
     const call = async (claim) => (idOf(claim) === "7" ? { body: [await pay("07"), await pay("70")] } : {});
     const setup = (routes) =>
-      routes.effect("POST", "/items/:id", { ...ROUTE, deadlineMs: 60_000, version }, call);
+      routes.effect("POST", "/items/:id", { ...ROUTE, deadlineMs: 60_000, version, textKeys: true }, call);
     const { send } = await serve(t, { setup });
     assert.deepEqual((await send("POST", "/items/7", at(1))).json, [
       "409 operation_in_progress",
@@ -141,7 +142,7 @@ export default function versions() {
       const { put, race } = await racing(t, (pause) => {
         const load = async (req, id) => void (req.loaded = await read(postgres.pool, id).finally(pause));
         const handler = async (write, _, req) => ({ ...(await save(write, req.loaded)), ...result });
-        return { framework, route: { ...MIDDLEWARE[framework.name](load), alone }, handler };
+        return { framework, route: { ...MIDDLEWARE[framework.name](load), alone, textKeys: true }, handler };
       });
       assert.equal(await put(7, CREATE), "204 created");
       const headers = { ...at(1), ...newKey() };

@@ -1,6 +1,7 @@
 // A guarded service in the test's process, and an issuer of grants that needs no cluster.
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { Guard } from "ringfence/guard";
+import { fingerprint } from "../../../dist/common/fingerprint.js";
 import { signToken } from "../../../dist/guard/cluster/jws.js";
 import { EXPRESS } from "./frameworks.js";
 import { postgres } from "./postgres.js";
@@ -39,6 +40,18 @@ export class Issuer {
       ...overrides,
     };
     return { "ringfence-grant": signToken("ringfence-grant+jwt", claims, this.#keys.privateKey) };
+  }
+
+  /** Returns the header with a grant under which every write needs approval. */
+  held() {
+    return this.grant(5, { scopes: [{ s: "item/**", m: "x", apr: ["*"] }] });
+  }
+
+  /** Returns the headers of a write, with an approval of this command. */
+  approving(headers, resource, command) {
+    const write = { tenant: "default", resource, action: "save" };
+    const key = headers["idempotency-key"];
+    return { ...headers, ...this.approval({ ...write, key, fingerprint: fingerprint({ ...write, command }) }) };
   }
 
   /** Returns the header with the statement of an approval. */

@@ -45,6 +45,11 @@ def upload(request: Any, write: Write, id: str) -> Any:
     return JsonResponse({request.POST["text"]: request.FILES["file"].read().decode()})
 
 
+@guarded(GUARD, "item/{id}/account", "put", methods=["PUT", "PATCH"], versioned=False)
+def account(request: Any, write: Write, id: str) -> Any:
+    return [request.headers.get("X-Account"), request.META.get("HTTP_X_REGION")]
+
+
 async def pause(request: Any, write: Write, id: str) -> Any:
     await sync_to_async(insert)(id)
     claim = "pay" in request.path and write.claim()
@@ -131,6 +136,7 @@ class Invoices(ModelViewSet[Invoice]):
 urlpatterns = [
     path("v1/", include([path("items/<path:id>", view), re_path(r"^old-items/(?P<id>\w+)$", view)])),
     path("upload/<id>", upload),
+    path("account/<id>", account),
     path("function/<id>", function),
     path("guarded/<id>", api(UNVERSIONED)),
     path("plain/<id>", api(lambda method: method)),

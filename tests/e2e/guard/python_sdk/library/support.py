@@ -5,6 +5,7 @@ import json
 import time
 import uuid
 from typing import Any
+from unittest.mock import ANY
 
 import httpx
 import jwt
@@ -26,6 +27,8 @@ GRANTS = vectors("grants")
 JWKS = GRANTS["jwks"]
 ROUTE = Route("item/{id}", "put", previews=True)
 _KEY = Ed25519PrivateKey.from_private_bytes(b"\x01" * 32)
+CONCEALED = {"hmac": ANY}
+"""Equals the form in which a command has any credential."""
 _fences = itertools.count(1)
 
 
@@ -68,6 +71,10 @@ def approved(name: str, command: Any) -> dict[str, str]:
         "Ringfence-Grant": sign("grant", grant),
         "Ringfence-Approval": sign("approval", statement),
     }
+
+
+def unapproved(headers: dict[str, str]) -> dict[str, str]:
+    return {name: value for name, value in headers.items() if name != "Ringfence-Approval"}
 
 
 def request_for(name: str, extra: dict[str, str] = CREATE, body: bytes = b"") -> Request:

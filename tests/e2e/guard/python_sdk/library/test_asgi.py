@@ -1,6 +1,5 @@
 """The FastAPI and Starlette decorators keep their frameworks' behaviour."""
 
-import hashlib
 from typing import Annotated
 
 import psycopg
@@ -18,7 +17,7 @@ from starlette.routing import Mount, Route
 
 from guard.sql.support import CREATE, PREVIEW, error_of
 
-from .support import client_of, create, headers_for
+from .support import CONCEALED, client_of, create, headers_for
 
 pytestmark = pytest.mark.anyio
 
@@ -110,7 +109,7 @@ async def test_http_exception_rolls_back_but_keeps_the_fence(client, name, store
 
 async def test_command_has_secrets_sorted_sets_and_no_defaults_for_patch(client, name):
     body = {"tags": list("dbeca"), "password": "x"}
-    command = {"tags": list("abcde"), "password": {"sha256": hashlib.sha256(b"x").hexdigest()}}
+    command = {"tags": list("abcde"), "password": CONCEALED}
     for send, expected in ((client.patch, command), (client.put, command | {"fail": False})):
         preview = await send(f"/v1/items/{name}", headers=headers_for(name, CREATE | PREVIEW), json=body)
         assert preview.json()["command"] == expected

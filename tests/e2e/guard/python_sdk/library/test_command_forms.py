@@ -9,11 +9,11 @@ from psycopg import Connection
 from pydantic import BaseModel, Secret, SecretStr
 from ringfence.fingerprint import fingerprint
 from ringfence.guard import Write
-from ringfence.guard.fastapi import guarded
+from ringfence.guard.fastapi import guarded, install
 
 from guard.sql.support import PREVIEW
 
-from .support import approved, client_of, headers_for
+from .support import CONCEALED, approved, client_of, headers_for
 
 pytestmark = pytest.mark.anyio
 
@@ -26,8 +26,9 @@ def digest(text):
 
 SENT = {"password": "p", "pin": 7}
 PLAIN = SENT | {"remark": None}
-CONCEALED = PLAIN | {"password": digest("p"), "pin": digest("7")}
-WITH_TOKEN = {"body": CONCEALED, "headers": {"x-token": digest("t")}}
+DIGESTED = PLAIN | {"password": digest("p"), "pin": digest("7")}
+WITH_TOKEN = {"body": DIGESTED, "headers": {"x-token": digest("t")}}
+WITH_AUTHOR = {"body": DIGESTED, "headers": {"x-author": digest("x")}}
 
 
 class Body(BaseModel):
@@ -57,9 +58,10 @@ def send(guard, db, name):
     ):
         pass
 
-    for path, names in (("items", []), ("bound", ["X-Token"])):
-        protect = guarded(guard, "item/{id}", "put", versioned=False, previews=True, command_headers=names)
+    for path, action, names in (("items", "put", []), ("bound", "bind", ["X-Token"])):
+        protect = guarded(guard, "item/{id}", action, versioned=False, previews=True, command_headers=names)
         app.post(f"/{path}/{{id}}")(protect(handler))
+    install(app)
 
     async def send(headers, path="items", **changes):
         headers = {"X-Token": "t"} | headers
@@ -74,7 +76,7 @@ def send(guard, db, name):
 
 async def test_retry_may_change_only_what_identifies_the_caller(send, name):
     headers = headers_for(name, {})
-    assert await send(headers | PREVIEW) == CONCEALED
+    assert await send(headers | PREVIEW) == PLAIN | {"password": CONCEALED, "pin": CONCEALED}
     assert await send(headers) == "created"
     caller = {"X-Token": "new", "X-Acme-Token": "a", "User-Agent": "b", "Cookie": "session_id=c"}
     assert await send(headers | caller) == "replayed"
@@ -84,11 +86,12 @@ async def test_retry_may_change_only_what_identifies_the_caller(send, name):
 
 async def test_command_headers_keeps_a_credential_in_the_command(send, name):
     headers = headers_for(name, {})
+    assert (await send(headers | PREVIEW, "bound"))["headers"] == {"x-token": CONCEALED}
     assert await send(headers, "bound") == "created"
     assert await send(headers | {"X-Token": "new"}, "bound") == "fingerprint_conflict"
 
 
-@pytest.mark.parametrize("command", [PLAIN, CONCEALED, WITH_TOKEN])
+@pytest.mark.parametrize("command", [PLAIN, DIGESTED, WITH_TOKEN])
 async def test_approval_matches_in_each_form(send, name, command, caplog):
     headers = approved(name, command)
     assert await send(headers, password="q") == "approval_mismatch"
@@ -103,7 +106,9 @@ async def test_approval_of_a_null_covers_sending_it(send, name):
 
 
 @pytest.mark.parametrize(
-    ("command", "extra"), [(PLAIN, {"X-Author": "x"}), (WITH_TOKEN, {})], ids=["0.1.1", "0.1.2"]
+    ("command", "extra"),
+    [(PLAIN, {"X-Author": "x"}), (WITH_TOKEN, {}), (WITH_AUTHOR, {"X-Author": "x"})],
+    ids=["0.1.1", "0.1.2", "0.1.9"],
 )
 async def test_record_of_an_earlier_release_is_replayed(send, db, name, command, extra):
     headers, resource = headers_for(name, extra), f"item/{name}"

@@ -20,7 +20,7 @@ from ringfence.guard.django import connect, start
 
 from guard.sql.support import PREVIEW, error_of
 
-from .support import JWKS, headers_for, lookup_for
+from .support import JWKS, approved, unapproved, headers_for, lookup_for
 
 URLS = f"{__package__}.django_urls"
 
@@ -83,6 +83,8 @@ def test_only_the_declared_methods_are_served_and_discovered(client):
         ("PUT", "/v1/items/{*id}"),
         ("PUT", "/v1/old-items/{id}"),
         ("PUT", "/upload/{id}"),
+        ("PATCH", "/account/{id}"),
+        ("PUT", "/account/{id}"),
         ("POST", "/function/{id}"),
         ("POST", "/guarded/{id}"),
         ("PUT", "/invoices/{pk}"),
@@ -191,3 +193,19 @@ def test_each_spelling_of_a_model_key_names_the_same_resource(client):
 
 def test_an_inherited_action_beside_guarded_ones_is_closed_to_agents(client):
     assert error_of(client.delete("/invoices/7", headers=headers_for("7", {}))) == (403, "forbidden")
+
+
+@pytest.mark.parametrize("header", ["X-Account", "X-Region"])
+def test_a_header_that_the_view_reads_must_be_declared(client, name, header):
+    headers = headers_for(f"{name}/account", {})
+    with pytest.raises(ConfigurationError, match=f"`{header.lower()}`.*`command_headers`"):
+        client.put(f"/account/{name}", headers=headers | {header: "a"})
+    assert client.put(f"/account/{name}", headers=headers | {"X-Unread": "a"}).status_code == 200
+
+
+def test_an_approval_fits_only_the_method_that_asked(client, name):
+    url, item = f"/account/{name}", f"{name}/account"
+    command = client.patch(url, headers=unapproved(approved(item, None))).json()["command"]
+    for headers in (approved(item, command), approved(item, None)):
+        assert error_of(client.put(url, headers=headers)) == (409, "approval_mismatch")
+    assert client.patch(url, headers=approved(item, command)).status_code == 200

@@ -27,7 +27,7 @@ from ringfence.guard.fastapi import guarded, install
 
 from guard.sql.support import PREVIEW, error_of
 
-from .support import client_of, headers_for
+from .support import CONCEALED, client_of, headers_for
 
 pytestmark = pytest.mark.anyio
 
@@ -155,10 +155,10 @@ async def test_command_shows_inputs_but_no_secrets(send):
     headers = PREVIEW | {"X-Mode": "force", "X-Code": "c", "Cookie": "plan=pro"}
     preview = await send(json={"pin": "p", "remark": None}, headers=headers, params={"tag": ["a", "b"]})
     assert preview.json()["command"] == {
-        "body": defaults | {"pin": digest(b"p")},
+        "body": defaults | {"pin": CONCEALED},
         "query": {"tag": ["a", "b"]},
-        "headers": {"x-mode": "force", "x-code": digest(b"c")},
-        "cookies": {"plan": digest(b"pro")},
+        "headers": {"x-mode": "force", "x-code": CONCEALED},
+        "cookies": {"plan": CONCEALED},
         "nulls": [["remark"]],
     }
     assert (await send(json={"pin": "p"})).json() == "p"
@@ -178,7 +178,7 @@ async def test_resource_uses_the_path_parameter_of_a_dependency(app):
 async def test_multipart_form_is_fingerprinted_by_its_content(send):
     data, files = {"text": ["a", "b"], "pin": "p"}, {"upload": ("u.txt", b"one"), "data": ("d.txt", b"two")}
     command = (await send("form", PREVIEW, data=data, files=files)).json()["command"]
-    assert (command["text"], command["pin"]) == (["a", "b"], digest(b"p"))
+    assert (command["text"], command["pin"]) == (["a", "b"], CONCEALED)
     assert command["upload"] == {"filename": "u.txt", "media_type": "text/plain", **digest(b"one")}
     for expected in ("created", "replayed"):  # Each has another boundary.
         response = await send("form", data=data, files=files)

@@ -94,12 +94,3 @@ def test_business_key_is_reused_and_then_replayed_on_another_route(guard, db, na
     assert post(guard, db, request_for(name, {}), "/pay", route) == "created"
     request = request_for(name, {})
     assert [post(guard, db, request, "/charge", route) for _ in range(2)] == ["reused", "replayed"]
-
-
-def test_routes_that_one_approval_would_fit_are_reported_once(guard, db, name, caplog):
-    def send(path, body=b""):
-        post(guard, db, request_for(name, {}, body), path, replace(ROUTE, action="switch"))
-        return caplog.text.count("different actions")
-
-    assert [send("/enable"), send("/v2/enable"), send("/rename", b'"a"')] == [0, 0, 0]
-    assert [send("/disable"), send("/disable"), send("/enable")] == [1, 1, 1]

@@ -13,6 +13,7 @@ from harness import wait_until
 from ..support import CURRENT
 from .support import ROUTE, create, outcome, request_for
 
+TEXT_KEYS = replace(ROUTE, text_keys=True)
 ID = uuid.UUID("ea0a57c8-6e84-4c60-a88b-3be19df49e8f")
 
 
@@ -30,7 +31,7 @@ def test_only_one_spelling_wins(guard, db, shared_dsn, kind, first, second):
             after_read()
             write.db.execute(f"UPDATE by_{kind} SET version = %s", [write.next_version(version)])
 
-        return outcome(guard.execute(connection, ROUTE, requests[id], handler))
+        return outcome(guard.execute(connection, TEXT_KEYS, requests[id], handler))
 
     def race():
         blockers = f"SELECT pg_blocking_pids({other.info.backend_pid})"
@@ -45,7 +46,7 @@ def test_only_one_spelling_wins(guard, db, shared_dsn, kind, first, second):
 
 
 def test_external_effect_blocks_one_under_another_spelling(guard, db, shared_dsn):
-    route, outcomes = replace(ROUTE, effect=ExternalEffect(60)), []
+    route, outcomes = replace(TEXT_KEYS, effect=ExternalEffect(60)), []
 
     def pay(write):
         create(write)
@@ -63,14 +64,14 @@ def test_external_effect_blocks_one_under_another_spelling(guard, db, shared_dsn
     assert outcome(guard.execute(db, route, request_for("073"), pay)) == "created"
 
 
-def test_text_keys_stay_distinct_and_an_unusual_spelling_is_reported_once(guard, db, caplog):
-    def put(id):
-        assert (
-            outcome(guard.execute(db, replace(ROUTE, action="spell"), request_for(id), create)) == "created"
-        )
-        return caplog.text.count("with its type")
+def test_an_unusual_spelling_needs_text_keys_but_a_stored_write_is_still_replayed(guard, db):
+    def put(request, route=ROUTE):
+        return outcome(guard.execute(db, route, request, create))
 
-    assert [put(id) for id in ("74", "Ana", "1.0", str(uuid.uuid4()), "074", "0074")] == [0, 0, 0, 0, 1, 1]
+    padded = request_for("074")
+    assert [put(request_for("74")), put(padded)] == ["created", "invalid_resource"]
+    assert b"`text_keys=True`" in guard.execute(db, ROUTE, padded, create).body
+    assert [put(padded, TEXT_KEYS), put(padded)] == ["created", "replayed"]
 
 
 def test_version_read_before_the_handler_is_read_again_after_a_write_to_another_spelling(guard, db):

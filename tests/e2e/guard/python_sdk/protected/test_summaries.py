@@ -265,3 +265,17 @@ def test_sqlalchemy_lists_a_key_that_it_draws_as_generated(dsn, postgres):
     protect_models(tables, prefix="food", generated=["orders.code"])
     tables.create_all(create_engine(url_of(dsn), poolclass=NullPool))
     assert postgres.sql(dsn, "SELECT generated FROM ringfence.installed_recorders()") == "{code,id}"
+
+
+def test_a_command_gets_no_third_approval_after_a_column_has_failed_twice(note, grants):
+    handler = "UPDATE notes SET text = gen_random_uuid() WHERE id = {id}"
+    for _ in range(2):
+        headers = holding(grants, note.headers(), note.resource)
+        approved = approving(grants, headers, json.loads(note.write(headers, handler, summary=True).body))
+        # A resend uses the same approval, which counts once.
+        for _ in range(2):
+            problem = json.loads(note.write(approved, handler, summary=True).body)
+            assert (problem["error"], problem["columns"]) == ("stale_version", ["public.notes.text"])
+
+    response = note.write(holding(grants, note.headers(), note.resource), handler, summary=True)
+    assert result(response) == (403, "action_not_permitted") and b"public.notes.text" in response.body
