@@ -23,6 +23,30 @@ impl PositionOptions {
     }
 }
 
+/// Makes each write check positions. A read has the `ETag` of its whole resource, so it is direct unless another read is
+/// declared to show more.
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+pub(super) fn apply_defaults(routes: &mut [super::Route]) {
+    let family = |resource: &'static str| -> Vec<&str> {
+        resource.split('/').map(|segment| if segment.contains('{') { "{}" } else { segment }).collect()
+    };
+    let direct_reads = routes.iter().filter(|route| route.is_read() && route.positions.is_direct);
+    let direct_families: Vec<_> = direct_reads.map(|route| family(route.resource)).collect();
+
+    for route in routes.iter_mut().filter(|route| !route.is_read()) {
+        route.positions.is_checked = !route.positions.is_declined;
+    }
+    // A read that is named by its response can be of any family.
+    if !routes.iter().any(|route| route.positions.is_checked)
+        || routes.iter().any(super::Route::is_named_by_response)
+    {
+        return;
+    }
+    for route in routes.iter_mut().filter(|route| route.is_read()) {
+        route.positions.is_direct |= !direct_families.contains(&family(route.resource));
+    }
+}
+
 // Functions have no reliable equality.
 impl PartialEq for PositionOptions {
     fn eq(&self, other: &Self) -> bool {

@@ -143,12 +143,14 @@ def list_devices(db: Db) -> list[int]:
     return [*db.scalars(select(Device.id))]
 
 
+@app.post("/plain/devices")
 @app.post("/devices/bulk-delete")
 def delete_devices(ids: list[int], db: Db) -> None:
     db.execute(delete(Device).where(Device.id.in_(ids)))
     db.commit()
 
 
+@app.post("/plain/payouts")
 @app.post("/payouts")
 def pay_supplier(amount: Amount, db: Db) -> None:
     db.add(Payout(account=db.get_one(Supplier, 1).account, cents=amount.cents))
@@ -208,7 +210,9 @@ guard_router(
         "/payments/{id}": "shop/payment/{id}",
     },
     options={
-        "POST /payments/{id}/refunds": {"further_actions": ["large_refund"], "add_actions": refund_actions}
+        "POST /payments/{id}/refunds": {"further_actions": ["large_refund"], "add_actions": refund_actions},
+        "POST /plain/devices": {"summary": False},
+        "POST /plain/payouts": {"summary": False},
     },
 )
 

@@ -1,4 +1,6 @@
-"""A rule on deletions holds a route that deletes under another action."""
+"""A rule on `create` or `delete` holds a route that makes such a change under another action."""
+
+from dataclasses import replace
 
 import pytest
 
@@ -34,6 +36,22 @@ def test_a_job_whose_lease_omits_delete_asks_once(inventory):
     assert inventory.attempt(job, BULK) and inventory.value(PORTS) == 48
     assert approve(inventory) == [TITLE]
     assert inventory.attempt(inventory.resume(job), BULK) == [] and inventory.value(PORTS) == 0
+
+
+def test_a_route_without_a_summary_names_its_resources(inventory):
+    job, write = inventory.assign("plain", actions=["post"]), replace(BULK, path="/plain/devices")
+    assert inventory.attempt(job, write) and inventory.value(PORTS) == 48
+    assert approve(inventory) == ["Delete shop/device/1 and 48 resources in shop/port"]
+    assert inventory.attempt(inventory.resume(job), write) == [] and inventory.value(PORTS) == 0
+
+
+def test_exec_asks_once_for_a_creation_without_a_summary(inventory):
+    inventory.tenant.set_rules(
+        {"scope": "shop/payout/**", "actions": ["create"], "approval": "per_operation"}
+    )
+    agent = inventory.run_under_exec(Write("POST", "/plain/payouts", {"cents": 5}, read="/devices"))
+    assert approve(inventory) == ["Create 1 resource in shop/payout"]
+    assert agent.wait(TIMEOUT_S) == 0 and inventory.value("SELECT count(*) FROM payout") == 1
 
 
 @pytest.mark.matrix

@@ -2,6 +2,7 @@
 
 import uuid
 
+import jwt
 import pytest
 
 from guard.python_sdk.support import temporary_database
@@ -115,6 +116,16 @@ def test_when_delete_holds_only_deletions(tenant, guards, site, suffix):
     assert outcome(run.try_claim(resource=resource, action="delete")) == FORBIDDEN
     tenant.set_rules(rule | {"approval": "per_operation"})
     assert execute(tenant, run, guards.policies, Write("DELETE", path, None, current))
+
+
+@pytest.mark.parametrize(("count", "omitted"), [(20, None), (200, ["other"])])
+def test_a_grant_has_the_rules_outside_its_lease_while_they_fit_a_header(tenant, site, count, omitted):
+    held = [{"scope": f"other/{'x' * 40}/{n}", "approval": "per_operation"} for n in range(count)]
+    tenant.set_rules(*held, {"scope": "secret/**", "deny": True})
+    grant = Run(tenant).acquire(f"file/{site}/**").lease["grant"]
+    claims = jwt.decode(grant, options={"verify_signature": False})
+    assert len(grant) < 8192 and claims["judges_rows"] and claims.get("omitted_rules") == omitted
+    assert len(claims["rules"]) == (1 if omitted else count + 1) and claims["rules"][-1]["deny"]
 
 
 def test_the_rust_guard_passes_a_pattern_to_postgresql(tenant, make_target):

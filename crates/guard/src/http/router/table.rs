@@ -121,7 +121,7 @@ impl Write {
              `A-Z a-z 0-9 . _ : -` with `.with(|route| route.action(…))`"
         );
 
-        let mut route = options.clone().resource(resource).action(action).positions();
+        let mut route = options.clone().resource(resource).action(action);
         (route.method, route.path) = (method.clone(), leak(path));
         route
     }
@@ -132,40 +132,9 @@ fn leak(text: &str) -> &'static str {
     text.to_owned().leak()
 }
 
-/// Returns the warning for a DELETE that a rule on `delete` can miss.
-pub(super) fn deletion_warning(route: &Route) -> Option<String> {
-    let action = route.action?;
-    if route.method != Method::DELETE || action == "delete" {
-        return None;
-    }
-    Some(format!(
-        "DELETE {} has the action `{action}`, so a rule on `delete` can miss it; name that action in your rules, \
-         or add `.with(|route| route.action(\"delete\"))`",
-        route.path
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn warns_of_a_delete_with_another_action() {
-        let mut table = RouteTable::default();
-        table.add_read("/{id}", Some("shop/products/{id}"));
-        table.add_write(Method::DELETE, "/{id}");
-        table.add_write(Method::POST, "/{id}/sizes");
-        table.add_write(Method::DELETE, "/{id}/sizes/{size}");
-        table.add_write(Method::DELETE, "/{id}/tags/{tag}");
-        table.change_last_write(|route| route.action("delete"));
-
-        let routes = table.under("/products").routes("shop");
-        let warnings: Vec<_> = routes.iter().filter_map(deletion_warning).collect();
-        assert_eq!(warnings.len(), 1, "{warnings:?}");
-        assert!(
-            warnings[0].starts_with("DELETE /products/{id}/sizes/{size} has the action `sizes._.delete`")
-        );
-    }
 
     #[test]
     #[should_panic(expected = "route.action(…)")]
