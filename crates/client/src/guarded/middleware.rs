@@ -2,9 +2,14 @@
 //!
 //! The outer one sees a request once, so it chooses the key and judges the outcome. The inner one sees each try, so it
 //! adds the grant, which changes with every renewal.
-use super::{describe, is_unsent, response_of, whole};
+use super::{
+    describe, is_unsent,
+    keys::{Identity, Sending, WriteKeys, digest_of},
+    response_of, whole,
+};
 use crate::{
-    Error, LeaseView, fresh_key,
+    Error, LeaseView,
+    hold::{MAX_GRANT_RENEWALS, wants_newer_grant},
     reads::{Location, Rejection, TaskReads, WriteReads},
 };
 use async_trait::async_trait;
@@ -13,20 +18,17 @@ use http_body_util::BodyExt;
 use reqwest::{Request, Response};
 use reqwest_middleware::{Middleware, Next, Result};
 use ringfence_protocol::{
-    GRANT_HEADER,
+    ErrorCode, GRANT_HEADER, LeaseId, REPLAYED_HEADER,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
+use std::sync::{Arc, OnceLock};
 
 /// Asks a guard for the position of a read, which has no grant.
 const READ_HEADER: &str = "ringfence-read";
 
 /// The key of a request, which the clones of its builder share.
-#[derive(Clone)]
-pub(super) struct WriteKey(pub(super) IdempotencyKey);
-
-/// The resources that a rejection names.
-#[derive(Clone)]
-pub(super) struct Resources(pub(super) Vec<String>);
+#[derive(Clone, Default)]
+pub(super) struct WriteKey(Arc<OnceLock<IdempotencyKey>>);
 
 /// The tries of a write so far.
 #[derive(Clone, Default)]
@@ -50,8 +52,63 @@ fn location_of(request: &Request) -> Location {
     Location::new(url.scheme(), url.host_str().unwrap_or_default(), url.port(), url.path())
 }
 
+/// Replaces a streamed body by its bytes.
+async fn keep_body(request: &mut Request) -> reqwest::Result<()> {
+    if let Some(stream) = request.body_mut().take_if(|body| body.as_bytes().is_none()) {
+        *request.body_mut() = Some(stream.collect().await?.to_bytes().into());
+    }
+    Ok(())
+}
+
 /// The outer layer.
-pub(super) struct Identify;
+pub(super) struct Identify {
+    pub(super) keys: WriteKeys,
+    pub(super) lease: Option<LeaseId>,
+}
+
+impl Identify {
+    /// Gives a write its key, unless it has one.
+    async fn begin(
+        &self,
+        request: &mut Request,
+        lease: LeaseId,
+        WriteKey(shared): WriteKey,
+    ) -> Result<(Option<IdempotencyKey>, Sending)> {
+        if let Some(value) = request.headers().get(IDEMPOTENCY_KEY_HEADER) {
+            let key = IdempotencyKey::from_header(value.as_bytes()).ok();
+            let sending = self.keys.resume(key.as_ref());
+            return Ok((key, sending));
+        }
+
+        keep_body(request).await?;
+        let begun = self.keys.begin(Identity::of(request), lease, shared.get());
+        let (key, sending) = begun.map_err(reqwest_middleware::Error::middleware)?;
+        let key = shared.get_or_init(|| key);
+        let value = HeaderValue::from_str(key.as_str()).map_err(reqwest_middleware::Error::middleware)?;
+        request.headers_mut().insert(IDEMPOTENCY_KEY_HEADER, value);
+        Ok((Some(key.clone()), sending))
+    }
+}
+
+/// Settles a write's key, unless its retry may still need it. `has_lost_try` is whether an earlier try had no outcome.
+fn settle(sending: Sending, response: &Response, has_lost_try: bool) {
+    let error = response.extensions().get::<Rejection>().map_or("", |it| it.error.as_str());
+    let is_undecided =
+        [ErrorCode::OperationInProgress, ErrorCode::OutcomeUnknown].iter().any(|it| it.as_str() == error);
+    let is_recorded =
+        response.headers().contains_key(REPLAYED_HEADER) || error == ErrorCode::KeyRetired.as_str();
+
+    match response.status().as_u16() {
+        _ if is_recorded => sending.succeed(),
+        _ if is_undecided => {}
+        // A proxy can give up on a request that the service still executes, and a caller can follow a redirect.
+        307 | 308 | 408 | 499.. => {}
+        ..=399 => sending.succeed(),
+        // These can come before the target has looked up the key.
+        401 | 403 | 404 | 409 | 425 | 429 if sending.is_retry || has_lost_try => {}
+        _ => sending.reject(),
+    }
+}
 
 #[async_trait]
 impl Middleware for Identify {
@@ -61,17 +118,19 @@ impl Middleware for Identify {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response> {
-        if is_read(&request) {
+        let Some(lease) = self.lease.filter(|_| !is_read(&request)) else {
             return next.run(request, extensions).await;
-        }
-        let WriteKey(key) = extensions.remove().unwrap_or_else(|| WriteKey(fresh_key()));
-        let value = HeaderValue::from_str(key.as_str()).map_err(reqwest_middleware::Error::middleware)?;
-        let value = request.headers_mut().entry(IDEMPOTENCY_KEY_HEADER).or_insert(value);
-        let key = IdempotencyKey::from_header(value.as_bytes()).ok();
+        };
+        let (key, sending) = self.begin(&mut request, lease, extensions.remove().unwrap_or_default()).await?;
 
         let result = next.run(request, extensions).await;
         let Tries { in_doubt, refusal } = extensions.remove().unwrap_or_default();
         extensions.remove::<WriteReads>();
+        match &result {
+            Ok(response) => settle(sending, response, in_doubt > 0),
+            Err(_) if in_doubt > 0 || sending.is_retry => drop(sending),
+            Err(_) => sending.reject(),
+        }
 
         // A middleware in between may have wrapped the error, and the last try says nothing about an earlier one.
         result.map_err(|error| {
@@ -102,60 +161,51 @@ impl Middleware for Authorize {
         let location = location_of(&request);
         request.headers_mut().insert(READ_HEADER, HeaderValue::from_static("true"));
         let response = next.run(request, extensions).await?;
-        self.reads.note_read(&location, response.status(), response.headers());
+        self.reads.note_read(&location, response.headers());
         Ok(response)
     }
 }
 
 impl Authorize {
-    /// Sends a write, and again if the guard asks for read positions that it lacked.
+    /// Sends a write, and again if the guard asks for a direct read or a newer grant.
     async fn write(
         &self,
         mut request: Request,
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response> {
-        // A retry has the body of the first try, so no read since then counts for it.
-        let begin = || self.reads.begin_write(request.method(), location_of(&request), request.headers());
-        let mut positions = extensions.get_or_insert_with(begin).clone();
-        if positions.may_be_resent()
-            && let Some(stream) = request.body_mut().take_if(|body| body.as_bytes().is_none())
-        {
-            *request.body_mut() = Some(stream.collect().await?.to_bytes().into());
+        if self.reads.gives_positions(&location_of(&request), request.headers()) {
+            keep_body(&mut request).await?;
         }
+        // A retry has the body of the first try, so no read since then counts for it.
+        let begin = || {
+            self.reads.begin_write(request.method(), location_of(&request), request.headers(), || {
+                digest_of(&request)
+            })
+        };
+        let (mut positions, mut renewals) = (extensions.get_or_insert_with(begin).clone(), 0);
 
         loop {
             positions.set_header(request.headers_mut());
+            let grant = self.grant().inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
+            let grant = grant.map_err(reqwest_middleware::Error::middleware)?;
+            request.headers_mut().insert(GRANT_HEADER, grant.clone());
+
             let copy = request.try_clone();
-            let response = self.send(request, extensions, next.clone()).await?;
-            let (response, must_resend) = inspect(response, &mut positions).await?;
+            let (response, demand) = send(request, extensions, next.clone(), &mut positions).await?;
+            let must_resend = match (demand, &self.lease) {
+                (Some(Demand::DirectRead), _) => true,
+                (Some(Demand::NewerGrant), Some(lease)) if renewals < MAX_GRANT_RENEWALS => {
+                    renewals += 1;
+                    lease.renew_grant(grant.to_str().unwrap_or_default()).await
+                }
+                (Some(Demand::NewerGrant) | None, _) => false,
+            };
             match copy {
                 Some(copy) if must_resend => request = copy,
                 Some(_) | None => return Ok(response),
             }
         }
-    }
-
-    async fn send(
-        &self,
-        mut request: Request,
-        extensions: &mut Extensions,
-        next: Next<'_>,
-    ) -> Result<Response> {
-        let grant = self.grant().inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
-        request.headers_mut().insert(GRANT_HEADER, grant.map_err(reqwest_middleware::Error::middleware)?);
-
-        // This comes first, because a middleware with a timeout can drop the future.
-        tries(extensions).in_doubt += 1;
-        let result = next.run(request, extensions).await;
-        let is_certain = match &result {
-            // A proxy can give up on a request that the service still executes.
-            Ok(response) => !matches!(response.status().as_u16(), 408 | 499..),
-            Err(reqwest_middleware::Error::Reqwest(error)) => is_unsent(error),
-            Err(reqwest_middleware::Error::Middleware(_)) => false,
-        };
-        tries(extensions).in_doubt -= u32::from(is_certain);
-        result
     }
 
     fn grant(&self) -> std::result::Result<HeaderValue, Error> {
@@ -171,19 +221,61 @@ impl Authorize {
     }
 }
 
-/// Takes note of a write's response. Also returns whether the write has got further positions, and must be resent.
-async fn inspect(response: Response, positions: &mut WriteReads) -> reqwest::Result<(Response, bool)> {
+/// The reason for which a guard's rejection calls for a resend.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Demand {
+    /// The write's positions now have the read that its route requires.
+    DirectRead,
+    NewerGrant,
+}
+
+async fn send(
+    request: Request,
+    extensions: &mut Extensions,
+    next: Next<'_>,
+    positions: &mut WriteReads,
+) -> Result<(Response, Option<Demand>)> {
+    // This comes first, because a middleware with a timeout can drop the future.
+    tries(extensions).in_doubt += 1;
+    let result = match next.run(request, extensions).await {
+        Ok(response) => inspect(response, positions).await.map_err(Into::into),
+        Err(error) => Err(error),
+    };
+    let is_certain = match &result {
+        // A proxy can give up on a request that the service still executes.
+        Ok((response, demand)) => demand.is_some() || !matches!(response.status().as_u16(), 408 | 499..),
+        Err(reqwest_middleware::Error::Reqwest(error)) => is_unsent(error),
+        Err(reqwest_middleware::Error::Middleware(_)) => false,
+    };
+    tries(extensions).in_doubt -= u32::from(is_certain);
+    result
+}
+
+/// Takes note of a write's response.
+async fn inspect(
+    response: Response,
+    positions: &mut WriteReads,
+) -> reqwest::Result<(Response, Option<Demand>)> {
     let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_json = content_type.is_some_and(|it| it.contains("json"));
-    if !(is_json && matches!(response.status().as_u16(), 409 | 412 | 428)) {
-        let must_resend = positions.receive(response.status(), response.headers(), &[]);
-        return Ok((response, must_resend));
+    let is_problem = is_json && matches!(response.status().as_u16(), 409 | 410 | 412 | 428 | 503);
+    // The body of a success can time out too, and the caller's retry then needs the key.
+    if !(is_problem || response.headers().contains_key("ringfence-outcome")) {
+        positions.receive(response.status(), response.headers(), &[]);
+        return Ok((response, None));
     }
 
     let url = response.url().clone();
     let mut response = whole(response).await?;
-    let must_resend = positions.receive(response.status(), response.headers(), response.body());
-    let resources = Resources(Rejection::parse(response.body()).resources);
-    response.extensions_mut().insert(resources);
-    Ok((response_of(response, url), must_resend))
+    let demand = if positions.receive(response.status(), response.headers(), response.body()) {
+        Some(Demand::DirectRead)
+    } else {
+        wants_newer_grant(&response).then_some(Demand::NewerGrant)
+    };
+    if is_problem {
+        positions.explain(&mut response);
+        let rejection = Rejection::parse(response.body());
+        response.extensions_mut().insert(rejection);
+    }
+    Ok((response_of(response, url), demand))
 }

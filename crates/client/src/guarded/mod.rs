@@ -1,13 +1,15 @@
 //! The HTTP client for guarded services.
+mod keys;
 mod middleware;
 
 use crate::{
-    Error, ErrorKind, LeaseView, SendError, fresh_key,
-    reads::{RunReads, TaskReads},
+    Error, ErrorKind, LeaseView, SendError,
+    reads::{Rejection, RunReads, TaskReads},
 };
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use middleware::{Authorize, Identify, Resources, WriteKey};
+pub(crate) use keys::WriteKeys;
+use middleware::{Authorize, Identify, WriteKey};
 use reqwest::{IntoUrl, Method, ResponseBuilderExt, StatusCode, Url, redirect};
 use reqwest_middleware::{ClientWithMiddleware, Middleware, RequestBuilder};
 use std::{fmt, iter::successors, sync::Arc};
@@ -15,7 +17,8 @@ use std::{fmt, iter::successors, sync::Arc};
 /// An HTTP client for guarded services, for one task. [`RunLease::http`](crate::RunLease::http) returns it.
 ///
 /// It gives each write the lease's latest grant and an idempotency key, and does not send it once the lease is lost. It
-/// follows no redirect.
+/// follows no redirect. If a guard finds the grant outdated, as after a change of policy, the lease is renewed at once and
+/// the write is resent.
 ///
 /// # Remembered reads
 ///
@@ -37,9 +40,10 @@ use std::{fmt, iter::successors, sync::Arc};
 /// # }
 /// ```
 ///
-/// Such a read counts only for the retry, which has the same method and URL, until that succeeds. An old body passes
-/// as the retry. So can data from another client or from before the run.
-/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is.
+/// Such a read counts only for the retry, which has the same method and URL, until that succeeds. It does not count for a
+/// PUT with the rejected body. To send that body again, set `If-Match` to the new read's `ETag`. A write with its own
+/// `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a copy from another client or
+/// from before its start.
 ///
 /// # Several tasks
 ///
@@ -58,18 +62,24 @@ use std::{fmt, iter::successors, sync::Arc};
 /// # Errors and retries
 ///
 /// Pass a request's error to [`ErrorKind::of`]. A write that fails with [`ErrorKind::OutcomeUnknown`], or gets a 5xx
-/// status, may have taken effect. To retry it with the same key, add a [middleware](Self::with), send a copy from
-/// [`RequestBuilder::try_clone`], or set `Idempotency-Key` yourself.
+/// status, may have taken effect. An equal request that follows it directly is its retry, and gets its key. So does each
+/// try of a [middleware](Self::with), and a copy from [`RequestBuilder::try_clone`].
+///
+/// After another write, under another lease, or with another shard, region or host header, an equal request fails unsent
+/// with `idempotency_key_missing`. Set `Idempotency-Key` to the key in that error to retry, or to a new value to write
+/// again. A request with another tenant header, such as `X-Tenant`, is a new write. To compare requests without their own
+/// key, a streamed body is read into memory.
 ///
 /// # Cancel safety
 ///
-/// If the future of a write is dropped, the write may still take effect.
+/// If the future of a write is dropped, the write may still take effect. It keeps its key for a retry.
 pub struct Http {
     client: reqwest::Client,
     middleware: Vec<Arc<dyn Middleware>>,
     /// `None` in a job, whose writes go through its steps.
     lease: Option<LeaseView>,
     reads: TaskReads,
+    keys: WriteKeys,
 }
 
 impl Http {
@@ -77,10 +87,11 @@ impl Http {
         builder: reqwest::ClientBuilder,
         lease: Option<LeaseView>,
         run: &RunReads,
+        keys: WriteKeys,
     ) -> Result<Self, Error> {
         let client = builder.redirect(redirect::Policy::none()).build();
         let client = client.map_err(|error| Error::Invalid(describe(&error)))?;
-        Ok(Self { client, middleware: Vec::new(), lease, reads: run.new_task() })
+        Ok(Self { client, middleware: Vec::new(), lease, keys, reads: run.new_task() })
     }
 
     /// Adds a middleware, such as that of `reqwest-retry`.
@@ -94,12 +105,15 @@ impl Http {
 
     /// Starts a request. Every method except GET, HEAD and OPTIONS counts as a write.
     pub fn request(&mut self, method: Method, url: impl IntoUrl) -> RequestBuilder {
-        let mut stack: Vec<Arc<dyn Middleware>> = vec![Arc::new(Identify)];
+        let mut stack: Vec<Arc<dyn Middleware>> = vec![Arc::new(Identify {
+            keys: self.keys.clone(),
+            lease: self.lease.as_ref().map(LeaseView::id),
+        })];
         stack.extend(self.middleware.iter().cloned());
         stack.push(Arc::new(Authorize { lease: self.lease.clone(), reads: self.reads.clone() }));
 
         let client = ClientWithMiddleware::new(self.client.clone(), stack);
-        client.request(method, url).with_extension(WriteKey(fresh_key()))
+        client.request(method, url).with_extension(WriteKey::default())
     }
 
     /// Starts a GET request.
@@ -144,6 +158,7 @@ impl Clone for Http {
             middleware: self.middleware.clone(),
             lease: self.lease.clone(),
             reads: self.reads.run().new_task(),
+            keys: self.keys.clone(),
         }
     }
 }
@@ -170,7 +185,7 @@ impl fmt::Debug for Http {
 /// ```
 #[must_use]
 pub fn resources_to_read(response: &reqwest::Response) -> &[String] {
-    response.extensions().get::<Resources>().map(|it| it.0.as_slice()).unwrap_or_default()
+    response.extensions().get::<Rejection>().map(|it| it.resources.as_slice()).unwrap_or_default()
 }
 
 /// Returns the kind of an error of reqwest.

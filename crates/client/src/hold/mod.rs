@@ -5,6 +5,7 @@ mod deadline;
 mod failed_takes;
 mod held;
 mod keeper;
+mod outdated;
 mod renewal;
 mod renewer;
 mod revocations;
@@ -17,6 +18,7 @@ pub use deadline::local_deadline;
 pub(crate) use failed_takes::FailedTakes;
 pub use held::{Ending, HeldLease};
 pub use keeper::{Keeper, Renewals};
+pub(crate) use outdated::{MAX_GRANT_RENEWALS, wants_newer_grant};
 pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
 

@@ -161,6 +161,11 @@ impl Renewer {
 
     fn renew_due(&mut self) {
         let now = self.now();
+        for member in self.members.values_mut().filter(|member| !member.in_progress) {
+            if member.view.take_renewal_request() {
+                (member.early, member.due) = (now, now);
+            }
+        }
         if !self.members.values().any(|member| !member.in_progress && member.due <= now) {
             return;
         }

@@ -7,7 +7,10 @@ use crate::clock::{BootInstant, Clock};
 use ringfence_protocol::{Fence, LeaseId, Problem, RunId, Scope, api::Lease, problem::EndReason};
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::sync::watch;
@@ -15,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Clock polling interval. Timers stop during suspend, but the clock does not.
 pub(super) const TICK: Duration = Duration::from_millis(200);
+const MAX_GRANT_WAIT: Duration = Duration::from_secs(5);
 
 /// Reason a lease is no longer usable. Every reason is final: work under the lease must stop.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -113,7 +117,7 @@ impl DeadlineCause {
 
 #[derive(Debug)]
 enum LocalState {
-    Held { deadline: BootInstant, bound: DeadlineCause, authority: Authority },
+    Held { deadline: BootInstant, bound: DeadlineCause, authority: Authority, grant_requested: BootInstant },
     Over(Lost),
 }
 
@@ -155,6 +159,8 @@ struct Shared {
     status: watch::Sender<Status>,
     grants: watch::Sender<Authority>,
     over: CancellationToken,
+    /// Whether a guard has asked for a newer grant, so that the next renewal is due now.
+    wants_renewal: AtomicBool,
 }
 
 /// A non-owning view of a held lease. Clones share state, and no view keeps the lease alive.
@@ -249,6 +255,23 @@ impl LeaseView {
         known.reported = known.reported.max(Some(progress));
     }
 
+    /// Renews the lease now, because a guard finds this grant outdated. Returns whether a newer one has come in time.
+    pub(crate) async fn renew_grant(&self, rejected: &str) -> bool {
+        let mut grants = self.grants();
+        self.0.wants_renewal.fetch_or(*grants.borrow().grant == *rejected, Ordering::Relaxed);
+        let has_newer = async { grants.wait_for(|authority| *authority.grant != *rejected).await.is_ok() };
+        tokio::select! {
+            has_newer = has_newer => has_newer,
+            () = self.cancelled() => false,
+            () = tokio::time::sleep(MAX_GRANT_WAIT) => false,
+        }
+    }
+
+    /// Returns whether [`Self::renew_grant`] has been called since the last call of this.
+    pub(super) fn take_renewal_request(&self) -> bool {
+        self.0.wants_renewal.swap(false, Ordering::Relaxed)
+    }
+
     /// Returns the progress to send with a renewal.
     pub(crate) fn progress(&self) -> Option<u64> {
         self.progress_lock().reported.filter(|_| self.needs_progress())
@@ -267,7 +290,12 @@ impl LeaseView {
         let authority = Authority { lease: lease.id, fence, grant: lease.grant.as_deref()?.into() };
         let deadline = local_deadline(sent, waited, Duration::from_millis(lease.expires_in_ms), margin);
         let ttl = Duration::from_millis(lease.ttl_ms);
-        let held = LocalState::Held { deadline, bound: DeadlineCause::Renewal, authority: authority.clone() };
+        let held = LocalState::Held {
+            deadline,
+            bound: DeadlineCause::Renewal,
+            authority: authority.clone(),
+            grant_requested: sent,
+        };
         Some(Self(Arc::new(Shared {
             id: lease.id,
             run: lease.run,
@@ -283,6 +311,7 @@ impl LeaseView {
             status: watch::Sender::new(Status::Held),
             grants: watch::Sender::new(authority),
             over: CancellationToken::new(),
+            wants_renewal: AtomicBool::new(false),
         })))
     }
 
@@ -292,18 +321,17 @@ impl LeaseView {
         let now_bound = self.deadline_cause(&prolonged, sent);
         let mut state = self.lock();
         self.end_if_due(&mut state);
-        let LocalState::Held { deadline, bound, authority } = &mut *state else {
+        let LocalState::Held { deadline, bound, authority, grant_requested } = &mut *state else {
             return;
         };
         *bound = now_bound;
         // Acknowledgements can arrive out of order. Each is valid independently, so keep the latest deadline.
-        if renewed > *deadline {
-            *deadline = renewed;
-            if let Some(grant) = prolonged.grant {
-                authority.grant = grant.into();
-                self.0.grants.send_replace(authority.clone());
-            }
+        // Near the end of its run, a renewal brings a newer grant but no later deadline.
+        if let Some(grant) = prolonged.grant.filter(|_| renewed > *deadline || sent > *grant_requested) {
+            (authority.grant, *grant_requested) = (grant.into(), sent);
+            self.0.grants.send_replace(authority.clone());
         }
+        *deadline = renewed.max(*deadline);
         self.publish_status(now_bound.status());
     }
 

@@ -22,7 +22,7 @@ mod history;
 mod lookup;
 mod probes;
 mod refused;
-mod route;
+pub(crate) mod route;
 mod routing;
 mod step_reads;
 #[cfg(feature = "reqwest")]
@@ -351,6 +351,9 @@ impl StrictJob {
         };
         if let Some(result) = result {
             tracing::debug!(%step, "the step is replayed");
+            if let Some(task) = &task {
+                step_reads::replay_requests(task, &entry, read_positions.as_deref());
+            }
             if let Some(task) = task.as_ref().filter(|_| step_reads::can_be_draft(&result)) {
                 self.reads.note_replay(task, &entry, is_rerunnable, read_positions.as_deref());
             }

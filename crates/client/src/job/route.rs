@@ -24,8 +24,9 @@ const IGNORED_HEADERS: &str = "accept b3 baggage cache-control connection date d
     upgrade user-agent x-amzn-trace-id x-cloud-trace-context x-correlation-id x-http-method-override x-request-id";
 const CREDENTIAL_WORDS: &str = "access assert auth bearer cert code cookie cred csrf dsn hash jwt key login mac \
     nonce otp pass pin private pw secret sess sid sig ticket token xsrf";
-const ROUTING_WORDS: &str = "account cell cluster customer database db env environment host namespace org \
-    organization partition project realm region schema shard site tenant workspace zone";
+pub(crate) const TENANT_WORDS: &str = "account customer database db env environment namespace org organization project realm schema tenant workspace";
+/// Unlike its tenant, a retry can change these when it fails over.
+pub(crate) const LOCATION_WORDS: &str = "cell cluster host partition region shard site zone";
 
 /// A header, or a query parameter as it was sent, whose name then starts with `?`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,9 +40,13 @@ fn normalized(name: &str) -> String {
 }
 
 fn is_routing_name(name: &str) -> bool {
+    is_named_after(name, TENANT_WORDS) || is_named_after(name, LOCATION_WORDS)
+}
+
+pub(crate) fn is_named_after(name: &str, words: &str) -> bool {
     let name = name.strip_prefix("x-").unwrap_or(name);
     let name = name.strip_prefix("forwarded-").unwrap_or(name);
-    let mut endings = ROUTING_WORDS.split(' ').filter_map(|word| name.strip_prefix(word));
+    let mut endings = words.split(' ').filter_map(|word| name.strip_prefix(word));
     endings.any(|ending| matches!(ending, "" | "id" | "-id" | "_id" | "name" | "-name" | "_name"))
 }
 

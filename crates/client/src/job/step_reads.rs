@@ -21,10 +21,15 @@ pub(super) fn can_be_draft(result: &str) -> bool {
 ///
 /// The cluster does not parse this JSON text, but the other SDKs do. `reads` maps each origin to a header. TypeScript
 /// also lists in `steps` the rejected steps for which its direct reads count. In Python, `retries` maps the method and
-/// URL of a rejected write to the direct reads that count only for it.
+/// URL of a rejected write to the direct reads that count only for it. `read_urls` has the URLs that the step has read
+/// after a write below them, and TypeScript's `copies` the order of its reads and writes.
 pub(super) fn stored(reads: &StepReads) -> Option<String> {
-    let texts = reads.save().map(|saved| serde_json::json!({ "reads": saved }).to_string());
-    texts.into_iter().find(|text| text.len() <= MAX_BYTES)
+    let [mut whole, least] = reads.save().map(|saved| serde_json::json!({ "reads": saved }));
+    let read_urls = reads.read_urls();
+    if !read_urls.is_empty() {
+        whole["read_urls"] = read_urls.into();
+    }
+    [whole, least].into_iter().map(|value| value.to_string()).find(|text| text.len() <= MAX_BYTES)
 }
 
 /// Returns a result's headers, or `None` if its worker has stored none that this one knows.
@@ -34,6 +39,17 @@ fn saved_in(stored: Option<&str>) -> Option<Saved> {
         reads: Saved,
     }
     serde_json::from_str::<Stored>(stored?).ok().map(|stored| stored.reads)
+}
+
+/// Gives a task the effect of a replayed step's requests on its copies.
+pub(super) fn replay_requests(task: &TaskReads, entry: &HistoryEntry, stored: Option<&str>) {
+    #[derive(Default, Deserialize)]
+    struct Stored {
+        read_urls: Vec<String>,
+    }
+    let stored: Stored = serde_json::from_str(stored.unwrap_or_default()).unwrap_or_default();
+    let target = entry.target.as_deref().filter(|_| entry.outcome == HistoryOutcome::Done);
+    task.replay_requests(target, &stored.read_urls);
 }
 
 /// The facts about an attempt's steps that decide whether a step's reads renew their resources.

@@ -128,7 +128,12 @@ impl WorkerBuilder {
     }
 
     async fn take(self) -> Result<Job, JobError> {
-        let http = Http::new(self.http.retry(reqwest::retry::never()), None, &RunReads::default())?;
+        let http = Http::new(
+            self.http.retry(reqwest::retry::never()),
+            None,
+            &RunReads::default(),
+            guarded::WriteKeys::default(),
+        )?;
         let sender = http.inner().clone();
         let send = move |request| guarded::exchange(sender.clone(), request);
 

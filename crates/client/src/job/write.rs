@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{
     Error, OperationFilter, SendError, fresh_key,
-    reads::{Location, Rejection, TaskReads, WriteReads},
+    hold::{MAX_GRANT_RENEWALS, wants_newer_grant},
+    reads::{Location, TaskReads, WriteReads, content_digest},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -23,7 +24,7 @@ use ringfence_protocol::{
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use serde::Deserialize;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Each round follows a request for approval that has ended without a decision.
@@ -89,6 +90,7 @@ pub(super) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
             | _ => Some(FindingKind::Spent),
         },
         (Some(OperationInProgress | OutcomeUnknown), _) => None,
+        _ if wants_newer_grant(response) => Some(FindingKind::Rejected),
         // A proxy can give up on a request that the service still executes, and an unguarded form redirects after a success.
         _ if matches!(response.status().as_u16(), 302 | 303 | 408 | 499..) => None,
         _ => Some(FindingKind::Rejected),
@@ -208,8 +210,11 @@ impl<'a> JobWrite<'a> {
 
         let target = format!("{} {scheme}://{host}{}", request.method(), uri.path());
         let location = Location::new(scheme.as_str(), uri.host().unwrap_or(host), uri.port_u16(), uri.path());
-        self.positions =
-            self.task.as_ref().map(|task| task.begin_write(request.method(), location, request.headers()));
+        let digest = || content_digest(uri.query(), request.headers(), request.body());
+        self.positions = self
+            .task
+            .as_ref()
+            .map(|task| task.begin_write(request.method(), location, request.headers(), digest));
         self.dispatch(&request, Some(target)).await
     }
 
@@ -341,6 +346,13 @@ impl<'a> JobWrite<'a> {
             if let Some(denied) = denied.take().filter(|_| claim.summary.is_none()) {
                 claim.further_actions = denied.further_actions;
             }
+            // A create can have asked before the job had read anything. With positions, it would ask again.
+            if self.entry.sends > 1
+                && claim.summary.is_none()
+                && self.job.request_of(&self.entry.key).await.is_some_and(|it| it.read_positions.is_none())
+            {
+                claim.read_positions = None;
+            }
             let rejection = self.finding.clone();
             self.report().await?;
 
@@ -371,37 +383,33 @@ impl<'a> JobWrite<'a> {
         result
     }
 
-    /// Sends the write, and again if the guard asks for read positions that it lacked.
+    /// Sends the write, and again if the guard asks for a direct read or a newer grant.
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
-        let mut request = request.clone();
+        let (mut request, mut renewals) = (request.clone(), 0);
         loop {
             if let Some(positions) = &self.positions {
                 positions.set_header(request.headers_mut());
             }
-            let result = self.exchange_once(&request).await;
-            let response = match &result {
+            let grant = Arc::clone(&self.job.taken.grants().borrow().grant);
+            let mut result = self.exchange_once(&request).await;
+            let response = match &mut result {
                 Ok(response) => response,
-                Err(JobError::Status(response)) => response.as_ref(),
+                Err(JobError::Status(response)) => response.as_mut(),
                 Err(_) => return result,
             };
 
-            if Box::pin(self.has_unbound_approval(response)).await {
-                return result;
+            let may_renew = renewals < MAX_GRANT_RENEWALS && self.announcement.target.is_some();
+            if may_renew && wants_newer_grant(response) && Box::pin(self.job.taken.renew_grant(&grant)).await
+            {
+                renewals += 1;
+                continue;
             }
             let Some(positions) = &mut self.positions else { return result };
             if !positions.receive(response.status(), response.headers(), response.body()) {
+                positions.explain(response);
                 return result;
             }
         }
-    }
-
-    /// Returns whether the write has asked for approval without positions before. With them, it would ask again.
-    async fn has_unbound_approval(&self, response: &Response<Bytes>) -> bool {
-        let may_have_asked =
-            self.entry.sends > 1 && self.positions.as_ref().is_some_and(WriteReads::withholds);
-        may_have_asked
-            && Rejection::parse(response.body()).error == ErrorCode::ApprovalRequired.as_str()
-            && self.job.request_of(&self.entry.key).await.is_some_and(|it| it.read_positions.is_none())
     }
 
     async fn exchange_once(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {

@@ -1,7 +1,9 @@
 //! The header `Ringfence-Read-Position`.
 //!
-//! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
+//! A position is opaque, except that it starts with an epoch that names its database, and that the positions of one
+//! database sort by age.
 use super::ordered::Ordered;
+use ringfence_protocol::ReadPositions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -15,8 +17,10 @@ const KEPT_VERSIONS: usize = 8;
 const MAX_BYTES_WITH_KEPT_VERSIONS: usize = 8000;
 /// A guard accepts 8,192 bytes, but the same limit of common servers includes the header's name.
 const MAX_JOINED_BYTES: usize = 8160;
-/// Of two epochs, one is foreign to the database, so a third would change nothing.
+/// Of a database's two epochs, one has ended, so a third would change nothing.
 const MAX_EPOCHS: usize = 2;
+/// A database whose positions are dropped finds a conflict on every row without a direct read.
+const MAX_GENERAL: usize = 16;
 /// A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write.
 pub(super) const FOREIGN: &str = "00000000000000000000.0000000000000";
 
@@ -38,6 +42,11 @@ pub(super) struct PositionHeader {
 
 pub(super) fn epoch_of(position: &str) -> &str {
     position.split_once('.').map_or(position, |(epoch, _)| epoch)
+}
+
+pub(super) fn may_be_of_one_database(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(ReadPositions::database_of);
+    one == other || one.is_empty() || other.is_empty()
 }
 
 /// Lowers the position of an epoch in `oldest`.
@@ -116,7 +125,14 @@ impl fmt::Display for PositionHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut oldest = BTreeMap::new();
         self.general.iter().for_each(|position| keep_oldest(&mut oldest, position));
-        let general: Vec<String> = oldest.into_values().take(MAX_EPOCHS).collect();
+        let mut general: Vec<String> = Vec::new();
+        for position in oldest.into_values() {
+            let database = ReadPositions::database_of(&position);
+            let epochs = general.iter().filter(|it| ReadPositions::database_of(it) == database).count();
+            if epochs < MAX_EPOCHS && general.len() < MAX_GENERAL {
+                general.push(position);
+            }
+        }
         let writer: Vec<String> = self.writer.iter().map(|id| format!("writer={id}")).collect();
 
         // Each item counts with a comma, of which the last has none. A resource whose read is dropped gets the general

@@ -2,24 +2,32 @@
 //!
 //! `sdk/vectors/remembered-reads.json` has the rule's cases, which all SDKs share.
 #![cfg_attr(not(feature = "reqwest"), allow(dead_code, reason = "only the HTTP client makes reads"))]
+mod actions;
 mod header;
 mod ordered;
 mod remembered;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use bytes::Bytes;
 use header::{DirectRead, PositionHeader, shorten_joined};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{
+    HeaderMap, HeaderValue, Method, Response, StatusCode, Uri,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+};
 use ordered::Ordered;
 use remembered::{CURRENT_STEP, PendingWrite, Reader, RememberedReads};
 use ringfence_protocol::{ErrorCode, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER};
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 const OWN_CONDITIONS: [&str; 4] = [READ_POSITION_HEADER, "if-match", "if-none-match", IF_VERSION_HEADER];
+const OLD_BODY: &str = "this body was first sent before that read, so the read does not count for it; build the body \
+    from the new read, or if you have decided on the same one, send that read's ETag in `If-Match`";
 
 /// The headers on which a step's result is based, by origin.
 pub(crate) type Saved = BTreeMap<String, String>;
@@ -37,10 +45,33 @@ impl Location {
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
         Self { origin: format!("{scheme}://{}{port}", host.to_ascii_lowercase()), path: path.to_owned() }
     }
+
+    pub(crate) fn of_uri(uri: &Uri) -> Option<Self> {
+        Some(Self::new(uri.scheme_str()?, uri.host()?, uri.port_u16(), uri.path()))
+    }
+
+    fn url(&self) -> String {
+        format!("{}{}", self.origin, self.path.trim_end_matches('/'))
+    }
+}
+
+/// Returns the digest of a write's query and body, without the random boundary of a form.
+pub(crate) fn content_digest(query: Option<&str>, headers: &HeaderMap, mut body: &[u8]) -> String {
+    let mut hash = Sha256::new_with_prefix(format!("{}\n", query.unwrap_or_default()));
+    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let boundary = content_type.split(';').find_map(|it| it.trim().strip_prefix("boundary="));
+
+    if let Some(boundary) = boundary.map(|it| it.trim_matches('"').as_bytes()).filter(|it| !it.is_empty()) {
+        while let Some(start) = body.windows(boundary.len()).position(|window| window == boundary) {
+            hash.update(&body[..start]);
+            body = &body[start + boundary.len()..];
+        }
+    }
+    hex::encode(hash.chain_update(body).finalize())
 }
 
 /// The members of a guard's error that concern reads.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Rejection {
     pub(crate) error: String,
@@ -61,6 +92,10 @@ impl Rejection {
 fn positions_in(headers: &HeaderMap) -> String {
     let values = headers.get_all(READ_POSITION_HEADER).into_iter();
     values.map(|value| String::from_utf8_lossy(value.as_bytes())).collect::<Vec<_>>().join(",")
+}
+
+fn has_own_condition(headers: &HeaderMap) -> bool {
+    OWN_CONDITIONS.iter().any(|name| headers.contains_key(*name))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -104,6 +139,8 @@ pub(crate) enum Redone {
 struct Step {
     redone: Option<Redone>,
     renewed: Ordered<DirectRead>,
+    /// The URLs that it has read after a write below them.
+    read_urls: Vec<String>,
 }
 
 impl TaskReads {
@@ -116,10 +153,17 @@ impl TaskReads {
         change(&mut lock(&self.run.0), &mut lock(&self.task))
     }
 
-    pub(crate) fn note_read(&self, location: &Location, status: StatusCode, headers: &HeaderMap) {
+    pub(crate) fn note_read(&self, location: &Location, headers: &HeaderMap) {
         let header = PositionHeader::parse(&positions_in(headers));
         self.with(|run, Task { reader, step }| {
-            run.note_read(location, status.as_u16(), &header);
+            run.note_read(location, &header);
+            if header.has_positions()
+                && reader.actions.note_read(&location.url())
+                && let Some(step) = step.as_mut()
+            {
+                step.read_urls.push(location.url());
+            }
+
             for (name, read) in header.direct.entries() {
                 let unrenewed = step.as_ref().filter(|step| step.renewed.get(name).is_none());
                 match unrenewed.and_then(|step| step.redone) {
@@ -138,20 +182,49 @@ impl TaskReads {
         });
     }
 
-    pub(crate) fn begin_write(&self, method: &Method, location: Location, headers: &HeaderMap) -> WriteReads {
-        let positions = self.with(|run, task| {
-            if OWN_CONDITIONS.iter().any(|name| headers.contains_key(*name)) {
-                run.note_own_condition(&location.origin);
+    /// Returns whether a write gets positions, for which its body must be in memory.
+    pub(crate) fn gives_positions(&self, location: &Location, headers: &HeaderMap) -> bool {
+        !has_own_condition(headers) && lock(&self.run.0).knows(&location.origin)
+    }
+
+    /// `digest` returns the [`content_digest`] of the write.
+    pub(crate) fn begin_write(
+        &self,
+        method: &Method,
+        location: Location,
+        headers: &HeaderMap,
+        digest: impl FnOnce() -> String,
+    ) -> WriteReads {
+        let digest = if method == Method::PUT { digest() } else { String::new() };
+        let positions = self.with(|run, Task { reader, .. }| {
+            if has_own_condition(headers) {
+                reader.actions.note_write(&location.url());
                 return Positions::Own(positions_in(headers));
             }
-            Positions::Remembered(run.begin(method.as_str(), &location, &mut task.reader))
+            Positions::Remembered(Box::new(run.begin(method.as_str(), &location, &digest, reader)))
         });
         WriteReads { task: self.clone(), location, positions }
     }
 
     pub(crate) fn begin_step(&self, redone: Option<Redone>) -> StepReads {
-        lock(&self.task).step = Some(Step { redone, renewed: Ordered::default() });
+        lock(&self.task).step = Some(Step { redone, renewed: Ordered::default(), read_urls: Vec::new() });
         StepReads(self.clone())
+    }
+
+    /// A replayed write outdates the copies above its URL, as it did when it was sent. `target` is its method and URL.
+    pub(crate) fn replay_requests(&self, target: Option<&str>, read_urls: &[String]) {
+        let actions = &mut lock(&self.task).reader.actions;
+        if let Some((method, address)) = target.and_then(|target| target.split_once(' '))
+            && let Some(location) = address.parse().ok().as_ref().and_then(Location::of_uri)
+        {
+            actions.note_write(&location.url());
+            if method == "PUT" {
+                actions.note_save(&location.url(), None);
+            }
+        }
+        for url in read_urls {
+            actions.note_read(url);
+        }
     }
 
     /// Continues from a replayed result.
@@ -165,6 +238,13 @@ impl TaskReads {
 pub(crate) struct StepReads(TaskReads);
 
 impl StepReads {
+    /// Returns the URLs that the step has read after the last write below them.
+    pub(crate) fn read_urls(&self) -> Vec<String> {
+        let Task { reader, step } = &*lock(&self.0.task);
+        let urls = step.iter().flat_map(|step| &step.read_urls);
+        urls.filter(|url| !reader.actions.is_outdated(url)).cloned().collect()
+    }
+
     /// Returns the headers for the step's result, with its renewals and without them.
     pub(crate) fn save(&self) -> [Saved; 2] {
         self.0.with(|run, Task { reader, step }| {
@@ -187,7 +267,7 @@ impl Drop for StepReads {
 enum Positions {
     /// The write has a condition of its own, and these positions, if any.
     Own(String),
-    Remembered(PendingWrite),
+    Remembered(Box<PendingWrite>),
 }
 
 /// Gives one write its positions, and takes note of its responses.
@@ -199,17 +279,6 @@ pub(crate) struct WriteReads {
 }
 
 impl WriteReads {
-    /// Returns whether the run has positions for the write, which a guard can ask for.
-    pub(crate) const fn may_be_resent(&self) -> bool {
-        matches!(&self.positions, Positions::Remembered(write) if !write.basis.general.is_empty())
-    }
-
-    /// Returns whether the write is sent without those positions.
-    pub(crate) const fn withholds(&self) -> bool {
-        self.may_be_resent()
-            && matches!(&self.positions, Positions::Remembered(write) if write.sent.general.is_empty())
-    }
-
     fn header(&self) -> String {
         match &self.positions {
             Positions::Own(text) => shorten_joined(text),
@@ -228,25 +297,45 @@ impl WriteReads {
         let received = PositionHeader::parse(&positions_in(headers));
         // Only a guarded write has a writer, so this was a read by POST.
         if received.has_positions() && received.writer.is_none() {
-            self.task.note_read(&self.location, status, headers);
+            self.task.note_read(&self.location, headers);
             return false;
         }
 
         if status.is_success() || (status.is_redirection() && headers.contains_key("ringfence-outcome")) {
-            let sent = PositionHeader::parse(&self.header());
             let is_replay = headers.get(REPLAYED_HEADER).is_some_and(|value| value == "true");
-            let origin = &self.location.origin;
-            self.task
-                .with(|run, task| run.note_written(origin, &mut task.reader, &sent, &received, is_replay));
-            if let Positions::Remembered(write) = &self.positions {
-                self.task.with(|_, task| task.reader.use_up(&write.target));
-            }
+            self.task.with(|run, Task { reader, .. }| match &self.positions {
+                Positions::Remembered(write) => run.note_success(reader, write, &received, is_replay),
+                Positions::Own(text) => {
+                    let sent = PositionHeader::parse(text);
+                    run.note_written(&self.location.origin, reader, &sent, &received, is_replay);
+                }
+            });
             return false;
         }
 
         let Positions::Remembered(write) = &mut self.positions else { return false };
-        let (origin, rejection) = (&self.location.origin, Rejection::parse(body));
-        matches!(status.as_u16(), 409 | 412 | 428)
-            && self.task.with(|run, task| run.note_rejection(origin, &mut task.reader, write, &rejection))
+        matches!(status.as_u16(), 412 | 428)
+            && self
+                .task
+                .with(|run, task| run.note_rejection(&mut task.reader, write, &Rejection::parse(body)))
+    }
+
+    /// Adds the remedy to a conflict whose cause only the client knows.
+    pub(crate) fn explain(&self, response: &mut Response<Bytes>) {
+        let Positions::Remembered(write) = &self.positions else { return };
+        if response.status() != StatusCode::PRECONDITION_FAILED
+            || !write.is_older_than_reread(&Rejection::parse(response.body()))
+        {
+            return;
+        }
+        let Ok(serde_json::Value::Object(mut problem)) = serde_json::from_slice(response.body()) else {
+            return;
+        };
+
+        let detail = problem.get("detail").and_then(|it| it.as_str()).into_iter().chain([OLD_BODY]);
+        let detail = detail.collect::<Vec<_>>().join("; ");
+        problem.insert("detail".to_owned(), detail.into());
+        *response.body_mut() = serde_json::Value::Object(problem).to_string().into();
+        response.headers_mut().remove(CONTENT_LENGTH);
     }
 }

@@ -46,8 +46,4 @@ impl<T> Ordered<T> {
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
         self.0.retain(|(_, value)| keep(value));
     }
-
-    pub(super) fn clear(&mut self) {
-        self.0.clear();
-    }
 }

@@ -2,13 +2,16 @@
 //!
 //! The client cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read may
 //! be another task's, or a check whose content the program ignores. It therefore counts only after a 412, and only for
-//! the retry of the rejected write.
+//! the retry of the rejected write. A PUT with the rejected body is not built on that read at all.
 use super::{
     Location, Rejection, Saved,
-    header::{DirectRead, FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, keep_oldest},
+    actions::{Actions, at_and_above},
+    header::{
+        DirectRead, FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, keep_oldest, may_be_of_one_database,
+    },
     ordered::Ordered,
 };
-use ringfence_protocol::ErrorCode;
+use ringfence_protocol::{ErrorCode, ReadPositions};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A read that is evicted must be made again.
@@ -25,6 +28,9 @@ type Named = Ordered<Option<DirectRead>>;
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     writer: Option<String>,
+    pub(super) actions: Actions,
+    /// Its latest direct read of each resource.
+    latest: Ordered<DirectRead>,
     /// These count for all writes.
     renewed: Named,
     /// These count for the retry of one write, by method and URL. Other writes may be built on an earlier copy.
@@ -47,6 +53,7 @@ impl Reader {
 
     /// Takes a read if it is awaited, and returns whether it was.
     pub(super) fn renew(&mut self, resource: &str, read: &DirectRead) -> bool {
+        self.latest.push(resource, read.clone(), MAX_SHOWN);
         let mut was_awaited = false;
         for named in self.retries.values_mut().chain([&mut self.renewed]) {
             if matches!(named.get(resource), Some(None)) {
@@ -92,38 +99,52 @@ impl Reader {
 #[derive(Debug, Default)]
 struct Service {
     epochs: BTreeSet<String>,
-    /// Whether a write has got 428. Until then, one that only creates rows is sent without a position.
-    needs_positions: bool,
-    /// The resources that the run has read directly.
-    shown: Ordered<()>,
-    /// By path, those that the run has found, and of whose deletion it cannot have learned since.
-    found: Ordered<String>,
+    /// The resources that the run has read directly, each with the position of such a read.
+    shown: Ordered<String>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct PendingWrite {
+    origin: String,
+    url: String,
     /// The method and the URL.
-    pub(super) target: String,
+    target: String,
     /// The positions at the start of the write. A later read cannot have influenced its body.
-    pub(super) basis: PositionHeader,
     pub(super) sent: PositionHeader,
+    /// For a PUT, its URL and the digest of its content.
+    body: Option<String>,
+    /// The latest reads from which that body can have been built.
+    seen: Ordered<DirectRead>,
+    /// The resources whose renewal does not count, because the body is older.
+    unseen: Vec<String>,
+    is_new_writer: bool,
 }
 
 impl PendingWrite {
-    fn send_basis(&mut self, reader: &mut Reader) {
-        // A random ID would keep the cluster from seeing that every attempt is rejected alike.
-        if self.basis.positions().any(|position| position != FOREIGN) {
-            reader.ensure_writer();
-        }
-        self.sent = PositionHeader { writer: reader.writer.clone(), ..self.basis.clone() };
+    pub(super) fn is_older_than_reread(&self, rejection: &Rejection) -> bool {
+        rejection.resources.iter().any(|name| self.unseen.contains(name))
     }
 
-    /// Adds a direct read that a route can require. With the oldest position, it excuses nothing.
-    fn show(&mut self, resource: &str) {
-        let oldest = self.basis.general.first().map(|it| DirectRead { position: it.clone(), version: None });
-        if let Some(read) = self.basis.direct.get(resource).cloned().or(oldest) {
-            self.basis.direct.push(resource, read, usize::MAX);
+    /// Adds the direct reads that a route can require. With the oldest position, they excuse nothing.
+    fn show(&mut self, service: &Service, reader: &mut Reader, resources: &[String]) {
+        for name in resources {
+            let Some(shown) = service.shown.get(name) else { continue };
+            let oldest = self.sent.general.iter().find(|it| may_be_of_one_database(shown, it));
+            let oldest = oldest.map(|it| DirectRead { position: it.clone(), version: None });
+            if let Some(read) = self.sent.direct.get(name).cloned().or(oldest) {
+                self.sent.direct.push(name, read, usize::MAX);
+            }
         }
+
+        // A guard gives a write without an ID a new one. An ID from here would keep the cluster from seeing that every
+        // attempt is rejected alike.
+        if self.is_new_writer {
+            return;
+        }
+        if self.sent.positions().any(|position| position != FOREIGN) {
+            reader.ensure_writer();
+        }
+        self.sent.writer = reader.actions.writer_at(&self.url).or(reader.writer.as_ref()).cloned();
     }
 }
 
@@ -132,6 +153,10 @@ impl PendingWrite {
 pub(super) struct RememberedReads {
     oldest: BTreeMap<String, String>,
     services: BTreeMap<String, Service>,
+    /// The resource that a direct read of each URL has shown.
+    resources: Ordered<String>,
+    /// The PUTs that have got 412, each with the reads from before its first send.
+    stale_bodies: Ordered<Ordered<DirectRead>>,
     restored_writers: BTreeSet<String>,
     has_unknown_reads: bool,
 }
@@ -146,54 +171,89 @@ impl RememberedReads {
         service
     }
 
-    pub(super) fn note_read(&mut self, location: &Location, status: u16, read: &PositionHeader) {
+    pub(super) fn knows(&self, origin: &str) -> bool {
+        self.services.contains_key(origin)
+    }
+
+    pub(super) fn note_read(&mut self, location: &Location, read: &PositionHeader) {
         if !read.has_positions() {
             return;
         }
         let service = self.add(&location.origin, read.positions());
-
-        // A list can show that a row is gone.
-        if read.direct.entries().is_empty() {
-            service.found.clear();
+        for (name, read) in read.direct.entries() {
+            service.shown.push(name, read.position.clone(), MAX_SHOWN);
         }
         for (name, _) in read.direct.entries() {
-            service.shown.push(name, (), MAX_SHOWN);
-            if status == 200 {
-                service.found.push(&location.path, name.clone(), MAX_SHOWN);
-            } else {
-                service.found.retain(|found| found != name);
+            self.resources.push(&location.url(), name.clone(), MAX_SHOWN);
+        }
+    }
+
+    pub(super) fn begin(
+        &self,
+        method: &str,
+        location: &Location,
+        digest: &str,
+        reader: &mut Reader,
+    ) -> PendingWrite {
+        let (url, is_put) = (location.url(), method == "PUT");
+        let mut write = PendingWrite {
+            origin: location.origin.clone(),
+            target: format!("{method} {}{}", location.origin, location.path),
+            is_new_writer: is_put && reader.actions.is_outdated(&url),
+            url,
+            ..PendingWrite::default()
+        };
+        reader.actions.note_write(&write.url);
+        let Some(service) = self.services.get(&location.origin) else { return write };
+
+        let mut renewed = reader.renewals(&write.target);
+        if is_put {
+            renewed = self.reads_behind_body(&mut write, digest, renewed, reader);
+        }
+        write.sent = self.header(service, &renewed);
+        if self.has_unknown_reads {
+            write.sent.general = vec![FOREIGN.to_owned()];
+        }
+
+        // The route may require a direct read of its own resource.
+        let own = at_and_above(&write.url).find_map(|url| self.resources.get(url)).cloned();
+        write.show(service, reader, own.as_slice());
+        write
+    }
+
+    /// Returns the renewals of a PUT. A generic retry reads again, and then sends its old body.
+    fn reads_behind_body(
+        &self,
+        write: &mut PendingWrite,
+        digest: &str,
+        renewed: Ordered<DirectRead>,
+        reader: &Reader,
+    ) -> Ordered<DirectRead> {
+        let (own, body) = (self.resources.get(&write.url), format!("{} {digest}", write.url));
+        let seen = self.stale_bodies.get(&body);
+        write.body = Some(body);
+        let Some(seen) = seen else {
+            write.seen = renewed.clone();
+            if let Some((name, read)) = own.and_then(|name| Some((name, reader.latest.get(name)?))) {
+                write.seen.set(name, read.clone());
+            }
+            return renewed;
+        };
+
+        write.seen = seen.clone();
+        let mut counted = Ordered::default();
+        for (name, renewal) in renewed.entries() {
+            // The body does not depend on another row that the handler changes.
+            if own.is_some_and(|own| !format!("{name}/").starts_with(&format!("{own}/"))) {
+                counted.set(name, renewal.clone());
+                continue;
+            }
+            write.unseen.push(name.clone());
+            if let Some(read) = seen.get(name) {
+                counted.set(name, read.clone());
             }
         }
-    }
-
-    /// Takes note of a write with its own position or version, which may delete a row.
-    pub(super) fn note_own_condition(&mut self, origin: &str) {
-        if let Some(service) = self.services.get_mut(origin) {
-            service.found.clear();
-        }
-    }
-
-    pub(super) fn begin(&self, method: &str, location: &Location, reader: &mut Reader) -> PendingWrite {
-        let target = format!("{method} {}{}", location.origin, location.path);
-        let Some(service) = self.services.get(&location.origin) else {
-            return PendingWrite { target, ..PendingWrite::default() };
-        };
-        let mut basis = self.header(service, &reader.renewals(&target));
-        if self.has_unknown_reads {
-            basis.general = vec![FOREIGN.to_owned()];
-        }
-        let sent = PositionHeader { writer: reader.writer.clone(), ..PositionHeader::default() };
-        let mut write = PendingWrite { target, basis, sent };
-
-        // A row that the run has found gets a position at once. Its upsert after a deletion would get no 428.
-        let found = service.found.get(&location.path);
-        if let Some(resource) = found {
-            write.show(resource);
-        }
-        if service.needs_positions || found.is_some() {
-            write.send_basis(reader);
-        }
-        write
+        counted
     }
 
     fn header(&self, service: &Service, reads: &Ordered<DirectRead>) -> PositionHeader {
@@ -206,7 +266,6 @@ impl RememberedReads {
     /// Returns whether to resend the write, whose `sent` has then changed.
     pub(super) fn note_rejection(
         &mut self,
-        origin: &str,
         reader: &mut Reader,
         write: &mut PendingWrite,
         rejection: &Rejection,
@@ -214,44 +273,60 @@ impl RememberedReads {
         let Rejection { error, resources } = rejection;
         if error == ErrorCode::StaleVersion.as_str() {
             reader.await_retry(&write.target, resources);
+            if let Some(body) = &write.body {
+                self.stale_bodies.push(body, write.seen.clone(), MAX_SHOWN);
+            }
         }
-        let Some(service) = self.services.get_mut(origin).filter(|_| !write.basis.general.is_empty()) else {
+        if error != ErrorCode::PreconditionRequired.as_str() || write.sent.general.is_empty() {
             return false;
-        };
+        }
+        let Some(service) = self.services.get(&write.origin) else { return false };
 
         let before = write.sent.to_string();
-        if error == ErrorCode::PreconditionRequired.as_str() && !resources.is_empty() {
-            service.needs_positions = true;
-            resources
-                .iter()
-                .filter(|name| service.shown.get(name).is_some())
-                .for_each(|name| write.show(name));
-            write.send_basis(reader);
-        } else if error == ErrorCode::ApprovalRequired.as_str() {
-            // An approval can be requested before the handler has run, and must be bound to the positions.
-            write.send_basis(reader);
-        }
+        write.show(service, reader, resources);
         write.sent.to_string() != before
     }
 
-    /// The response to a create shows the new row, so it counts as a read.
+    pub(super) fn note_success(
+        &mut self,
+        reader: &mut Reader,
+        write: &PendingWrite,
+        received: &PositionHeader,
+        is_replay: bool,
+    ) {
+        reader.use_up(&write.target);
+        if let Some(body) = &write.body {
+            self.stale_bodies.remove(body);
+        }
+        if write.is_new_writer && !is_replay {
+            reader.actions.note_save(&write.url, received.writer.as_deref());
+        }
+        self.note_written(&write.origin, reader, &write.sent, received, is_replay || write.is_new_writer);
+    }
+
+    /// The response to a create shows the new row, so it counts as a read. `is_anothers` is whether its writer ID can be
+    /// that of other work, as in a replay.
     pub(super) fn note_written(
         &mut self,
         origin: &str,
         reader: &mut Reader,
         sent: &PositionHeader,
         received: &PositionHeader,
-        is_replay: bool,
+        is_anothers: bool,
     ) {
         if received.general.is_empty() {
             return;
         }
-        // Otherwise the response repeats the position that was sent.
-        if !(sent.has_positions() && self.services.contains_key(origin)) {
-            self.add(origin, received.general.iter().map(String::as_str));
-        }
-        // A replay can have the writer of another task or attempt.
-        if !is_replay && reader.writer.is_none() {
+        // For a database from which the write had a position, the response only repeats that.
+        let is_known = self.knows(origin);
+        let repeated: BTreeSet<_> = sent.positions().map(ReadPositions::database_of).collect();
+        let positions = received.general.iter().map(String::as_str);
+        self.add(
+            origin,
+            positions.filter(|it| !(is_known && repeated.contains(ReadPositions::database_of(it)))),
+        );
+
+        if !is_anothers && reader.writer.is_none() {
             reader.writer.clone_from(&received.writer);
         }
     }

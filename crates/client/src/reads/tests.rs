@@ -13,10 +13,12 @@ pub(crate) fn cases_with(field: &str) -> Vec<Value> {
 
 fn expand(text: &str) -> String {
     let mut text = text.replace("FOREIGN", FOREIGN);
+    let mut epochs =
+        ["A", "B", "C", "D"].map(|name| (name, format!("1{}", name.to_lowercase().repeat(19)))).to_vec();
+    epochs.extend([("X", "e".repeat(20)), ("Y", "f".repeat(20)), ("Z", "f".repeat(11) + &"e".repeat(9))]);
     for digit in 0..10 {
-        for epoch in ["A", "B", "C", "D"] {
-            let position = format!("{}.{digit:013}", epoch.to_lowercase().repeat(20));
-            text = text.replace(&format!("{epoch}{digit}"), &position);
+        for (name, epoch) in &epochs {
+            text = text.replace(&format!("{name}{digit}"), &format!("{epoch}.{digit:013}"));
         }
         text = text.replace(&format!("W{digit}"), &digit.to_string().repeat(32));
     }
@@ -87,7 +89,7 @@ fn saved(value: &Value) -> Option<Saved> {
 }
 
 impl Scenario {
-    fn apply(&mut self, event: &Value, name: &Value) {
+    fn apply(&mut self, number: usize, event: &Value, name: &Value) {
         let Self { reads, readers, renewed, random_writers } = self;
         let reader = readers.entry(event["reader"].as_str().unwrap_or("main").to_owned()).or_default();
         let origin = event["origin"].as_str().unwrap_or("shop");
@@ -96,14 +98,13 @@ impl Scenario {
 
         if let Some(text) = event.get("read") {
             let header = PositionHeader::parse(&expanded(text));
-            reads.note_read(&at(&event["path"]), from_value(event["status"].clone()).unwrap_or(200), &header);
+            reads.note_read(&at(&event["path"]), &header);
+            reader.actions.note_read(&at(&event["path"]).url());
             for (resource, read) in header.direct.entries() {
                 if reader.renew(resource, read) {
                     renewed.set(resource, read.clone());
                 }
             }
-        } else if event.get("own_condition").is_some() {
-            reads.note_own_condition(origin);
         } else if let Some(expected) = event.get("save") {
             let mut headers = reads.save(reader, renewed);
             headers.values_mut().for_each(|text| *text = named(random_writers, text));
@@ -112,7 +113,8 @@ impl Scenario {
             reads.restore(reader, saved(headers).as_ref());
         } else {
             let method = event["method"].as_str().unwrap_or("PUT");
-            let mut write = reads.begin(method, &at(&event["write"]), reader);
+            let body = event["body"].as_str().map_or(number.to_string(), str::to_owned);
+            let mut write = reads.begin(method, &at(&event["write"]), &body, reader);
             let sends = event["sends"].as_array().unwrap();
             for (index, send) in sends.iter().enumerate() {
                 assert_eq!(
@@ -121,14 +123,14 @@ impl Scenario {
                     "{name}"
                 );
                 let rejection = Rejection::parse(send.to_string().as_bytes());
-                let must_resend = reads.note_rejection(origin, reader, &mut write, &rejection);
+                let must_resend = reads.note_rejection(reader, &mut write, &rejection);
                 assert_eq!(must_resend, index + 1 < sends.len(), "{name}");
+                assert_eq!(write.is_older_than_reread(&rejection), send["is_old_body"] == true, "{name}");
 
                 if send.get("error").is_none() {
-                    reader.use_up(&write.target);
+                    let received = PositionHeader::parse(&expanded(&send["received"]));
+                    reads.note_success(reader, &write, &received, send["is_replay"] == true);
                 }
-                let received = PositionHeader::parse(&expanded(&send["received"]));
-                reads.note_written(origin, reader, &write.sent, &received, send["is_replay"] == true);
             }
         }
     }
@@ -138,7 +140,9 @@ impl Scenario {
 fn a_write_has_the_positions_of_its_run() {
     for case in cases_with("events") {
         let mut scenario = Scenario::default();
-        case["events"].as_array().unwrap().iter().for_each(|event| scenario.apply(event, &case["name"]));
+        for (number, event) in case["events"].as_array().unwrap().iter().enumerate() {
+            scenario.apply(number, event, &case["name"]);
+        }
     }
 }
 
@@ -146,4 +150,16 @@ fn a_write_has_the_positions_of_its_run() {
 fn an_origin_has_no_default_port() {
     let origin = |scheme, port| Location::new(scheme, "Shop.test", Some(port), "/").origin;
     assert_eq!([origin("https", 443), origin("http", 443)], ["https://shop.test", "http://shop.test:443"]);
+}
+
+#[test]
+fn a_digest_has_the_query_and_leaves_out_the_boundary_of_a_form() {
+    let digest = |query, boundary: &str, value: &str| {
+        let content_type = format!("multipart/form-data; boundary={boundary}").parse().unwrap();
+        let body = format!("--{boundary}\r\n\r\n{value}\r\n--{boundary}--");
+        content_digest(query, &HeaderMap::from_iter([(CONTENT_TYPE, content_type)]), body.as_bytes())
+    };
+    assert_eq!(digest(None, "one", "a"), digest(None, "other", "a"));
+    assert_ne!(digest(None, "one", "a"), digest(None, "one", "b"));
+    assert_ne!(digest(None, "one", "a"), digest(Some("id=1"), "one", "a"));
 }

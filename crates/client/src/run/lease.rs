@@ -117,7 +117,7 @@ impl RunLease {
     /// [`Error::Invalid`] if reqwest cannot build the client.
     #[cfg(feature = "reqwest")]
     pub fn http(&self, builder: reqwest::ClientBuilder) -> Result<crate::Http, Error> {
-        crate::Http::new(builder, Some(self.held.view()), &self.run.0.reads)
+        crate::Http::new(builder, Some(self.held.view()), &self.run.0.reads, self.run.0.keys.clone())
     }
 
     /// Releases the lease. Stop the work under it first.

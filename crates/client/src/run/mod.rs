@@ -137,6 +137,8 @@ impl RunBuilder {
             end,
             #[cfg(feature = "reqwest")]
             reads: crate::reads::RunReads::default(),
+            #[cfg(feature = "reqwest")]
+            keys: crate::guarded::WriteKeys::default(),
         })))
     }
 }
@@ -199,6 +201,8 @@ struct Shared {
     end: Arc<End>,
     #[cfg(feature = "reqwest")]
     reads: crate::reads::RunReads,
+    #[cfg(feature = "reqwest")]
+    keys: crate::guarded::WriteKeys,
 }
 
 impl Drop for Shared {

@@ -202,7 +202,7 @@ async fn under_join_a_read_renews_a_resource_only_for_its_own_handle() {
         b.put(&service.url).send().await.unwrap();
     };
     tokio::join!(renewing, stale);
-    a.put(&service.url).send().await.unwrap();
+    a.put(&service.url).body("new").send().await.unwrap();
 
     let sent = service.headers(POSITION);
     let (of_b, of_a) = (sent[3].split_once(",writer=").unwrap(), sent[4].split_once(",writer=").unwrap());
@@ -213,18 +213,113 @@ async fn under_join_a_read_renews_a_resource_only_for_its_own_handle() {
 }
 
 #[tokio::test]
-async fn a_streamed_body_is_resent_with_the_position_of_a_list() {
-    let list = response(200, (POSITION, &position(1)), String::new());
-    let service =
-        Service::start([list, rejected(428, "precondition_required"), saved()].map(Some).into()).await;
+async fn a_streamed_body_is_resent_with_the_direct_read_that_its_route_requires() {
+    let script = [direct_read(1), rejected(428, "precondition_required"), saved()];
+    let service = Service::start(script.map(Some).into()).await;
     let (_lease, mut http) = lease_and_http().await;
 
     http.get(&service.url).send().await.unwrap();
     let stream = reqwest::Body::wrap(Full::new(Bytes::from("body")));
-    assert_eq!(http.put(&service.url).body(stream).send().await.unwrap().status(), 200);
+    let publish = service.url.replace("doc/1", "publish");
+    assert_eq!(http.put(publish).body(stream).send().await.unwrap().status(), 200);
 
     let (sent, keys) = (service.headers(POSITION), service.headers(KEY));
-    assert!(sent[1].is_empty() && sent[2].starts_with(&position(1)), "{sent:?}");
+    assert!(sent[1].starts_with(&position(1)) && !sent[1].contains("doc/1=") && sent[2].contains("doc/1="));
     assert_eq!(keys[1], keys[2]);
     assert_eq!(service.received.lock().unwrap()[2].1, "body");
+}
+
+#[tokio::test]
+async fn the_conflict_of_an_old_body_names_its_remedy() {
+    let script =
+        [direct_read(1), rejected(412, "stale_version"), direct_read(2), rejected(412, "stale_version")];
+    let service = Service::start(script.map(Some).into()).await;
+    let (_lease, mut http) = lease_and_http().await;
+
+    for is_retry in [false, true] {
+        http.get(&service.url).send().await.unwrap();
+        let response = http.put(&service.url).body("old").send().await.unwrap();
+        assert_eq!(response.text().await.unwrap().contains("If-Match"), is_retry);
+    }
+    assert!(!service.headers(POSITION)[3].contains(&position(2)));
+}
+
+#[tokio::test]
+async fn a_post_that_is_built_again_keeps_its_key_until_it_has_an_outcome() {
+    let busy = [rejected(503, "busy"), rejected(409, "operation_in_progress"), rejected(429, "overloaded")];
+    let script = [None].into_iter().chain(busy.into_iter().chain([saved(), saved()]).map(Some));
+    let service = Service::start(script.collect()).await;
+    let (_lease, http) = lease_and_http().await;
+
+    for _ in 0..6 {
+        http.clone().post(&service.url).body("a").send().await.ok();
+    }
+    let keys = service.headers(KEY);
+    assert!(keys[..5].iter().all(|key| *key == keys[0]) && keys[5] != keys[0], "{keys:?}");
+}
+
+#[tokio::test]
+async fn a_dropped_write_keeps_its_key() {
+    struct Stall(Arc<tokio::sync::Notify>);
+
+    #[async_trait::async_trait]
+    impl Middleware for Stall {
+        async fn handle(
+            &self,
+            request: reqwest::Request,
+            extensions: &mut Extensions,
+            next: Next<'_>,
+        ) -> reqwest_middleware::Result<reqwest::Response> {
+            next.run(request, extensions).await?;
+            self.0.notify_one();
+            std::future::pending().await
+        }
+    }
+
+    let service = Service::start(vec![Some(saved()), Some(saved())]).await;
+    let ((_lease, mut http), has_arrived) = (lease_and_http().await, Arc::default());
+    let stalled = http.clone().with(Stall(Arc::clone(&has_arrived))).post(&service.url).send();
+    tokio::select! {
+        _ = stalled => panic!("the write has ended"),
+        () = has_arrived.notified() => {}
+    }
+
+    http.post(&service.url).send().await.unwrap();
+    let keys = service.headers(KEY);
+    assert_eq!(keys[0], keys[1]);
+}
+
+#[tokio::test]
+async fn an_equal_request_needs_a_key_unless_it_is_the_immediate_retry() {
+    let script = vec![None, Some(saved()), Some(saved()), Some(saved())];
+    let service = Service::start(script).await;
+    let (_lease, mut http) = lease_and_http().await;
+    let mut post = || http.post(&service.url).body("a");
+
+    post().send().await.unwrap_err();
+    let for_other_shard = post().header("x-shard", "2").send().await.unwrap_err();
+    post().header("x-tenant", "other").send().await.unwrap();
+    let after_other_write = post().send().await.unwrap_err();
+
+    let keys = service.headers(KEY);
+    assert!(keys.len() == 2 && keys[0] != keys[1], "{keys:?}");
+    for error in [for_other_shard, after_other_write] {
+        assert!(ErrorKind::of(&error) == ErrorKind::OutcomeUnknown && error.to_string().contains(&keys[0]));
+    }
+    post().header(KEY, &keys[0]).send().await.unwrap();
+    post().send().await.unwrap();
+    assert_ne!(service.headers(KEY)[3], keys[0]);
+}
+
+#[tokio::test]
+async fn a_rejected_write_overtakes_no_lost_one_and_a_successful_update_replaces_it() {
+    let script = vec![None, Some(rejected(400, "invalid_field")), None, Some(saved()), Some(saved())];
+    let service = Service::start(script).await;
+    let (_lease, mut http) = lease_and_http().await;
+
+    for body in ["close", "invalid", "close", "reopen", "close"] {
+        http.put(&service.url).body(body).send().await.ok();
+    }
+    let keys = service.headers(KEY);
+    assert!(keys[2] == keys[0] && keys[4] != keys[0], "{keys:?}");
 }
