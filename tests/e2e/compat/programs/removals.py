@@ -41,6 +41,15 @@ REMOVALS = [
             ("summaries", "test_an_approver_sees_a_cascade_before_it_happens"),
         ]
     ),
+    *(
+        Removal("guard_typescript", test, "`redirect` was removed", "`redirect`")
+        for test in [
+            "test_existing_handlers_on_a_protected_table",
+            "test_a_proxy_gives_a_service_layer_the_transaction",
+            "test_local_grants_need_no_cluster",
+            "test_the_retry_loop_loses_no_edit",
+        ]
+    ),
     Removal("superseded", "test_script[jobs.py]", "has no attribute 'run_jobs'", "`run_jobs`"),
     Removal("superseded", "test_script[jobs.ts]", "runJobs is not a function", "`runJobs`"),
 ]

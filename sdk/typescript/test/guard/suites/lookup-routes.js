@@ -12,6 +12,7 @@ import { Issuer, ROUTE, newKey, serve } from "../support/service.js";
 
 const add = (routes, path, options) =>
   routes.put(path, { ...ROUTE, versioned: false, ...options }, () => ({}));
+const puts = (...paths) => paths.map((path) => `PUT ${path}`);
 const start = (t, options) => serve(t, { route: { versioned: false }, handler: () => ({}), ...options });
 
 /** Writes to a path and looks the write up. Returns the guard's ID. */
@@ -103,9 +104,9 @@ function everyAdapter({ framework, plain, protect, mount }) {
     app.put("/items/import", write).delete("/items/:id", write).put("/logs/:id", write);
     mount(app, "/items", (inner) => inner.put("/export", write));
     app.all("/items/any", plain);
-    const service = await start(t, { framework, app });
-    for (const path of ["/items/import", "/items/export", "/items/any", "/logs/7"])
-      await assertUnguarded(service, path);
+    const paths = ["/items/import", "/items/export", "/items/any", "/logs/7"];
+    const service = await start(t, { framework, app, unguarded: [...puts(...paths), "DELETE /items/7"] });
+    for (const path of paths) await assertUnguarded(service, path);
     await assertUnguarded(service, "/items/7", "DELETE");
     assert.equal(write.mock.callCount(), 4);
     await assertFound(service, "/items/7");
@@ -114,8 +115,11 @@ function everyAdapter({ framework, plain, protect, mount }) {
   test(`${name} lets the route's own guard answer`, async (t) => {
     const { guard, issuer } = await secondGuard(t, await postgres.createDatabase("SELECT"));
     const app = framework.create();
-    mount(app, "/items", (inner) =>
-      add(framework.guardRoutes(inner, guard), "/special", { resource: "item/special" }),
+    mount(
+      app,
+      "/items",
+      (inner) => add(framework.guardRoutes(inner, guard), "/special", { resource: "item/special" }),
+      framework.name.startsWith("Express") ? framework.create() : undefined,
     );
     const service = await start(t, { framework, app, issuer });
     assert.notEqual(await assertFound(service, "/items/special"), await assertFound(service, "/items/7"));
@@ -151,24 +155,27 @@ function onlyExpress(name, express) {
       for (const inner of [child, router]) add(routes.under("", inner), "/:id");
       app.use("/child", child).use("/called", (...call) => router(...call));
     };
-    const service = await start(t, { app, setup });
-    for (const path of ["/old/7", "/child/7", "/called/7"]) await assertFound(service, path);
+    // Middleware could serve these paths, which are not those of the declarations.
+    const paths = ["/old/7", "/child/7", "/called/7"];
+    const service = await start(t, { app, setup, unguarded: puts(...paths) });
+    for (const path of paths) await assertFound(service, path);
     assert.equal((await service.lookUp("/items/deleted")).result, "200 lookup");
   });
 
   test(`${name} does not fence behind an application that it cannot see into`, async (t) => {
-    const service = await start(t, { app: express().use(express().put("/items/import", plain)) });
+    const service = await start(t, {
+      app: express().use(express().put("/items/import", plain)),
+      unguarded: puts("/items/import"),
+    });
     await assertUnguarded(service, "/items/import");
     await assertFound(service, "/items/7", { fenced: false });
   });
 
   test(`${name} considers the routes of an application that it was not given`, async (t) => {
-    for (const create of [express, express.Router]) {
-      const listen = (inner) => EXPRESS.listen(express().put("/api/items/import", plain).use("/api", inner));
-      const framework = { ...EXPRESS, create: () => create(), listen };
-      await assertUnguarded(await start(t, { framework }), "/api/items/import");
-      await assertFound(await start(t, { framework }), "/api/items/7");
-    }
+    const listen = (inner) => EXPRESS.listen(express().put("/api/items/import", plain).use("/api", inner));
+    const framework = { ...EXPRESS, create: express, listen };
+    await assertUnguarded(await start(t, { framework }), "/api/items/import");
+    await assertFound(await start(t, { framework }), "/api/items/7");
   });
 }
 
@@ -200,7 +207,7 @@ export default function lookupRoutes() {
       ["/items/:id", "/items/7", { constraints: { host: /^127/ } }],
     ]) {
       const app = Fastify().put(pattern, options, plain);
-      await assertUnguarded(await start(t, { framework: FASTIFY, app }), path);
+      await assertUnguarded(await start(t, { framework: FASTIFY, app, unguarded: puts(path) }), path);
     }
   });
 
@@ -218,7 +225,7 @@ export default function lookupRoutes() {
 
   test("Hono answers under a base path, and fences only if no earlier handler has the method", async (t) => {
     const app = new Hono().basePath("/api").put("/items/8", (_c, next) => next());
-    const service = await start(t, { framework: HONO, app });
+    const service = await start(t, { framework: HONO, app, unguarded: puts("/api/items/8") });
     await assertFound(service, "/api/items/7");
     await assertFound(service, "/api/items/8", { fenced: false });
   });

@@ -22,10 +22,19 @@ const withParams = (params, body = {}) => ({ body, params });
 export default function mounts() {
   for (const [name, express] of Object.entries({ "Express 5": express5, "Express 4": express4 })) {
     const commandsOf = (t, declared, attach, { route, router = express.Router() } = {}) =>
-      mounted(t, (routes, app, add) => (add(routes.under(declared, router)), attach(app, router)), {
-        app: express(),
-        route,
-      });
+      mounted(
+        t,
+        (routes, app, add) => {
+          add(routes.under(declared, router));
+          attach(app, router);
+          // Only a declared path passes the check of undeclared routes. No request gets as far as this route.
+          routes.put("/:first/:second/orders/:id", ROUTE, assert.fail);
+        },
+        {
+          app: express(),
+          route,
+        },
+      );
 
     test(`${name}: every parameter of a mount path is fingerprinted`, async (t) => {
       for (const [declared, attach, router] of [

@@ -122,9 +122,9 @@ export default function positions() {
     });
   }
 
-  test("without a list of unguarded routes, a search has a position and a write keeps its own", async (t) => {
+  test("a listed search has a position and a write keeps its own", async (t) => {
     for (const framework of FRAMEWORKS) {
-      const { a, send, write } = await serveProducts(t, { framework, unguarded: undefined });
+      const { a, send, write } = await serveProducts(t, { framework });
       const { position } = await send("POST", "/products", READ, {});
       assert.match(
         (await write(position, set("price = 90", a))).position,
@@ -330,7 +330,10 @@ export default function positions() {
     ]) {
       assert.throws(() => routes.put("/a", { ...CHECKED, ...options }, () => {}), remedy);
     }
-    assert.throws(() => routes.effect("PUT", "/a", { ...CHECKED, deadlineMs: 1 }, () => {}), /use versions/);
+    assert.throws(
+      () => routes.effect("PUT", "/a", { ...CHECKED, positions: true, deadlineMs: 1 }, () => {}),
+      /use versions/,
+    );
     assert.throws(() => routes.etag("/a", "a", { drect: true }), /unknown option/);
     assert.throws(() => guardRoutes(express.Router(), guard).put("/a", CHECKED, () => {}), /that you serve/);
   });
