@@ -381,7 +381,10 @@ def _render_error(error: Exception) -> Response:
 def _from_native(result: Any) -> Response:
     if isinstance(result, Response):
         return result
-    response = flask.current_app.make_response(result)
+    # Flask would turn an exception into a stream, whose body cannot be stored.
+    response = flask.current_app.make_response(
+        result.get_response(flask.request.environ) if isinstance(result, HTTPException) else result
+    )
     if response.is_streamed:
         require_complete(response.status_code)
     headers = {name: ", ".join(response.headers.getlist(name)) for name, _ in response.headers}

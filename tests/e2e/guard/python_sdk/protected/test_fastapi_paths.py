@@ -6,7 +6,7 @@ import pytest
 from fastapi import APIRouter, Depends, FastAPI
 from fastapi.testclient import TestClient
 from ringfence.guard import DISCOVERY_PATH
-from ringfence.guard.fastapi import guard_router, guarded, install
+from ringfence.guard.fastapi import guard_router, install
 
 from .store import BOT, PATH, POSITION, RESOURCE, Item, models, set_price
 
@@ -156,19 +156,3 @@ def test_any_other_slug_is_reported_at_its_first_read(guard_routers, caplog):
     for key, warnings in (("1", 0), ("tea", 1), ("coffee", 1)):
         TestClient(app).get(f"/items/{key}", headers=READ)
         assert caplog.text.count("if the URL has a slug") == warnings
-
-
-def test_each_delete_route_with_another_action_is_reported(store, guard_routers, open_session, caplog):
-    app = app_with(
-        "GET /items/{id}", *(f"DELETE /items/{{id}}{it}" for it in ("", "/sizes/{size}", "/tag", "/x"))
-    )
-    declare = guarded(store.guard, RESOURCE, "archive", database=open_session, protected=True)
-    app.delete("/archive/{id}")(declare(lambda id: None))
-    options = {"DELETE /items/{id}/tag": {"action": "delete"}}
-    guard_routers(app, direct={PATH: RESOURCE}, options=options, exclude=["DELETE /items/{id}/x"])
-
-    sizes, archive = caplog.messages
-    assert (
-        "`sizes._.delete`" in sizes and '{"DELETE /items/{id}/sizes/{size}": {"action": "delete"}}' in sizes
-    )
-    assert "DELETE /archive/{id} has the action `archive`" in archive

@@ -95,6 +95,9 @@ class Shop:
 
     def guard_routers(self, *routers, **options):
         defaults = {"models": models, "database": self.open_session}
+        if isinstance(routers[0], FastAPI):
+            # The bulk edit commits each row.
+            defaults["options"] = {"PATCH /api/products/": {"atomic": True}}
         guard_router(self.guard, *routers, **defaults | options)
 
 
@@ -188,6 +191,7 @@ def test_people_get_the_same_responses_and_schema_as_without_the_guard(bot, shop
             http.get(f"/api/products/{id}", headers=ANN),
             http.post(f"/api/products/{id}/sizes/1", headers=ANN),
         ]
+        responses[2].headers.pop("vary", None)  # The guard adds only this header, and only to reads.
         return [(each.status_code, each.headers.items(), each.text) for each in responses]
 
     def schema(http):

@@ -153,6 +153,7 @@ def nested(guard, shared_dsn, note):
         def edit(id):
             return save(id=id)
 
+        on_flask.install(app)
         response = app.test_client().put(note.path, headers=headers, json=command)
         return response.json.get("error") or response.headers.get("Ringfence-Outcome")
 

@@ -66,8 +66,8 @@ def _patch_psycopg() -> None:
     log.debug("wrapping psycopg's cursors to mark the statements of agents")
     for kind in (psycopg.Cursor, psycopg.AsyncCursor):
         _wrap("psycopg", kind, ("execute", "executemany", "copy", "stream"), _marking)
-    for kind in (psycopg.ServerCursor, psycopg.AsyncServerCursor):
-        _wrap("psycopg", kind, ("execute",), _marking)
+    for named in (psycopg.ServerCursor, psycopg.AsyncServerCursor):
+        _wrap("psycopg", named, ("execute",), _marking)
 
     # Every cursor, copy and pipeline receives its results through `wait`.
     _wrap("psycopg", psycopg.Connection, ("wait",), _noting_errors)
