@@ -335,7 +335,7 @@ pub(crate) static ROUTES: &[Route] = &[
             "cursor",
             "consistency",
         ])
-        .errors(&[IndexRebuilding, InvalidResource]),
+        .errors(&[IndexRebuilding, InvalidResource, ErrorCode::KeyRetired]),
     read("/v1/operations/{operation}", Permission::ReadTenant).for_sessions().query(STALE).errors(&[
         IndexRebuilding,
         NotFound,

@@ -11,8 +11,8 @@ use crate::{
     },
 };
 use ringfence_core::{
-    Archived, Now, OperationFilter, OperationListing, OperationRef, Refusal, State, StoredOperation, Subject,
-    fill_operation_details, outcome::ObjectKind,
+    Archived, Now, OperationFilter, OperationListing, OperationRef, OperationRefusal, Refusal, State,
+    StoredOperation, Subject, fill_operation_details, outcome::ObjectKind,
 };
 use ringfence_protocol::{
     ErrorCode, OperationId,
@@ -49,6 +49,20 @@ pub(crate) async fn read_state<T>(
             Ok((value.map_err(|refusal| ApiError::refused(refusal).at(index))?, index))
         }
     }
+}
+
+/// Rejects the search for a slot whose operation is no longer retained. An empty page would show it as unused.
+pub(crate) async fn check_slot_not_retired(call: &Call, key: &str) -> Result<(), ApiError> {
+    let read = call.read(Consistency::Stale, |state, subject, _| {
+        let slot = State::permanent_key_of_slot(subject, key);
+        Ok(slot.map(|slot| (slot, state.has_cached_permanent_key(slot), state.uncached_permanent_keys())))
+    });
+    let (Some((slot, mut is_retired, uncached)), index) = read.await? else { return Ok(()) };
+    if !is_retired && uncached > 0 {
+        is_retired =
+            !call.app.consensus.permanent_keys().lookup(vec![slot], uncached).await?.found.is_empty();
+    }
+    if is_retired { Err(ApiError::refused(OperationRefusal::KeyRetired.into()).at(index)) } else { Ok(()) }
 }
 
 /// Loads an operation from memory or the archive, with the parts that the caller may not read.

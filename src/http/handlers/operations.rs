@@ -100,7 +100,8 @@ impl FromStr for State {
 
 /// List the tenant's operations, oldest first.
 #[utoipa::path(get, path = "/v1/operations", operation_id = "list_operations", tag = "operations", params(
-    ("key" = Option<String>, Query, description = "Return only the operation that the caller's principal created with this `Idempotency-Key`."),
+    ("key" = Option<String>, Query, description = "Return only the operation that the caller's principal created with this `Idempotency-Key`. \
+         The key of a run-once slot that is past its retention gets `key_retired`."),
     ("business_key" = Option<String>, Query, description = "Filter by business key."),
     ("state" = Option<OperationState>, Query, description = "Filter by state."),
     ("run" = Option<RunId>, Query, description = "Filter by run ID."),
@@ -134,7 +135,15 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
         },
     );
     let (found, index) = read.await?;
+    let is_narrowed = filter.business_key.is_some()
+        || filter.state.is_some()
+        || filter.run.is_some()
+        || filter.resource.is_some()
+        || page.after.is_some();
     let found = archive::merge_archived(&call, found, filter, &page).await?;
+    if let Some(key) = key.filter(|_| found.is_empty() && !is_narrowed) {
+        archive::check_slot_not_retired(&call, &key).await?;
+    }
     EncodedResponse::page(page, found, |operation| operation.id, index).await
 }
 

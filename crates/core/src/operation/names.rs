@@ -112,6 +112,19 @@ impl State {
         self.operations.permanent().uncached()
     }
 
+    /// Returns the permanent key of a caller's slot, or `None` for an ordinary idempotency key.
+    #[must_use]
+    pub fn permanent_key_of_slot(subject: &Subject, key: &str) -> Option<LookupKey> {
+        let (tenant, owner) = (subject.tenant.as_ref()?, subject.principal.as_ref()?);
+        Name::of_key(tenant, owner, key, OperationKind::Direct).map(|name| name.key.into())
+    }
+
+    /// Whether memory has the record of a permanent key.
+    #[must_use]
+    pub fn has_cached_permanent_key(&self, key: LookupKey) -> bool {
+        self.operations.permanent_records(key).next().is_some()
+    }
+
     /// Returns the permanent keys to search for on disk before `request` can be applied.
     #[must_use]
     pub fn permanent_lookups_for(&self, request: &ClientRequest) -> Vec<LookupKey> {

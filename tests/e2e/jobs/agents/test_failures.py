@@ -17,13 +17,14 @@ def test_a_write_that_only_a_lookup_confirms_is_reported_as_a_success(take, orde
     pay = worker.post("pay") | {"unchecked": True}
     body = [{"step": "pay", "effect": pay} if is_named else pay]
     first = worker.call("add", body, reply="a")
-    assert first.text == "row 1 pay"
+    result = "row 1 pay" if is_named else "has succeeded, but its result is lost"
+    assert result in first.text
 
     worker = take()
     assert worker.call("add", body, reply="a") == first
     hold = worker.call("add", body)
     assert hold.is_held and "timed out" not in hold.text and order.rows == ["pay"]
-    assert "row 1 pay" in hold.text
+    assert result in hold.text
 
 
 def test_a_definite_refusal_is_returned(take, order):

@@ -118,11 +118,12 @@ def test_failures(workers, shop):
 
 
 @pytest.mark.matrix
-def test_a_tool_runs_again_for_the_result_of_a_lost_response(workers, order):
+def test_the_model_learns_of_a_success_whose_response_is_lost(workers, order):
     order.network_faults = [lose_response, no_fault, time_out]
     seen = script(workers, [PAY], [{"name": "add", "args": {"action": "pack", "words": "return"}}])
     assert workers.attempt(order) == "finished"
-    assert "row 1 pay" in seen[0] and "row 2 pack" in seen[1] and order.rows == ["pay", "pack"]
+    assert all("has succeeded, but its result is lost" in each for each in seen[:2])
+    assert order.rows == ["pay", "pack"]
 
 
 @pytest.mark.matrix
