@@ -33,8 +33,8 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    pub(super) async fn start(directory: &Path, tasks: &Tasks) -> Self {
-        let running = Self::with_api(SingleNode::start(directory, tasks).await, tasks);
+    pub(super) async fn start(directory: &Path, tasks: &Tasks, level: u32) -> Self {
+        let running = Self::with_api(SingleNode::start(directory, tasks, level).await, tasks);
         Self { running: Arc::new(Mutex::new(running)), tasks: tasks.clone() }
     }
 

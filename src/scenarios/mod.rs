@@ -72,7 +72,7 @@ fn run(script: &mut Script, errors: &mut Vec<String>) {
     }
     simulate(1, async |directory, tasks| {
         tasks.spawn("clock", ExitPolicy::Fine, pace_clock());
-        let node = Node::start(directory, tasks).await;
+        let node = Node::start(directory, tasks, ringfence_core::level::supported()).await;
         'scenarios: for (number, scenario) in selected.iter_mut().enumerate() {
             let mut testbed = Testbed::new(&node, directory, &format!("tenant-{number}")).await;
             for step in prelude.setup.iter_mut().chain(&mut *setup).chain(&mut scenario.steps) {

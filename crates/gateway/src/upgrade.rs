@@ -37,7 +37,8 @@ pub(crate) fn legacy_claim(call: &Call<'_>, current: &GatewayClaim) -> Option<Ga
     (legacy != *current).then_some(legacy)
 }
 
-async fn is_stored(
+/// Whether the cluster has the operation of a claim. Up to release 0.1.9, that could lack a version that is now required.
+pub(crate) async fn is_stored(
     context: Context<'_>,
     key: &IdempotencyKey,
     legacy: &GatewayClaim,

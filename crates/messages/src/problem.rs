@@ -173,6 +173,9 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 | WriteCause::Unseen(_)
                 | WriteCause::Unread
                 | WriteCause::NotAsApproved
+                | WriteCause::NeverRead(_)
+                | WriteCause::OwnChange(_)
+                | WriteCause::SameBody
                 | WriteCause::Identical(_) => {}
             }
         }

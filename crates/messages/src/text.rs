@@ -28,7 +28,7 @@ pub fn of_cause(cause: &Cause) -> String {
         Cause::LeaseEnded(reason) => format!("its lease ended: {reason}"),
         Cause::CopyMayLand(until) => {
             let end = until.map_or_else(|| "it is resolved".into(), |at| at.to_string());
-            format!("another copy may still land, so different writes wait until {end}")
+            format!("the upstream may still apply it, so different writes wait until {end}")
         }
     }
 }
@@ -393,6 +393,18 @@ fn of_write(refusal: &WriteRefusal) -> String {
                 change.tools.join("` and `")
             )
         }
+        WriteCause::NeverRead(change) => format!(
+            "{}; read it and redo the change. If you mean to overwrite it unread, run `ringfence run accept {resource}`",
+            of_unseen(change)
+        ),
+        WriteCause::OwnChange(Change { operation, at, .. }) => format!(
+            "this run changed {resource} at {at} ({operation}), and this write may come from an earlier copy; {REREAD}. \
+             Tasks that edit one object in parallel need their own runs"
+        ),
+        WriteCause::SameBody => format!(
+            "this body was rejected before the run had seen a change of {resource}, and would still overwrite that; redo \
+             the change on the current content. If you mean to send this body, run `ringfence run accept {resource}`"
+        ),
         WriteCause::NotAsApproved => format!(
             "{resource} has changed since this write was shown for approval; read it, and send the write for a new approval"
         ),

@@ -82,7 +82,7 @@ impl Cluster {
     async fn start(&self, node: u64, data: &Path) {
         self.starts.set(self.starts.get() + 1);
         let image = self.directory.join(format!("{node}-{}", self.starts.get()));
-        let node_started = Node::start(node, data, &image, &self.wires, self.snapshot_every).await;
+        let node_started = Node::start(node, data, &image, &self.wires, self.snapshot_every, None).await;
         self.nodes.borrow_mut().insert(node, node_started);
     }
 

@@ -45,13 +45,14 @@ impl Node {
         image: &Path,
         wires: &Arc<SimulatedNetwork>,
         snapshot_every: u64,
+        max_feature_level: Option<u32>,
     ) -> Self {
         let log = SimulatedLog::new(directory, image);
         let net = Net::new(node, Arc::clone(&log), Arc::clone(wires));
         let (tasks, sync_ms) = (Tasks::new(CancellationToken::new()), Arc::new(AtomicU64::new(3)));
         tasks.spawn("disk", ExitPolicy::Fine, write(Arc::clone(&log), Arc::clone(&sync_ms)));
         let config = ConsensusConfig {
-            max_feature_level: None,
+            max_feature_level,
             node,
             data_dir: directory.to_owned(),
             name: "simulated".to_owned(),

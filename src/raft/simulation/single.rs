@@ -4,7 +4,6 @@ use super::{
     node::{Node, address},
 };
 use crate::{raft::Consensus, simulated, tasks::Tasks};
-use ringfence_core::level;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
@@ -20,12 +19,13 @@ const DAYS_PER_SNAPSHOT: u32 = 10;
 pub(crate) struct SingleNode {
     node: Node,
     network: Arc<SimulatedNetwork>,
+    level: u32,
 }
 
 impl SingleNode {
-    /// Starts the cluster, and waits until it has reached the newest feature level.
-    pub(crate) async fn start(directory: &Path, tasks: &Tasks) -> Self {
-        let single = Self::open(&directory.join("node"), SimulatedNetwork::new(tasks.clone())).await;
+    /// Starts the cluster, and waits until it has reached a feature level, which it then holds.
+    pub(crate) async fn start(directory: &Path, tasks: &Tasks, level: u32) -> Self {
+        let single = Self::open(&directory.join("node"), SimulatedNetwork::new(tasks.clone()), level).await;
         single.consensus().bootstrap(&[(1, address(1))].into()).await.unwrap();
         single.wait_until_ready().await;
         single
@@ -37,7 +37,7 @@ impl SingleNode {
         let image = self.node.log.image().to_owned();
         self.node.end().await;
 
-        let single = Self::open(&image, self.network).await;
+        let single = Self::open(&image, self.network, self.level).await;
         single.wait_until_ready().await;
         single
     }
@@ -60,16 +60,17 @@ impl SingleNode {
         &self.node.consensus
     }
 
-    async fn open(data: &Path, network: Arc<SimulatedNetwork>) -> Self {
-        let node = Node::start(1, data, &data.with_added_extension("image"), &network, 100_000).await;
+    async fn open(data: &Path, network: Arc<SimulatedNetwork>, level: u32) -> Self {
+        let node =
+            Node::start(1, data, &data.with_added_extension("image"), &network, 100_000, Some(level)).await;
         node.set_sync_ms(0);
-        Self { node, network }
+        Self { node, network, level }
     }
 
     async fn wait_until_ready(&self) {
         let consensus = self.consensus();
         while consensus.shared().ready_term().is_none()
-            || consensus.read(|state, _| state.identity().is_none() || state.level() < level::supported())
+            || consensus.read(|state, _| state.identity().is_none() || state.level() < self.level)
         {
             sleep(Duration::from_millis(50)).await;
         }

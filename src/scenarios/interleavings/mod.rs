@@ -11,6 +11,7 @@ mod oracle;
 mod recording;
 mod schedule;
 mod site;
+mod tasks;
 
 use clients::{Workload, git::Clones, objects::Objects};
 use fakes::{github::Issue, kubernetes::Deployment, s3::Bucket};

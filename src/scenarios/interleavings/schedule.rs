@@ -143,7 +143,9 @@ pub(super) fn run<W: Workload>(seed: u64, unseen_changes: &str) -> Report {
             .map(|lines| pick(lines, &mut random))
             .collect();
         let mut agents: Vec<_> = (0..random.random_range(2..=RUNS.len())).map(|_| Agent::default()).collect();
-        let site = Site::<W::Fake>::start(directory, tasks, unseen_changes).await;
+        let settings = format!("preset = '{}'\nunseen_changes = '{unseen_changes}'", W::Fake::PRESET);
+        let site =
+            Site::<W::Fake>::start(directory, tasks, &settings, ringfence_core::level::supported()).await;
         let report = Report { trace: vec![site.upstream().fake.describe()], ..Report::default() };
         let recording = Recording::read(W::Fake::PRESET);
         let mut schedule = Schedule { site, recording, workload: W::default(), random, report };

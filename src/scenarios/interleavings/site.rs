@@ -69,14 +69,15 @@ pub(super) struct Site<F> {
 }
 
 impl<F: Fake> Site<F> {
-    pub(super) async fn start(directory: &Path, tasks: &Tasks, unseen_changes: &str) -> Self {
+    /// `settings` is TOML for the upstream.
+    pub(super) async fn start(directory: &Path, tasks: &Tasks, settings: &str, level: u32) -> Self {
         tasks.spawn("clock", ExitPolicy::Fine, pace_clock());
-        let node = Node::start(directory, tasks).await;
+        let node = Node::start(directory, tasks, level).await;
         let mut testbed = Testbed::new(&node, directory, "tenant").await;
         let (listener, upstream) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::default());
         let config = [
             "listen = '127.0.0.1:0'\n[upstreams.api]".to_owned(),
-            format!("preset = '{}'\nunseen_changes = '{unseen_changes}'", F::PRESET),
+            settings.to_owned(),
             format!("url = 'http://{}'", listener.local_addr().unwrap()),
         ];
         testbed.step("file gateway.toml", &config).await;

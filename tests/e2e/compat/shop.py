@@ -69,7 +69,8 @@ class Shop(MockUpstream):
     def config(self) -> str:
         def upstream(name: str, approval: str) -> str:
             auth = '{ type = "bearer", secret_file = "shop.token" }'
-            return f'[upstreams.{name}]\nmode = "explicit"\nurl = "{self.url}"\nauth = {auth}\napproval = "{approval}"\n'
+            head = f'[upstreams.{name}]\nmode = "explicit"\nurl = "{self.url}"\n'
+            return f'{head}auth = {auth}\napproval = "{approval}"\n'
 
         def route(
             name: str, *options: str, upstream: str = "shop", method: str = "POST", rest: str = ""

@@ -76,7 +76,8 @@ class ClosingServer:
 
 def config_of(server, options=TRANSPARENT, rule=""):
     route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
-    return f'[upstreams.api]\nmode = "explicit"\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
+    head = f'[upstreams.api]\nmode = "explicit"\nurl = "{server.url}"\n'
+    return f"{head}{options}\n[[upstreams.api.routes]]\n{route}"
 
 
 @pytest.fixture

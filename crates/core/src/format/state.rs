@@ -5,7 +5,9 @@ use crate::{
     command::{LeaseAttributes, assignment::NewAssignment},
     lessor::records::LeaseRecord,
     state::{
-        gateway::calls::CallRecord,
+        gateway::{
+            bases::Basis, calls::CallRecord, change_log::ChangeRecord, transparent_writes::CheckRecord,
+        },
         jobs::records::{Entry, History, JobRecord},
     },
     stored::archive_entry::ArchiveEntry,
@@ -55,6 +57,24 @@ record_layout!(binary CallRecord {
         6 => positions since 15,
         7 => guard since 15,
     }
+});
+
+record_layout!(binary CheckRecord {
+    released { run, rules, bases, first_bases, [pin], effect }
+    tagged { 1 => arrival_version since 17 }
+});
+
+record_layout!(binary Basis {
+    released {
+        version, [read_version], state, state_version, serial, tool, is_informed, is_written, is_guess, is_rejected,
+        follows_conflict, covers_parts
+    }
+    tagged { 1 => copies since 17 }
+});
+
+record_layout!(binary ChangeRecord {
+    released { version, change, reach, is_certain, is_informed, state, [altered] }
+    tagged { 1 => follows_read since 17 }
 });
 
 record_layout!(binary ArchiveEntry {

@@ -2,6 +2,7 @@
 //!
 //! Each preset has a [`Model`] that states what a response shows, reads an object before its write, and binds the write
 //! to that state. The default methods describe an API of which only the routes are known.
+pub(crate) mod content;
 mod documents;
 pub(crate) mod etag;
 pub(crate) mod fields;
@@ -23,8 +24,8 @@ use fields::Fields;
 use ringfence_protocol::{
     Problem, ResourceId,
     gateway::{
-        CheckRules, InspectedObject, Inspection, InspectionRequest, ObjectState, Observation, ReadKind,
-        WriteKind, WrittenObjects,
+        CheckRules, EditFacts, InspectedObject, Inspection, InspectionRequest, ObjectState, Observation,
+        ReadKind, WriteKind, WrittenObjects,
     },
 };
 use sha2::{Digest, Sha256};
@@ -130,6 +131,11 @@ pub(crate) trait Model: Sync {
         Ok(routes::rules(call))
     }
 
+    /// Returns the relation between a checked write and a read of its object.
+    fn edit_facts(&self, call: &Call<'_>) -> EditFacts {
+        routes::edit_facts(call)
+    }
+
     /// Tells a create and a patch from the other writes of the kind that [`Self::rules`] has returned.
     fn finer_kind(&self, call: &Call<'_>, kind: WriteKind) -> WriteKind {
         if kind == WriteKind::Conditional && etag::chosen(call) == Some("") {
@@ -188,9 +194,12 @@ pub(crate) trait Model: Sync {
     async fn written(
         &self,
         reader: Reader<'_>,
-        _before: Option<&Found>,
+        before: Option<&Found>,
         response: &Buffered,
     ) -> WrittenObjects {
+        if content::compares_write(reader.call()) {
+            return content::written(reader, before, response).await;
+        }
         routes::written(reader, response).await
     }
 

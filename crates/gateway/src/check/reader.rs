@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use ringfence_protocol::Problem;
 use serde_json::Value;
 use std::{ops::ControlFlow, time::Duration};
@@ -102,6 +102,30 @@ impl<'a> Reader<'a> {
         };
         let response = self.stream((Method::GET, target), headers, Bytes::new(), collect).await?;
         Ok((response, (bytes.len() <= max_bytes).then(|| bytes.into())))
+    }
+
+    /// Sends a GET. The response has no body if that exceeds `max_bytes`, or if `needs_no_body` accepts its headers.
+    pub(crate) async fn read_unless(
+        self,
+        target: &str,
+        headers: HeaderMap,
+        max_bytes: usize,
+        needs_no_body: fn(&Buffered) -> bool,
+    ) -> Result<Buffered, Problem> {
+        let empty = Payload::Memory(Bytes::new());
+        let (head, body) =
+            self.http.fetch(self.context, Method::GET, target, headers, empty).await?.into_parts();
+        let mut response = Buffered::new(head.status, head.headers, None);
+
+        if !needs_no_body(&response) {
+            let limit = Duration::from_millis(self.call().timeout_ms());
+            match timeout(limit, Limited::new(body, max_bytes).collect()).await {
+                Ok(Ok(content)) => response.body = Some(content.to_bytes().into()),
+                Ok(Err(error)) if error.is::<LengthLimitError>() => {}
+                Ok(Err(_)) | Err(_) => response.is_complete = false,
+            }
+        }
+        self.conclusive(response)
     }
 
     /// Passes a body to `consume` until it ends or that breaks, and returns the response without it.

@@ -1,8 +1,8 @@
 //! APIs of which only the routes are known: hand-written ones and the tools of an MCP server.
 use super::preview::{Content, Review, named_by};
-use super::{FirstCopy, Found, Landing, Model, Reader, etag, reader::is_missing, words};
+use super::{FirstCopy, Found, Landing, Model, Reader, content, etag, reader::is_missing, words};
 use crate::{
-    config::{EtagUse, VersionSource},
+    config::{EtagUse, Route, VersionSource},
     request::Call,
     response::{Buffered, is_encoded},
 };
@@ -11,7 +11,8 @@ use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{
     ErrorCode, Problem, ResourceId,
     gateway::{
-        CheckRules, Extent, InspectionDepth, ObjectState, Observation, ReadKind, WriteKind, WrittenObjects,
+        CheckRules, EditFacts, Extent, InspectionDepth, ObjectState, Observation, ReadKind, WriteKind,
+        WrittenObjects,
     },
 };
 use std::ops::ControlFlow;
@@ -109,11 +110,11 @@ pub(crate) async fn observe(reader: Reader<'_>, response: &Buffered) -> Result<V
         debug!("counts as nothing: its route is not checked");
         return Ok(Vec::new());
     }
-    let is_compared =
-        call.upstream.routes.iter().any(|it| it.etag.is_some() && it.resource == call.route.resource);
+    let is_compared = content::uses_tags(call);
     let state = match is_compared && matches!(call.method, Method::GET | Method::HEAD) {
+        false if content::compares_read(call) => content::observe(reader, response).await?,
         false => {
-            debug!("the state is unknown: no route compares an ETag with this request");
+            debug!("the state is unknown: no write is compared with this request");
             ObjectState::Unknown
         }
         // A compressed representation has another tag than the one that a write is compared with.
@@ -154,17 +155,37 @@ pub(crate) fn rules(call: &Call<'_>) -> CheckRules {
     // These leave the content as it is.
     let is_metadata = matches!(call.method.as_str(), "PROPPATCH" | "LOCK" | "UNLOCK");
     let is_alone = is_metadata || call.method == "MKCOL";
+    let is_compared = call.route.etag.is_some() || content::compares_write(call);
     CheckRules {
         kind,
         objects: (is_metadata && !call.route.checks_stale_reads()).then(Vec::new),
         extent: if is_alone { Extent::Object } else { Extent::Nested },
-        max_depth: if call.route.etag.is_some() { InspectionDepth::State } else { InspectionDepth::None },
+        max_depth: if is_compared { InspectionDepth::State } else { InspectionDepth::None },
         tools: call.route.tool.as_ref().and_then(|name| call.upstream.tools[name].reads.clone()),
         ..CheckRules::default()
     }
 }
 
+pub(crate) fn edit_facts(call: &Call<'_>) -> EditFacts {
+    let route = call.route;
+    let is_below = |read: &Route| {
+        read.path != route.path && route.path.split('/').count() > read.path.split('/').count()
+    };
+    EditFacts {
+        body: content::digest_of_put(call),
+        is_readable: call.upstream.reads_of(route).any(Route::checks_stale_reads),
+        is_action: content::read_route(call).is_some_and(|(read, _)| is_below(read) && !route.is_of_preset),
+        may_append: call.method == Method::POST
+            && route.stale_check.is_none()
+            && !(route.repeatable || route.is_of_preset),
+        is_partial_view: content::compares_write(call),
+    }
+}
+
 pub(crate) async fn inspect(reader: Reader<'_>) -> Result<Vec<Found>, Problem> {
+    if content::compares_write(reader.call()) {
+        return Ok(vec![content::inspect(reader).await?]);
+    }
     Ok(vec![etag::found(0, &head(reader).await?)])
 }
 
@@ -216,20 +237,21 @@ pub(crate) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Lan
 pub(crate) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
     let is_own = call.method != "COPY" && call.resource().is_ok_and(|own| own == *resource);
     let url = call.base_url.as_ref().filter(|_| is_own)?;
-    let target = if has_read_route(call) { read_target(call).to_owned() } else { other_read_path(call)? };
+    let target = if has_read_route(call) {
+        read_target(call).to_owned()
+    } else {
+        other_read_path(call).or_else(|| Some(content::read_route(call)?.1))?
+    };
     Some(words(["curl", &format!("{url}{target}")]))
 }
 
-/// Compares a write with the result of the route that reads the same path. Without `etag` or `unseen_changes`,
-/// the upstream gets no request that the client did not make.
+/// Compares a write with the result of the route that reads the same path.
 pub(crate) async fn preview(reader: Reader<'_>) -> Result<Review, Problem> {
     check_own_version(reader).await?;
     let (call, after) = (reader.call(), Content::of_request(reader));
-    let may_read = call.route.etag.is_some() || call.upstream.unseen_changes.is_some();
     let is_update = matches!(call.method, Method::PUT | Method::PATCH | Method::DELETE)
         && call.route.checks_stale_reads();
-    if !(may_read && is_update && has_read_route(call)) || call.route.show.as_ref().is_some_and(Vec::is_empty)
-    {
+    if !(is_update && has_read_route(call)) || call.route.show.as_ref().is_some_and(Vec::is_empty) {
         return Ok(Review::default());
     }
     let (before, tag) = Content::read(reader, read_target(call), selecting_headers(call)).await?;

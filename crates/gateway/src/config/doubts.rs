@@ -60,19 +60,14 @@ pub(super) fn of(upstream: &Upstream) -> Vec<String> {
             && !read.is_empty()
             && !read.iter().any(|(_, other)| *other == shape(route))
     };
-    let is_object_store = upstream.object_store().is_some();
-    let doubts: [Doubt<'_>; 7] = [
+    let doubts: [Doubt<'_>; 6] = [
         (
             &is_unread,
             "no GET route has this resource, so a stale write passes; give the read of the same object the same `resource`, or set `stale_check`",
         ),
         (
-            &|route| is_object_store && route.method == "POST" && route.stale_check.is_none(),
-            "completing a multipart upload overwrites the object unchecked; set `stale_check = true`",
-        ),
-        (
             &|route| !route.is_read() && !route.creates && route.settle_ms.is_none(),
-            "one 5xx or timeout blocks the resource until a person resolves it; set `settle_ms`",
+            "one 202, 5xx or timeout blocks the resource until a person resolves it; set `settle_ms`",
         ),
         (
             &|route| route.is_read() && route.kind.is_none() && names_an_effect(&route.path),

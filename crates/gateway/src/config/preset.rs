@@ -87,8 +87,9 @@ impl Upstream {
                 .actions
                 .as_ref()
                 .is_some_and(|actions| !actions.iter().any(|it| it == action_of(&route)));
-            if !self.routes.iter().any(|own| own.identity() == route.identity()) {
-                self.routes.push(Route { is_disabled, ..route });
+            match self.routes.iter().position(|own| own.identity() == route.identity()) {
+                Some(index) => self.routes[index].is_of_preset = true,
+                None => self.routes.push(Route { is_disabled, is_of_preset: true, ..route }),
             }
         }
         Ok(())

@@ -2,7 +2,7 @@
 use super::{Approval, ConfigError, Route, Upstream, validate::ensure};
 use crate::syntax::{
     headers::{NEVER_FORWARDED, STANDARD, is_listed, matches_any},
-    template::placeholders,
+    template::{placeholders, split_parameter},
 };
 use http::HeaderName;
 use ringfence_protocol::Action;
@@ -61,6 +61,15 @@ pub(crate) struct Also {
     pub(crate) optional: bool,
 }
 
+/// Splits a template at the slashes outside its placeholders.
+pub(crate) fn segments_of(template: &str) -> impl Iterator<Item = &str> {
+    let mut is_inside = false;
+    template.split(move |character| {
+        is_inside = character == '{' || (is_inside && character != '}');
+        character == '/' && !is_inside
+    })
+}
+
 impl Upstream {
     pub(crate) fn is_transparent(&self) -> bool {
         self.mode == Some(Mode::Transparent)
@@ -81,6 +90,24 @@ impl Upstream {
         self.hosts.iter().any(|entry| crate::syntax::hosts::matches(entry, host))
     }
 
+    /// Returns the GET routes that read the resource of a route.
+    pub(crate) fn reads_of<'a>(&'a self, route: &Route) -> impl Iterator<Item = &'a Route> {
+        self.routes
+            .iter()
+            .filter(|read| read.method == "GET" && read.is_read() && read.has_resource_of(route))
+    }
+
+    /// Whether a write is compared with the response of its read route, if it has one.
+    pub(crate) fn compares_content(&self, write: &Route) -> bool {
+        self.preset.is_none()
+            && write.is_faithful
+            && write.etag.is_none()
+            && !(write.is_read() || write.creates)
+            && write.checks_stale_reads()
+            // The object of these is at their destination.
+            && !matches!(write.method.as_str(), "COPY" | "MOVE")
+    }
+
     /// Returns the names of the facts that its routes can use.
     pub(super) fn facts(&self) -> &'static [&'static str] {
         self.description().facts
@@ -97,6 +124,7 @@ impl Upstream {
             if is_faithful {
                 let (declared, status) = (route.status.codes(), &mut route.status);
                 let is_new = |code: &u16| !declared.contains(code);
+                route.may_apply_later = is_new(&202) && !route.is_of_preset && !self.guarded;
                 status.succeeded.extend([202, 303].into_iter().filter(is_new));
                 // These mean that the request was not executed.
                 status.failed.extend([301, 307, 308, 501, 505].into_iter().filter(is_new));
@@ -110,10 +138,23 @@ impl Route {
     pub(crate) fn checks_stale_reads(&self) -> bool {
         let by_default = if self.is_read() {
             self.method == "GET"
-        } else {
+        } else if self.is_of_preset {
             !self.creates && matches!(self.method.as_str(), "PUT" | "PATCH" | "DELETE" | "MOVE" | "COPY")
+        } else {
+            // An SSH command has no read, and these methods leave the content as it is.
+            let is_metadata = matches!(self.method.as_str(), "LOCK" | "UNLOCK" | "MKCOL" | "PROPPATCH");
+            !(self.creates || is_metadata || self.exec.is_some())
         };
         self.stale_check.unwrap_or(by_default)
+    }
+
+    /// Whether two routes have the same resource template, apart from the names of its placeholders.
+    pub(crate) fn has_resource_of(&self, other: &Self) -> bool {
+        let shape = |segment| {
+            let is_placeholder = split_parameter(segment).is_some_and(|(_, suffix)| suffix.is_empty());
+            (!is_placeholder).then_some(segment)
+        };
+        segments_of(&self.resource).map(shape).eq(segments_of(&other.resource).map(shape))
     }
 
     /// Returns the headers that can carry the client's key, in order of preference.
@@ -181,7 +222,7 @@ fn check_etag(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     )?;
     ensure(
         route.checks_stale_reads(),
-        "`etag` needs the stale check; set `stale_check = true`, or remove `etag`",
+        "`etag` needs the stale check; remove `stale_check = false`, or `etag`",
     )
 }
 

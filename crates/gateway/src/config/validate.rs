@@ -110,6 +110,11 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigErro
         transport(upstream)?;
     }
     ensure(
+        upstream.mode.is_some(),
+        "`mode` is missing; set `mode = \"transparent\"`, or `mode = \"explicit\"` if clients take leases and send keys \
+         and versions themselves, which was the default up to 0.1.9",
+    )?;
+    ensure(
         upstream.check_path.as_ref().is_none_or(|path| {
             path.starts_with('/')
                 && !path.contains('#')

@@ -33,12 +33,6 @@ fn misspelled_method(route: &Route) -> Option<String> {
 
 /// Finds the settings under which a lost update passes.
 fn unprotected(upstream: &Upstream) -> Option<&'static str> {
-    if upstream.is_faithful() && upstream.unseen_changes.is_none() {
-        return Some(
-            "a write over a change that its run has not seen can pass with a warning; set `unseen_changes = \"reject\"`, \
-             or \"warn\" to keep that",
-        );
-    }
     let is_hidden = |route: &Route| {
         route.is_read()
             && route.stale_check == Some(false)

@@ -107,7 +107,8 @@ fn of_post<'a>(endpoint: &Endpoint<'a>, shapes: &BTreeSet<String>, mut effect: E
                 (parent, Some("the action changes the object before it in the path."));
         }
     } else if name.is_empty() || is_verb(UPDATES, &verb) {
-        effect.settings = guess("this POST overwrites the object.", "stale_check = true");
+        effect.settings =
+            guess("this POST overwrites the object, and adds nothing to it.", "stale_check = true");
     } else if is_verb(READS, &verb)
         || name.first().is_some_and(|word| ["search", "query"].contains(&word.as_str()))
     {

@@ -195,10 +195,8 @@ pub fn draft(document: &Value, options: &DraftOptions<'_>) -> Result<String, Str
     let table = format!("upstreams.{}", quoted(name));
     let (auth, credential_header) = auth::infer(document, &all, name);
     let settle = guess("the upstream stops working on a request within this time.", "settle_ms = 30000");
-    let mut text = format!(
-        "{HEADER}\n[{table}]\nmode = \"transparent\"\nunseen_changes = \"reject\"\nurl = {}\n{auth}{settle}",
-        quoted(&url)
-    );
+    let mut text =
+        format!("{HEADER}\n[{table}]\nmode = \"transparent\"\nurl = {}\n{auth}{settle}", quoted(&url));
     text.extend(vendor_headers(&url));
     let is_guarded = guarded::is_guarded(&all);
     text += if is_guarded {

@@ -159,7 +159,7 @@ impl<'a> Stanza<'a> {
             return Err("the upstream's URL must be http(s)://host[:port][/path]".to_owned());
         }
         let mut text = format!("[upstreams.{}]  # Resources: {name}/{resources}\n", key(name));
-        text += &format!("preset = \"{preset}\"\nurl = {}\nunseen_changes = \"reject\"\n", Value::from(url));
+        text += &format!("preset = \"{preset}\"\nurl = {}\n", Value::from(url));
         let file = quoted(&self.secret_file);
         let source = if self.is_script {
             format!("credential_process = [\"/bin/sh\", {file}]")

@@ -47,8 +47,7 @@ fn packets(lines: &[&str]) -> String {
 #[test]
 fn every_preset_loads() {
     for preset in Preset::ALL {
-        assert!(config(preset, "unseen_changes = \"reject\"").warnings().is_empty());
-        assert!(config(preset, "").warnings()[0].contains("unseen_changes"));
+        assert!(config(preset, "").warnings().is_empty());
     }
 }
 

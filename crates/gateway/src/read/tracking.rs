@@ -68,7 +68,7 @@ fn log_observations(call: &Call<'_>, items: &[Observation]) {
 
     for item in items.iter().take(MAX_LOGGED_OBSERVATIONS) {
         let kind = match item.kind {
-            ReadKind::Read => "read",
+            ReadKind::Read | ReadKind::Reload => "read",
             ReadKind::Range => "range",
             ReadKind::Recheck => "recheck",
             ReadKind::Probe => "probe",
@@ -103,7 +103,10 @@ impl Sample {
         items.retain(|item| {
             let is_own = item.resource == resource
                 && item.tool.is_none()
-                && !matches!(item.kind, ReadKind::Listing { .. } | ReadKind::Positions { .. });
+                && !matches!(
+                    item.kind,
+                    ReadKind::Reload | ReadKind::Listing { .. } | ReadKind::Positions { .. }
+                );
             !is_own || known.as_ref() != Some(&item.state)
         });
         let is_read = call.route.stale_check == Some(false) && call.method != Method::HEAD;

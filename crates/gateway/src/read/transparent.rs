@@ -5,7 +5,7 @@ use super::{
     needs_observations,
 };
 use crate::{
-    check::{Reader, model_of},
+    check::{Reader, content, model_of},
     cluster::rejection,
     config::MEMORY_RESPONSE_BYTES,
     mask::{Inspector, StreamMask},
@@ -91,14 +91,19 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     if body.has_masked() {
         set(&mut headers, MASKED_HEADER, &true);
     }
-    let whole = (body.has_ended() && (needs_body || !is_success || !call.route.status.body.is_empty()))
-        .then(|| held.concat());
+    let is_compared = is_observed && content::compares_read(call);
+    let whole = (body.has_ended()
+        && (needs_body || is_compared || !is_success || !call.route.status.body.is_empty()))
+    .then(|| held.concat());
     let response = Buffered::new(head.status, headers.clone(), whole);
     http.note_response(call, &response).await;
     check_credential(call, &response)?;
     let is_failure = body.has_ended() && response.test(&call.route.status.body).is_some();
     let may_be_missing = head.status == StatusCode::FORBIDDEN && is_observed && model.hides_missing(call);
-    let is_shown = (shows_state(head.status) || may_be_missing) && error.is_none() && !is_failure;
+    // The client gets the content from the next hop, which the gateway may not see.
+    let is_redirected = response.is_redirect() && call.upstream.preset.is_none();
+    let is_shown =
+        (shows_state(head.status) || may_be_missing || is_redirected) && error.is_none() && !is_failure;
     if !is_shown {
         tracing::debug!(
             status = head.status.as_u16(),

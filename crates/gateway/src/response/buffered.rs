@@ -73,6 +73,11 @@ impl Buffered {
         self.status.is_redirection() && self.headers.contains_key(ringfence_protocol::RESOURCE_HEADER)
     }
 
+    /// Whether the response sends its client elsewhere for the content, as to a file store.
+    pub(crate) const fn is_redirect(&self) -> bool {
+        matches!(self.status.as_u16(), 302 | 303 | 307)
+    }
+
     pub(crate) fn mentions(&self, text: &str) -> bool {
         self.decompressed().is_some_and(|body| memchr::memmem::find(&body, text.as_bytes()).is_some())
     }

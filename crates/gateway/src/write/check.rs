@@ -1,18 +1,19 @@
 //! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
 use super::{Write, recording::Recording};
 use crate::{
-    check::{FirstCopy, Found, Landing, Model, Reader, etag, model_of, routes},
+    check::{FirstCopy, Found, Landing, Model, Reader, content, etag, model_of, routes},
     config::UnseenChanges,
     request::Call,
     response::{Buffered, errors},
     upstream::Sent,
 };
+use http::StatusCode;
 use ringfence_protocol::{
     ErrorCode, Problem,
     api::SkippedStep,
     gateway::{
-        AttemptEffect, AttemptOutcome, CheckRules, CheckStatus, GatewayStatus, Inspection, InspectionDepth,
-        InspectionRequest, ObjectState, WrittenObjects,
+        AttemptEffect, AttemptOutcome, CheckRules, CheckStatus, EditFacts, GatewayStatus, Inspection,
+        InspectionDepth, InspectionRequest, ObjectState, WrittenObjects,
     },
 };
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -55,10 +56,12 @@ pub(super) struct Check {
 impl Check {
     pub(super) async fn new(call: &Call<'_>) -> Result<Self, Problem> {
         let model = model_of(call);
-        let rejects_unseen = call.upstream.unseen_changes == Some(UnseenChanges::Reject);
+        let is_checked = model.is_checked(call);
+        let edit = if is_checked { model.edit_facts(call) } else { EditFacts::default() };
         let mut rules = CheckRules {
-            rejects_unseen,
-            undone_by: call.undone_by(model.is_checked(call)),
+            rejects_unseen: call.upstream.unseen_changes != Some(UnseenChanges::Warn),
+            undone_by: call.undone_by(is_checked && !edit.may_append),
+            edit,
             ..model.rules(call)?
         };
         rules.kind = model.finer_kind(call, rules.kind);
@@ -68,7 +71,7 @@ impl Check {
         let claimed = [&[call.resource()?], call.further_resources().0].concat();
         rules.objects.take_if(|objects| *objects == claimed && !call.route.creates);
 
-        let stated = if model.is_checked(call) { model.prepare(call).await? } else { None };
+        let stated = if is_checked { model.prepare(call).await? } else { None };
         Ok(Self { model, rules, stated, progress: Mutex::default() })
     }
 
@@ -130,6 +133,10 @@ impl Check {
             problem.detail = format!("{doubt}; {}", problem.detail);
         }
 
+        let has_compared_body = self.progress().before.as_ref().is_some_and(content::has_body_digests);
+        if self.rules.edit.is_partial_view && has_compared_body {
+            problem.detail = format!("{}. {}", problem.detail, content::VOLATILE_BODY);
+        }
         if self.model.deletes_many(call) {
             problem.detail += ". To delete many objects unread, use `ringfence run accept SCOPE`";
         }
@@ -298,6 +305,7 @@ impl<'a> Write<'a> {
                 let response = sent.response.as_ref()?;
                 let mut written = self.written_objects(response).await?;
                 written.is_final = have_all_ended || check.model.excludes_late_copies(call);
+                written.is_pending = response.status == StatusCode::ACCEPTED && call.route.may_apply_later;
                 // A route can count "exists already" as a success.
                 if response.status.is_client_error() && !is_resend {
                     written.altered = Some(Vec::new());

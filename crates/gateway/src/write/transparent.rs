@@ -149,6 +149,8 @@ impl Session {
     ) -> Option<Self> {
         self.recording = Some(Recording::of(call, Some(expected))?);
         self.check.pin_to(pin);
+        // The body of an undo comes from its records, and not from a read.
+        self.check.rules.edit.body = None;
         Some(Self { claim, depth: ReviewDepth::Preview, ..self })
     }
 

@@ -39,7 +39,7 @@ fn pass_reason(write: &GatewayWrite, status: &GatewayStatus) -> &'static str {
     // The cluster records its findings only for the first copy, so a resend repeats that copy's warning.
     let findings = status.operation.as_ref().and_then(|operation| operation.check.as_deref());
     if findings.is_some_and(|findings| findings.unseen_change.is_some()) {
-        return "it overwrites an unseen change, but `unseen_changes` is not set to reject that";
+        return "it overwrites an unseen change, because `unseen_changes` is set to warn";
     }
 
     let Some(inspection) = &write.inspection else {

@@ -57,7 +57,7 @@ pub struct ObjectField {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ReadKind {
-    /// Delivers the content, and sets or advances the basis.
+    /// Delivers the content, and sets the basis. It advances one past another writer's change only after a rejection.
     Read,
     /// Delivers a later part of the content. It is like `Recheck`, but the object counts as read from then on.
     Range,
@@ -83,6 +83,8 @@ pub enum ReadKind {
         /// The response's `Ringfence-Read-Position`.
         header: String,
     },
+    /// A read by a client that drops its earlier copies, so that it advances the basis whatever it shows.
+    Reload,
 }
 
 /// A response that shows a run an object, and whose end is about to be sent to the client.
@@ -184,7 +186,7 @@ pub enum InspectionDepth {
 /// The facts about a write that its check needs. The default describes a request that states none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct CheckRules {
     /// The objects that change, if they are not the resources of the claim.
     pub objects: Option<Vec<ResourceId>>,
@@ -196,7 +198,7 @@ pub struct CheckRules {
     pub max_depth: InspectionDepth,
     /// Whether the objects are inspected even without a basis.
     pub always_inspects: bool,
-    /// Whether the upstream has `unseen_changes = "reject"`.
+    /// False if the upstream has `unseen_changes = "warn"`.
     pub rejects_unseen: bool,
     /// The MCP tools whose bases count. Default: all.
     pub tools: Option<Vec<String>>,
@@ -204,6 +206,35 @@ pub struct CheckRules {
     pub repository: Option<ResourceId>,
     /// Set for an update: the resource whose later change can undo it. Default: its own, if the write is checked.
     pub undone_by: Option<ResourceId>,
+    /// The relation between the request and a read of its object.
+    #[serde(default, skip_serializing_if = "EditFacts::is_empty")]
+    pub edit: EditFacts,
+}
+
+/// The relation between a write and the copy of its object that a client has read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub struct EditFacts {
+    /// The digest of the body, if the request is a PUT of content.
+    pub body: Option<u64>,
+    /// Whether a route reads the object.
+    pub is_readable: bool,
+    /// Whether the request goes to a URL below that of the object.
+    pub is_action: bool,
+    /// Whether it may add to the object, so that a later change never makes its retry a new write.
+    pub may_append: bool,
+    /// Whether the inspected state may omit a change, so that it cannot dismiss that of another run.
+    pub is_partial_view: bool,
+}
+
+impl EditFacts {
+    /// Whether this is the default.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The cluster's request to look at the upstream before the next step.
@@ -295,7 +326,7 @@ pub enum AttemptEffect {
 /// The result of a successful write.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct WrittenObjects {
     /// The new state of each object. Those that are left out are unknown.
     pub states: Vec<ObjectState>,
@@ -306,4 +337,7 @@ pub struct WrittenObjects {
     pub probes: Vec<Observation>,
     /// Whether no earlier copy can take effect any more, so that nothing has to settle.
     pub is_final: bool,
+    /// Whether the upstream has only accepted the write, so that it has to settle.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_pending: bool,
 }

@@ -13,9 +13,9 @@ mod undo;
 mod view;
 
 pub use check::{
-    AttemptEffect, CheckRules, CheckStatus, Extent, GatewayObservations, InspectedObject, Inspection,
-    InspectionDepth, InspectionRequest, MAX_COMMITS, MAX_FIELDS, ObjectField, ObjectFields, ObjectState,
-    Observation, ReadKind, WriteKind, WrittenObjects,
+    AttemptEffect, CheckRules, CheckStatus, EditFacts, Extent, GatewayObservations, InspectedObject,
+    Inspection, InspectionDepth, InspectionRequest, MAX_COMMITS, MAX_FIELDS, ObjectField, ObjectFields,
+    ObjectState, Observation, ReadKind, WriteKind, WrittenObjects,
 };
 pub use commits::{AGENT_BY_NAME, AGENT_LABEL, GatewayCommits, PushedCommits};
 pub use guard::{GuardDemand, GuardRequest, GuardedAttempt, GuardedRoute};

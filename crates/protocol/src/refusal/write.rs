@@ -39,6 +39,40 @@ pub enum WriteCause {
     Unseen(Box<UnseenChange>),
     /// The object is no longer in the state that its approver saw.
     NotAsApproved,
+    /// The run has not read the object, whose last change came from a run that had.
+    NeverRead(Box<UnseenChange>),
+    /// The write may come from a copy that this write of the same run has outdated.
+    OwnChange(Change),
+    /// The write has the body of one that was rejected before the run had seen the change.
+    SameBody,
+}
+
+impl WriteCause {
+    /// Whether the write builds on an outdated state.
+    #[must_use]
+    pub const fn is_stale(&self) -> bool {
+        matches!(self.code(), ErrorCode::StaleVersion)
+    }
+
+    const fn code(&self) -> ErrorCode {
+        match self {
+            Self::StaleRead(..)
+            | Self::Unseen(_)
+            | Self::NotAsApproved
+            | Self::NeverRead(_)
+            | Self::OwnChange(_)
+            | Self::SameBody => ErrorCode::StaleVersion,
+            Self::Unread => ErrorCode::PreconditionRequired,
+            Self::LeaseLost(..) => ErrorCode::LeaseEnded,
+            Self::Lease(..) => ErrorCode::WriteSetConflict,
+            Self::Write(BlockingWrite {
+                state: OperationState::Unknown | OperationState::Succeeded,
+                is_bounded: false,
+                ..
+            }) => ErrorCode::OutcomeUnknown,
+            Self::Write(_) | Self::Identical(_) => ErrorCode::OperationInProgress,
+        }
+    }
 }
 
 /// The write that made a read stale.
@@ -71,20 +105,7 @@ pub struct BlockingWrite {
 
 impl WriteRefusal {
     pub(super) const fn code(&self) -> ErrorCode {
-        match &self.cause {
-            WriteCause::StaleRead(..) | WriteCause::Unseen(_) | WriteCause::NotAsApproved => {
-                ErrorCode::StaleVersion
-            }
-            WriteCause::Unread => ErrorCode::PreconditionRequired,
-            WriteCause::LeaseLost(..) => ErrorCode::LeaseEnded,
-            WriteCause::Lease(..) => ErrorCode::WriteSetConflict,
-            WriteCause::Write(BlockingWrite {
-                state: OperationState::Unknown | OperationState::Succeeded,
-                is_bounded: false,
-                ..
-            }) => ErrorCode::OutcomeUnknown,
-            WriteCause::Write(_) | WriteCause::Identical(_) => ErrorCode::OperationInProgress,
-        }
+        self.cause.code()
     }
 
     /// Returns the operation that blocks the write, or else its own.
@@ -96,6 +117,9 @@ impl WriteRefusal {
             WriteCause::StaleRead(..)
             | WriteCause::Unseen(_)
             | WriteCause::NotAsApproved
+            | WriteCause::NeverRead(_)
+            | WriteCause::OwnChange(_)
+            | WriteCause::SameBody
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)
             | WriteCause::Lease(..) => self.operation,

@@ -319,8 +319,12 @@ fn of_write(refusal: &WriteRefusal) -> String {
             };
             format!("{run} wrote {written} at {at} ({operation}), after this run read {read}; {REREAD}")
         }
-        // Level 9 has no `Unseen`.
-        WriteCause::StaleRead(None, _) | WriteCause::Unseen(_) => {
+        // Level 9 has only the first of these.
+        WriteCause::StaleRead(None, _)
+        | WriteCause::Unseen(_)
+        | WriteCause::NeverRead(_)
+        | WriteCause::OwnChange(_)
+        | WriteCause::SameBody => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }
         WriteCause::NotAsApproved => format!(

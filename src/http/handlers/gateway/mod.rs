@@ -283,6 +283,8 @@ pub(super) async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiEr
 }
 
 async fn write(call: &Call, mut request: GatewayRequest) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    request.lower_to(call.app.consensus.read(|state, _| state.level()));
+
     // A field can be a short password, which a plain hash in the log or in a backup would reveal.
     for state in request.states_mut() {
         if let ObjectState::Fields(object) = state {

@@ -12,7 +12,7 @@ use crate::scenarios::{
     message::Message,
 };
 use rand::rngs::StdRng;
-use std::marker::PhantomData;
+use std::{collections::BTreeSet, marker::PhantomData};
 
 pub(crate) trait Store: Fake {
     const READS: &'static [&'static str];
@@ -33,12 +33,14 @@ pub(crate) trait Store: Fake {
     fn pinned(request: &Message) -> &'static [&'static str];
 }
 
-pub(crate) struct Objects<S>(Vec<Oracle>, PhantomData<S>);
+/// The second field has the bodies of each run's rejected PUTs.
+pub(crate) struct Objects<S>(Vec<Oracle>, BTreeSet<(usize, Vec<u8>)>, PhantomData<S>);
 
 impl<S: Store> Default for Objects<S> {
     fn default() -> Self {
         Self(
             S::default().objects().iter().map(|object| Oracle::new(S::FIELDS, object)).collect(),
+            BTreeSet::new(),
             PhantomData,
         )
     }
@@ -83,6 +85,13 @@ impl<S: Store> Workload for Objects<S> {
             for verdict in verdicts.iter_mut().filter(|it| **it == Verdict::Fault(Fault::LostUpdate)) {
                 *verdict = Verdict::ExcusedLoss(Limit::Moved);
             }
+        }
+        if matches!(outcome, Outcome::Rejected | Outcome::Refused)
+            && request.start.starts_with("PUT ")
+            && !request.body.is_empty()
+            && !self.1.insert((*run, request.body.clone()))
+        {
+            return vec![Verdict::ExcusedRejection(Limit::SameBody)];
         }
         if *outcome == Outcome::Rejected {
             // One conflict is reason enough to reject a write of several objects.

@@ -54,7 +54,21 @@ struct Origin {
     assumed: Option<(usize, Limit)>,
 }
 
+/// The responses that have delivered an object's content to one run.
+#[derive(Default)]
+struct Reads {
+    count: usize,
+    /// Whether one of them is certain to count as a read.
+    is_certain: bool,
+    has_written_since: bool,
+    /// Whether one has shown a change since the run's last rejection, although the run had a copy.
+    has_shown_change: bool,
+}
+
 pub(crate) struct Oracle {
+    reads: BTreeMap<usize, Reads>,
+    /// The versions that a run has written after reading the object, each with whether that read is certain.
+    edits: BTreeMap<usize, bool>,
     fields: &'static [&'static str],
     versions: Vec<(Writer, Object)>,
     copies: BTreeMap<usize, BTreeMap<&'static str, Origin>>,
@@ -69,6 +83,8 @@ impl Oracle {
     pub(crate) fn new(fields: &'static [&'static str], object: &Object) -> Self {
         let versions = vec![(Writer::Outside, object.clone())];
         Self {
+            reads: BTreeMap::new(),
+            edits: BTreeMap::new(),
             fields,
             versions,
             copies: BTreeMap::new(),
@@ -144,8 +160,38 @@ impl Oracle {
         self.copies.entry(run).or_insert_with(|| self.fields.iter().map(|field| (*field, omitted)).collect())
     }
 
+    fn count_read(&mut self, run: usize, effect: Effect) {
+        let has_old_copy = self
+            .copies
+            .get(&run)
+            .is_some_and(|copy| copy.values().any(|origin| origin.version < self.latest()));
+        let reads = self.reads.entry(run).or_default();
+        reads.count += 1;
+        reads.is_certain |= effect == Effect::Read;
+
+        if self.reading_again.contains(&run) {
+            (reads.has_shown_change, reads.has_written_since) = (false, false);
+        } else if effect == Effect::Read {
+            reads.has_shown_change |= has_old_copy;
+            reads.has_written_since = false;
+        }
+    }
+
+    /// Returns the limit of a design that knows neither which copy a write comes from, nor from which run.
+    fn excuse_by_reads(&self, run: usize) -> Option<Limit> {
+        match self.reads.get(&run) {
+            Some(reads) if reads.has_shown_change => Some(Limit::SeenInLaterRead),
+            Some(reads) if reads.count > 1 && reads.has_written_since => Some(Limit::TwoCopies),
+            Some(reads) if reads.is_certain => None,
+            Some(_) | None => (!self.edits.is_empty()).then_some(Limit::UnreadEdit),
+        }
+    }
+
     pub(crate) fn see(&mut self, run: usize, sight: &Sight) {
         let has_content = matches!(sight.effect, Effect::Read | Effect::Uncounted(_));
+        if has_content {
+            self.count_read(run, sight.effect);
+        }
         let counts = (has_content && self.reading_again.remove(&run)) || !self.copies.contains_key(&run);
         self.have_looked.extend((has_content || sight.effect == Effect::Look).then_some(run));
         self.is_only_probed &= sight.effect == Effect::Probe;
@@ -219,14 +265,25 @@ impl Oracle {
         });
         let is_blind =
             !self.copies.contains_key(&run) && altered.iter().any(|field| self.has_changed(0, field));
-        let verdict = losses.max().or(is_blind.then_some(Verdict::ExcusedLoss(Limit::NoBasis)));
+        let replaces_edit = self.is_opaque() && self.edits.get(&self.latest()) == Some(&true);
+        let of_blind = if replaces_edit {
+            Verdict::Fault(Fault::LostUpdate)
+        } else {
+            Verdict::ExcusedLoss(Limit::NoBasis)
+        };
+        let verdict = losses.max().or(is_blind.then_some(of_blind));
         if self.is_opaque() || result.fields.is_empty() || self.current().fields.is_empty() {
             altered = self.fields.to_vec();
         }
         self.note_race(run);
         self.movers.remove(&run);
         self.record(Writer::Run { has_looked: self.have_looked.contains(&run) }, result);
-        let origin = Origin { version: self.latest(), source: Source::Object, assumed: None };
+        let version = self.latest();
+        if let Some(reads) = self.reads.get_mut(&run) {
+            reads.has_written_since = true;
+            self.edits.extend((!result.fields.is_empty()).then_some((version, reads.is_certain)));
+        }
+        let origin = Origin { version, source: Source::Object, assumed: None };
         self.copy(run).extend(altered.into_iter().map(|field| (field, origin)));
         verdict.unwrap_or(Verdict::SafeWrite)
     }
@@ -252,8 +309,10 @@ impl Oracle {
     pub(crate) fn rejected(&self, run: usize, result: &Fields) -> Verdict {
         let erased = self.erased(run, result);
         let Some(oldest) = erased.iter().map(|(_, origin)| origin.version).min() else {
-            let excuse =
-                self.excuse_rejection(run, result).or(self.movers.contains(&run).then_some(Limit::Moved));
+            let excuse = self
+                .excuse_rejection(run, result)
+                .or(self.movers.contains(&run).then_some(Limit::Moved))
+                .or_else(|| self.excuse_by_reads(run));
             return excuse.map_or(Verdict::Fault(Fault::NeedlessRejection), Verdict::ExcusedRejection);
         };
         let is_heartbeat = self.is_only_probed

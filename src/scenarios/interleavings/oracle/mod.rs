@@ -31,7 +31,7 @@ pub(super) enum Fault {
 /// The limits of the design, which are the only excuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Limit {
-    /// The run has never requested the object.
+    /// The run has never requested the object, and the last writer had not read it either.
     NoBasis,
     /// The run has neither received nor written this field.
     FieldNeverSeen,
@@ -55,6 +55,16 @@ pub(super) enum Limit {
     SeenInRange,
     /// The agent saw the change only in a later GraphQL query.
     SeenInQuery,
+    /// The agent saw the change only in a later read, which could have been a tool's own.
+    SeenInLaterRead,
+    /// The run has read the object twice and has written it since, so the write could come from the other copy.
+    TwoCopies,
+    /// The PUT has the body of a rejected one.
+    SameBody,
+    /// The run has not read the object, which a run has edited after reading it.
+    UnreadEdit,
+    /// Another task of the run has read the object since its last change, which looks like a retry of this one.
+    ReadByOtherTask,
     /// Another run wrote the S3 object, but it has the content that the agent knows. An ETag can survive a change.
     SameEtag,
     /// The S3 object has an unseen change, and the write happens to have the same content.

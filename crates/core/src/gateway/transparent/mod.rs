@@ -80,7 +80,7 @@ impl NotSent<'_> {
     fn cancel_reason(&self) -> CancelReason {
         if let Self::Rejected(Refusal::Intent(refusal)) = self
             && let OperationRefusal::Write(write) = &**refusal
-            && let WriteCause::StaleRead(..) | WriteCause::Unseen(_) | WriteCause::NotAsApproved = write.cause
+            && write.cause.is_stale()
         {
             return CancelReason::StaleRead;
         }
@@ -341,7 +341,7 @@ impl State {
                 .collect(),
             progress: self.write_record(id).map_or_else(WriteProgress::default, |earlier| earlier.progress),
         };
-        self.expect_retry(operation, &record, write.check.as_ref().and_then(|rules| rules.undone_by.clone()));
+        self.expect_retry(operation, &record, write.check.as_ref());
         self.gateway.calls_mut().update(id, |call| call.write = Some(Box::new(record)));
         if self.features().checks_objects() {
             self.capture_bases(step, operation);

@@ -7,7 +7,7 @@ use crate::state::{
     digest::Digest,
     gateway::{
         calls::SentPositions,
-        read_positions::{Positions, ReadTime},
+        read_positions::{DatabaseOf, Positions, ReadTime},
     },
     jobs::records::History,
 };
@@ -15,35 +15,46 @@ use alloc::{boxed::Box, string::String};
 use ringfence_protocol::{OperationId, ReadPositions, RunId, api::Operation, upgrade};
 
 /// Returns the reads from which a job's next write may have been built.
-fn positions_of_job(history: &History, upstream: Digest) -> Positions {
+fn positions_of_job(history: &History, upstream: Digest, database_of: DatabaseOf) -> Positions {
     let log = &history.positions;
     let mut positions = match &history.reads.tool {
         Some(tool) => {
             // A conversation that repeats another's call can have copied its arguments.
-            let [mut own, first] = tool.windows.each_ref().map(|windows| log.in_windows(upstream, windows));
+            let [mut own, first] =
+                tool.windows.each_ref().map(|windows| log.in_windows(upstream, windows, database_of));
             if own.is_empty() {
                 return own;
             }
-            own.limit_to(&first, true);
+            own.limit_to(&first, true, database_of);
             own
         }
-        None => log.at_mark(upstream, u64::MAX),
+        None => log.at_mark(upstream, u64::MAX, database_of),
     };
 
     // A replayed draft does not read again, although a later step may.
     for mark in history.reads.pins.values() {
-        positions.limit_to(&log.at_mark(upstream, *mark), false);
+        positions.limit_to(&log.at_mark(upstream, *mark, database_of), false, database_of);
     }
     positions
 }
 
 impl State {
+    pub(super) fn database_of(&self) -> DatabaseOf {
+        if self.features().tells_databases_apart() { ReadPositions::database_of } else { |_| "" }
+    }
+
     pub(super) fn record_positions(&mut self, run: RunId, upstream: Digest, read: &Positions) {
+        let database_of = self.database_of();
         if read.is_empty() || self.gateway.lacks_positions(run) {
             return;
         }
         let Some((worker, history)) = self.job_of(run) else {
-            return self.gateway.read_positions_mut(run).record(upstream, read, ReadTime::default());
+            return self.gateway.read_positions_mut(run).record(
+                upstream,
+                read,
+                ReadTime::default(),
+                database_of,
+            );
         };
 
         let last_mark = history.reads.last_mark();
@@ -52,7 +63,7 @@ impl State {
             serial: self.gateway.bases_mut().next_serial(run),
             last_mark,
         };
-        self.change_history(&worker, |history| history.positions.record(upstream, read, time));
+        self.change_history(&worker, |history| history.positions.record(upstream, read, time, database_of));
     }
 
     /// Returns the positions that a write would send now, and the ID that keeps its own changes from conflicting.
@@ -63,7 +74,10 @@ impl State {
         }
 
         let Some((worker, history)) = self.job_of(run) else {
-            let positions = self.gateway.read_positions(run).map(|log| log.at_mark(upstream, u64::MAX));
+            let positions = self
+                .gateway
+                .read_positions(run)
+                .map(|log| log.at_mark(upstream, u64::MAX, self.database_of()));
             return Some((upstream, positions.unwrap_or_default(), Digest::of(&run)));
         };
         let writer = match &history.reads.tool {
@@ -72,7 +86,7 @@ impl State {
             // A program of steps knows its earlier writes, because it replays them.
             None => Digest::of(&history.earlier_ids.first().map_or(worker.assignment, |first| first.id)),
         };
-        Some((upstream, positions_of_job(history, upstream), writer))
+        Some((upstream, positions_of_job(history, upstream, self.database_of()), writer))
     }
 
     /// Returns the positions to which the approval of a new write is bound.
@@ -121,7 +135,11 @@ impl State {
             && is_first
             && self.is_active_in(&operation.tenant, run)
         {
-            self.record_positions(run, upstream, &Positions::parse(header).without_direct_reads());
+            self.record_positions(
+                run,
+                upstream,
+                &Positions::parse(header, self.database_of()).without_direct_reads(),
+            );
         }
     }
 }

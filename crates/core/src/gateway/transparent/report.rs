@@ -66,7 +66,7 @@ impl State {
             run: Some(hold.run),
             requested_at: hold.requested_at,
             request: self.operations.get(id).and_then(|it| describe(WriteRole::Blocking, it).request),
-            detail: "another copy may still land".parse().ok(),
+            detail: "the upstream may still apply it".parse().ok(),
             settles_at: hold.until.map(|(_, at)| at),
         });
         let waiting = open.iter().filter(|it| is_queued(it)).map(|it| describe(WriteRole::Waiting, it));

@@ -17,9 +17,9 @@ use crate::{
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    OperationId, OperationState, ResourceId, RunId, Tenant,
+    OperationId, OperationState, RunId, Tenant,
     api::{CancelReason, Operation},
-    gateway::{CanceledRequest, GatewayWrite, ReadCheck, WriteDelivery, WriteEffect},
+    gateway::{CanceledRequest, CheckRules, GatewayWrite, ReadCheck, WriteDelivery, WriteEffect},
     planted::{self, WriteBug},
     refusal::Limit,
 };
@@ -69,7 +69,7 @@ impl State {
         &mut self,
         operation: &Operation,
         record: &WriteRecord,
-        undone_by: Option<ResourceId>,
+        check: Option<&CheckRules>,
     ) {
         // Retries that are only rejected must not keep a settled write from expiring.
         let is_expected = self.features().retires_settled_writes()
@@ -77,8 +77,9 @@ impl State {
             && self.undelivered(record.run, record.identity).is_some_and(|it| it.operation == operation.id);
         if !record.has_key && !is_expected {
             let is_idempotent = record.rules.effect == WriteEffect::Replace;
-            let overwrites =
-                is_idempotent || (record.rules.read_check != ReadCheck::Off && !record.creates());
+            let may_add = record.creates() || check.is_some_and(|rules| rules.edit.may_append);
+            let overwrites = is_idempotent || (record.rules.read_check != ReadCheck::Off && !may_add);
+            let undone_by = check.and_then(|rules| rules.undone_by.clone());
             let entry = Undelivered {
                 operation: operation.id,
                 key: operation.key.clone(),

@@ -60,7 +60,10 @@ impl State {
             Succeeded | Failed | Canceled => {
                 self.end_push(&operation.tenant, id, operation.state != Succeeded && !is_possible);
                 let is_final = matches!(effect, Some(AttemptEffect::Written(written)) if written.is_final);
-                self.end_write(&operation, record, call.attempts.len() > 1 && !is_final, apply);
+                let is_pending =
+                    matches!(effect, Some(AttemptEffect::Written(written)) if written.is_pending);
+                let has_other_copy = call.attempts.len() > 1 && !is_final;
+                self.end_write(&operation, record, (has_other_copy, is_pending), apply);
             }
             AwaitingApproval | Queued | _ => self.leave_write_queue(id, apply),
         }
@@ -83,7 +86,7 @@ impl State {
         &mut self,
         operation: &Operation,
         record: &WriteRecord,
-        has_other_copy: bool,
+        (has_other_copy, is_pending): (bool, bool),
         apply: &mut ApplyContext,
     ) {
         let id = operation.id;
@@ -93,7 +96,10 @@ impl State {
             && !record.creates()
             && (record.rules.settle_ms.is_some() || !record.rules.deduplicates)
             && !planted::has_write_bug(WriteBug::NoHoldAfterResend);
-        if !other_copy_may_land {
+        if is_pending && operation.state == Succeeded && !record.creates() {
+            // The upstream has only accepted the write, and could apply it over a later one.
+            self.put_hold(operation, record, apply);
+        } else if !other_copy_may_land {
             self.gateway.writes_mut().remove_hold(id, &mut self.deadlines);
         } else if record.progress.sending_until_ms.is_some() {
             self.put_hold(operation, record, apply);

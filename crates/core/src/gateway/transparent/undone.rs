@@ -88,7 +88,8 @@ impl State {
         self.end_replays(run, |state, earlier, updated| {
             let is_covered =
                 *updated == seen.resource || (seen.covers_parts && is_at_or_above(&seen.resource, updated));
-            let is_read = is_covered && matches!(seen.kind, ReadKind::Read | ReadKind::Unchecked);
+            let is_read =
+                is_covered && matches!(seen.kind, ReadKind::Read | ReadKind::Reload | ReadKind::Unchecked);
             let is_probed = state.features().checks_objects()
                 && earlier.is_idempotent
                 && is_related(&seen.resource, updated);

@@ -54,6 +54,9 @@ impl State {
             | WriteCause::Unseen(_)
             | WriteCause::Unread
             | WriteCause::NotAsApproved
+            | WriteCause::NeverRead(_)
+            | WriteCause::OwnChange(_)
+            | WriteCause::SameBody
             | WriteCause::LeaseLost(..) => None,
         }
     }

@@ -1,5 +1,5 @@
 //! The states on which the next writes of active runs are assumed to build.
-use super::object_state::StoredState;
+use super::{copies::Copies, object_state::StoredState};
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const RECORD_BYTES: usize = 384;
 
 /// A run's knowledge of an object. Versions are those of [`Changes`](super::changes::Changes).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Basis {
     /// The run has seen no change of another run after this version.
@@ -36,6 +36,7 @@ pub(crate) struct Basis {
     /// Whether the run has not written the object since a rejection or `run accept`.
     pub(crate) follows_conflict: bool,
     pub(crate) covers_parts: bool,
+    pub(crate) copies: Copies,
 }
 
 impl Basis {
@@ -69,7 +70,8 @@ impl BasisKey {
 }
 
 pub(crate) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
-    RECORD_BYTES + key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len()) + basis.state.bytes()
+    let names = key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len());
+    RECORD_BYTES + names + basis.state.bytes() + 8 * basis.copies.stale_bodies().len()
 }
 
 /// Orders records for eviction. A run's uploads must not displace its reads and listings.

@@ -35,7 +35,7 @@ pub(crate) enum Reach {
     Fields,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ChangeRecord {
     pub(crate) version: u64,
     pub(crate) change: Change,
@@ -48,9 +48,16 @@ pub(crate) struct ChangeRecord {
     pub(crate) state: StoredState,
     /// `None` stands for any field.
     pub(crate) altered: Option<Arc<[FieldKey]>>,
+    /// Whether its run had read this very object, and has not deleted it.
+    pub(crate) follows_read: bool,
 }
 
 impl ChangeRecord {
+    /// Returns the record as it applies to a parent or a child of its object.
+    const fn for_relative(&self, reach: Reach) -> Self {
+        Self { reach, state: StoredState::Unknown, altered: None, follows_read: false, ..*self }
+    }
+
     pub(crate) fn alters(&self, field: FieldKey) -> bool {
         self.altered.as_ref().is_none_or(|altered| altered.contains(&field))
     }
@@ -105,10 +112,7 @@ impl ChangeLog {
             record.state = StoredState::Fields(*schema, altered.copied().collect());
         }
         for path in ancestors(resource) {
-            self.add(
-                path,
-                ChangeRecord { reach: Reach::Below, state: StoredState::Unknown, altered: None, ..record },
-            );
+            self.add(path, record.for_relative(Reach::Below));
         }
         self.add(resource.as_str(), record);
         while self.bytes > limits::MAX_CHANGE_BYTES_PER_TENANT
@@ -149,8 +153,7 @@ impl ChangeLog {
             records.take_while(move |record| record.version > version)
         };
         let above = ancestors(resource).flat_map(at).filter(|record| record.reach == Reach::Subtree);
-        let above =
-            above.map(|record| ChangeRecord { state: StoredState::Unknown, altered: None, ..*record });
+        let above = above.map(|record| record.for_relative(Reach::Subtree));
         let own = at(resource.as_str()).filter(|it| it.reach != Reach::Below || extent == Extent::Nested);
         let mut changes: Vec<_> = own.cloned().chain(above).collect();
         changes.sort_by_key(|record| core::cmp::Reverse(record.version));

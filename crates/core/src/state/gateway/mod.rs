@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(crate) mod change_log;
 pub(crate) mod changes;
 pub(crate) mod commit_owners;
+pub(crate) mod copies;
 mod invariants;
 pub(crate) mod locks;
 pub(crate) mod object_state;

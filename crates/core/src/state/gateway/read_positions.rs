@@ -3,7 +3,7 @@
 //! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
 //! `crates/guard/schema/13_read_positions.sql` explains the header in which they travel.
 use crate::{collections::OrdMap, stored::digest::Digest};
-use alloc::{format, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// The number of direct reads that a guard accepts.
@@ -16,9 +16,14 @@ const KEPT_VERSIONS: usize = 8;
 const MAX_BYTES_WITH_KEPT_VERSIONS: usize = 7950;
 /// Of two epochs, one is foreign to the database, so a third would change nothing.
 const MAX_EPOCHS: usize = 2;
+/// The number of positions of all databases behind one upstream.
+const MAX_POSITIONS: usize = 16;
 const EPOCH_DIGITS: usize = 20;
 /// The size of a period without its positions. It is a constant, because every build must count the same.
 const PERIOD_BYTES: u64 = 128;
+
+/// Returns the database of a position, or an empty text if it counts for every database.
+pub(crate) type DatabaseOf = fn(&str) -> &str;
 
 fn is_position(text: &str) -> bool {
     let is_hex = |digits: &str, min, max| {
@@ -63,7 +68,7 @@ pub(crate) struct Positions {
 
 impl Positions {
     /// Parses the header of a response. An item of an unknown form is left out.
-    pub(crate) fn parse(header: &str) -> Self {
+    pub(crate) fn parse(header: &str, database_of: DatabaseOf) -> Self {
         let items = || header.split(',').map(str::trim);
         let mut positions = Self::default();
 
@@ -72,7 +77,7 @@ impl Positions {
             if !is_position(position) {
                 continue;
             }
-            positions.add_position(position);
+            positions.add_position(position, database_of);
 
             if is_resource(resource) {
                 let (prefix, suffix) = (format!("{resource};"), format!("={position}"));
@@ -97,11 +102,18 @@ impl Positions {
         Self { direct: Vec::new(), ..self }
     }
 
-    fn add_position(&mut self, position: &str) {
+    fn add_position(&mut self, position: &str, database_of: DatabaseOf) {
         self.oldest.push(position.into());
         self.oldest.sort();
         self.oldest.dedup_by(|newer, older| newer[..EPOCH_DIGITS] == older[..EPOCH_DIGITS]);
-        self.oldest.truncate(MAX_EPOCHS);
+
+        let mut counts = BTreeMap::<String, usize>::new();
+        self.oldest.retain(|position| {
+            let count = counts.entry(database_of(position).into()).or_default();
+            *count += 1;
+            *count <= MAX_EPOCHS
+        });
+        self.oldest.truncate(MAX_POSITIONS);
     }
 
     /// A resource whose read is dropped gets the oldest position.
@@ -123,23 +135,32 @@ impl Positions {
     }
 
     /// Adds later reads of the same reader.
-    fn extend(&mut self, later: &Self) {
-        later.oldest.iter().for_each(|position| self.add_position(position));
+    fn extend(&mut self, later: &Self, database_of: DatabaseOf) {
+        later.oldest.iter().for_each(|position| self.add_position(position, database_of));
         later.direct.iter().for_each(|read| self.add_direct(read.clone()));
     }
 
     /// Makes these no newer than `earlier`, from whose reads the write may have been built. That reader's listing
     /// counts for a directly read resource only with `counts_listings`.
-    pub(crate) fn limit_to(&mut self, earlier: &Self, counts_listings: bool) {
-        let Some(listed) = earlier.oldest.first() else { return };
-        earlier.oldest.iter().for_each(|position| self.add_position(position));
+    pub(crate) fn limit_to(&mut self, earlier: &Self, counts_listings: bool, database_of: DatabaseOf) {
+        if earlier.is_empty() {
+            return;
+        }
+        earlier.oldest.iter().for_each(|position| self.add_position(position, database_of));
 
         for read in &mut self.direct {
+            // The positions of another database say nothing about this resource.
+            let own = database_of(&read.position);
+            let listed =
+                earlier.oldest.iter().find(|it| own.is_empty() || [own, ""].contains(&database_of(it)));
+
             match earlier.direct_read(&read.resource) {
                 // Beside many open transactions, a later read has the same position and a newer version.
                 Some(first) if first.position <= read.position => *read = first.clone(),
-                None if counts_listings && *listed <= read.position => {
-                    (read.position, read.version) = (listed.clone(), None);
+                None if counts_listings => {
+                    if let Some(listed) = listed.filter(|it| **it <= read.position) {
+                        (read.position, read.version) = (listed.clone(), None);
+                    }
                 }
                 Some(_) | None => {}
             }
@@ -208,7 +229,13 @@ impl PositionLog {
         self.bytes
     }
 
-    pub(crate) fn record(&mut self, upstream: Digest, read: &Positions, time: ReadTime) {
+    pub(crate) fn record(
+        &mut self,
+        upstream: Digest,
+        read: &Positions,
+        time: ReadTime,
+        database_of: DatabaseOf,
+    ) {
         let open = self.periods.range((upstream, time.last_mark + 1)..=(upstream, u64::MAX)).next();
         let key = open.map_or((upstream, time.serial.max(1)), |(key, _)| *key);
         let is_new = open.is_none();
@@ -220,7 +247,7 @@ impl PositionLog {
             period.attempt = time.attempt;
             period.positions.oldest.clear();
         }
-        period.positions.extend(read);
+        period.positions.extend(read, database_of);
 
         self.bytes += period.positions.bytes() as u64 + if is_new { PERIOD_BYTES } else { 0 };
         self.bytes -= before;
@@ -233,23 +260,28 @@ impl PositionLog {
 
     /// Returns what a program knew at a mark. An attempt starts from the top, so its first read replaces the oldest
     /// position of earlier attempts. It inherits their direct reads, as it does their bases.
-    pub(crate) fn at_mark(&self, upstream: Digest, mark: u64) -> Positions {
+    pub(crate) fn at_mark(&self, upstream: Digest, mark: u64, database_of: DatabaseOf) -> Positions {
         let (mut positions, mut attempt) = (Positions::default(), 0);
         for period in self.between(upstream, 0, mark) {
             if period.attempt != attempt {
                 attempt = period.attempt;
                 positions.oldest.clear();
             }
-            positions.extend(&period.positions);
+            positions.extend(&period.positions, database_of);
         }
         positions
     }
 
     /// Returns what a conversation has read between these marks.
-    pub(crate) fn in_windows(&self, upstream: Digest, windows: &[(u64, u64)]) -> Positions {
+    pub(crate) fn in_windows(
+        &self,
+        upstream: Digest,
+        windows: &[(u64, u64)],
+        database_of: DatabaseOf,
+    ) -> Positions {
         let mut positions = Positions::default();
         for period in windows.iter().flat_map(|(from, to)| self.between(upstream, *from, *to)) {
-            positions.extend(&period.positions);
+            positions.extend(&period.positions, database_of);
         }
         positions
     }
@@ -259,18 +291,24 @@ impl PositionLog {
 mod tests {
     use super::*;
 
+    const DATABASE_OF: DatabaseOf = ringfence_protocol::ReadPositions::database_of;
+
+    fn parse(header: &str) -> Positions {
+        Positions::parse(header, DATABASE_OF)
+    }
+
     fn position(epoch: u32, age: u32) -> String {
         format!("{epoch:020}.{age:013}")
     }
 
     fn read(row: u32, age: u32) -> Positions {
-        Positions::parse(&format!("product/{row}={0},product/{row};7={0}", position(1, age)))
+        parse(&format!("product/{row}={0},product/{row};7={0}", position(1, age)))
     }
 
     #[test]
     fn a_full_header_drops_versions_before_positions_and_keeps_the_oldest() {
         let mut positions = Positions::default();
-        (100..200).for_each(|row| positions.extend(&read(row, row)));
+        (100..200).for_each(|row| positions.extend(&read(row, row), DATABASE_OF));
         let header = positions.header(Digest::NONE, true);
 
         assert!(header.len() <= 6000 && header.starts_with(&position(1, 100)));
@@ -284,7 +322,7 @@ mod tests {
         let (mut positions, held_back) = (Positions::default(), position(1, 1) + "-8-7-6-5-4-3-2-1");
         for row in 0..70 {
             let name = format!("product/{row:0key_chars$}");
-            positions.extend(&Positions::parse(&format!("{name}={held_back},{name};7={held_back}")));
+            positions.extend(&parse(&format!("{name}={held_back},{name};7={held_back}")), DATABASE_OF);
         }
         positions
     }
@@ -308,27 +346,37 @@ mod tests {
     #[test]
     fn a_read_that_ends_late_does_not_replace_a_newer_one() {
         let mut positions = read(1, 5);
-        positions.extend(&read(1, 4));
+        positions.extend(&read(1, 4), DATABASE_OF);
         assert_eq!(positions, Positions { oldest: [position(1, 4)].into(), ..read(1, 5) });
     }
 
     #[test]
     fn an_earlier_read_at_the_same_position_takes_the_version_away() {
         let mut positions = read(1, 5);
-        positions.limit_to(&Positions::parse(&position(1, 5)), true);
+        positions.limit_to(&parse(&position(1, 5)), true, DATABASE_OF);
         assert!(!positions.header(Digest::NONE, true).contains(';'));
     }
 
     #[test]
     fn a_new_epoch_does_not_replace_the_oldest_position() {
         let all = [position(3, 1), position(1, 9), position(2, 1), position(1, 8)].join(", ");
-        assert_eq!(Positions::parse(&all).oldest, [position(1, 8), position(2, 1)]);
+        assert_eq!(parse(&all).oldest, [position(1, 8), position(2, 1)]);
+    }
+
+    #[test]
+    fn each_database_keeps_its_positions_and_limits_only_its_own_reads() {
+        let of = |database: u32| format!("8{:010}{database:04}00000.{:013}", 0, 1);
+        assert_eq!(parse(&[of(1), of(2), of(3)].join(",")).oldest, [of(1), of(2), of(3)]);
+
+        let mut positions = parse(&format!("a={}", of(2)));
+        positions.limit_to(&parse(&of(1)), true, DATABASE_OF);
+        assert_eq!(positions.direct[0].position, of(2));
     }
 
     #[test]
     fn invalid_items_and_versions_of_another_read_are_left_out() {
         let (old, new) = (position(1, 1), position(1, 2));
-        let parsed = Positions::parse(&format!("é,=,writer={:032},a b={old},a={new},a;3={old},{new}-x", 1));
+        let parsed = parse(&format!("é,=,writer={:032},a b={old},a={new},a;3={old},{new}-x", 1));
         assert_eq!(parsed.header(Digest::NONE, true), format!("{old},a={new},writer={:032}", 0));
     }
 }

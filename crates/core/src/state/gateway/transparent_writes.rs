@@ -29,7 +29,7 @@ pub(crate) struct WriteRecord {
 }
 
 /// The input of the check for lost updates, for the request of a [`WriteRecord`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CheckRecord {
     pub(crate) run: RunId,
     pub(crate) rules: CheckRules,
@@ -41,6 +41,8 @@ pub(crate) struct CheckRecord {
     pub(crate) pin: Option<String>,
     /// Set while a report is applied.
     pub(crate) effect: Option<AttemptEffect>,
+    /// The version at which the request arrived, or 0 if that is unknown.
+    pub(crate) arrival_version: u64,
 }
 
 /// The part of a [`WriteRecord`] that passes from one request to the next.

@@ -4,7 +4,10 @@
 //! one saves the reads since the last, which a later read of the same object would otherwise replace.
 use crate::{
     collections::{OrdMap, OrdSet},
-    state::gateway::bases::{Basis, BasisKey, RunBases, bytes_of},
+    state::gateway::{
+        bases::{Basis, BasisKey, RunBases, bytes_of},
+        copies::Copies,
+    },
 };
 use alloc::{string::String, sync::Arc, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -56,6 +59,7 @@ impl JobReads {
             self.saved.get_or_default(path).push(Basis {
                 is_rejected: false,
                 follows_conflict: false,
+                copies: Copies::default(),
                 ..basis.clone()
             });
         }

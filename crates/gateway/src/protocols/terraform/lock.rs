@@ -37,6 +37,9 @@ const SAVE_ACTION: &str = "save";
 /// The only operation that changes more than the state.
 const APPLY: &str = "OperationTypeApply";
 
+const NO_LOCK: &str = "the state was not saved, because its client holds no lock; set `lock_address` and `unlock_address` \
+    of the backend to its `address`, and do not pass -lock=false. If an apply has left errored.tfstate, push that";
+
 fn client_of(context: Context<'_>) -> Result<Client, Problem> {
     let client = context.cluster.client.with_token(context.cluster.credential);
     client.map_err(|_| Problem::new(ErrorCode::Unauthenticated, "send a run credential as the password"))
@@ -308,7 +311,13 @@ impl Locker<'_> {
     /// Another lock of the same run is not enough.
     pub(crate) async fn required_lease(&self) -> Result<Option<(LeaseId, bool)>, Problem> {
         let context = self.context;
-        let [id] = context.call.facts.get(Fact::LockId) else { return Ok(None) };
+        let [id] = context.call.facts.get(Fact::LockId) else {
+            if context.call.action().as_str() == SAVE_ACTION {
+                debug!("the write is rejected: a save needs a lock");
+                return Err(Problem::new(ErrorCode::PreconditionRequired, NO_LOCK));
+            }
+            return Ok(None);
+        };
 
         // A lease without a lock ID is one that a run has acquired itself.
         let usable = |holders: Vec<Holder>| {

@@ -27,6 +27,10 @@ pub(super) struct Conflict {
 }
 
 impl Conflict {
+    /// Stands for a rejection that concerns no change of another writer.
+    pub(super) const STRICT: Self =
+        Self { origin: ChangeOrigin::Unknown, change: None, is_after_read: true, fields: Vec::new() };
+
     const OUTSIDE: Self =
         Self { origin: ChangeOrigin::Outside, change: None, is_after_read: false, fields: Vec::new() };
 
@@ -181,10 +185,14 @@ impl State {
             basis.is_blind() && !deletes && !changes.iter().any(|it| it.is_informed || is_correction(it));
         let has_fields = basis.state.has_comparable_fields(&current);
         let comparison = Comparison { run, basis, changes, current, is_blind };
-        let recorded = if has_fields || matches!(comparison.current, StoredState::Fields(..)) {
-            comparison.conflict_in_fields(altered)
-        } else if let Some(conflict) = comparison.conflict_with_other_runs() {
+        let is_structured = has_fields || matches!(comparison.current, StoredState::Fields(..));
+        let is_partial_view = rules.edit.is_partial_view;
+        let recorded = if (is_partial_view || !is_structured)
+            && let Some(conflict) = comparison.conflict_with_other_runs()
+        {
             Some(conflict)
+        } else if is_structured {
+            comparison.conflict_in_fields(altered)
         } else {
             let modified_s = found.and_then(|found| found.modified_s);
             let is_outside =
@@ -193,7 +201,8 @@ impl State {
         };
 
         // Equal fields prove that nothing is lost, whatever the records have dropped.
-        let is_proven = has_fields && basis.state_version <= basis.version && recorded.is_none();
+        let is_proven =
+            has_fields && !is_partial_view && basis.state_version <= basis.version && recorded.is_none();
         let ignores_gaps = is_missing || is_blind || is_proven;
         let unrecorded = self.unrecorded_conflict(owner, resource, basis);
         let unrecorded = unrecorded.filter(|conflict| conflict.change.is_some() || !ignores_gaps);

@@ -6,6 +6,7 @@ use crate::state::{
         bases::{Basis, BasisKey},
         calls::CallRecord,
         change_log::{ChangeRecord, Reach},
+        copies::Copies,
         object_state::{FieldKey, StoredState},
     },
 };
@@ -42,6 +43,20 @@ fn basis_after_write(mut basis: Basis, record: &ChangeRecord, replaces_all: bool
     Basis { is_written: true, follows_conflict: basis.is_rejected, ..basis }
 }
 
+/// Returns the copies after the run's own write. `basis` is the one from before it.
+fn copies_after_write(basis: &Basis, record: &ChangeRecord, rules: &CheckRules, has_passed: bool) -> Copies {
+    let mut copies = basis.copies.clone();
+    copies.add_write();
+    copies.has_action |=
+        rules.edit.is_action && (record.state == StoredState::Unknown || record.state != basis.state);
+
+    // The only task has moved on from its rejected write.
+    if has_passed && !copies.is_shared {
+        copies.clear_stale_bodies();
+    }
+    copies
+}
+
 /// Keeps the earlier state after a write of unknown outcome, because any other could be an outside change.
 fn basis_after_unknown_outcome(basis: Basis, version: u64) -> Basis {
     let state_version = if basis.state.fields().is_empty() { version } else { basis.state_version };
@@ -52,6 +67,13 @@ fn basis_after_unknown_outcome(basis: Basis, version: u64) -> Basis {
 pub(super) fn is_setting(path: &str) -> bool {
     path.rsplit_once("/~~")
         .is_some_and(|(_, name)| name.len() != 32 || !name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Whether a write changes only some fields of its object.
+fn is_structured(rules: &CheckRules, written: &WrittenObjects) -> bool {
+    let has_effect = rules.max_depth == InspectionDepth::Effect
+        && matches!(rules.kind, WriteKind::Overwrite | WriteKind::Patch);
+    has_effect || (rules.edit.is_partial_view && written.altered.is_some())
 }
 
 /// Returns the place of a write's change, relative to each of its objects.
@@ -101,8 +123,9 @@ impl State {
         let has_bases = write.is_some() && is_certain && self.is_active_in(owner.0, run);
         let is_checked = write.is_some_and(|write| write.rules.read_check != ReadCheck::Off);
         let has_passed = is_checked && operation.state == OperationState::Succeeded;
-        let is_structured = rules.max_depth == InspectionDepth::Effect
-            && matches!(rules.kind, WriteKind::Overwrite | WriteKind::Patch);
+        let is_partial = is_structured(rules, written);
+        // A deletion leaves no edit that a later write could lose.
+        let may_edit = self.features().tracks_copies() && rules.kind != WriteKind::Delete;
 
         let version = self.gateway.changes_mut().advance();
         let change = Change { operation: operation.id, run, at: apply.wall };
@@ -117,6 +140,7 @@ impl State {
                 is_informed: !is_checked || bases.iter().any(|basis| basis.is_informed),
                 state: written.states.get(position).map(Into::into).unwrap_or_default(),
                 altered: written.altered.as_deref().map(|names| FieldKey::of_all(names).into()),
+                follows_read: may_edit && bases.iter().any(|it| it.read_version.is_some() && !it.is_guess),
             };
 
             // A new member does not advance the basis of its collection. A push advances that of its repository, below.
@@ -126,7 +150,7 @@ impl State {
                     bases.push(Basis::at(version, StoredState::Unknown, serial));
                 }
                 let advanced = |basis: Basis| {
-                    let replaces_all = has_passed && (!is_structured || basis.state == StoredState::Missing);
+                    let replaces_all = has_passed && (!is_partial || basis.state == StoredState::Missing);
                     if operation.is_settled && effect.is_none() {
                         basis_after_unknown_outcome(basis, version)
                     } else {
@@ -139,9 +163,10 @@ impl State {
                     let advanced = |pin| basis_after_write(pin, &record, false);
                     self.advance_current_pins(run, resource, (&bases, version), advanced);
                 }
-                bases
-                    .into_iter()
-                    .for_each(|basis| self.gateway.bases_mut().put_object(owner, resource, advanced(basis)));
+                for basis in bases {
+                    let copies = copies_after_write(&basis, &record, rules, has_passed);
+                    self.gateway.bases_mut().put_object(owner, resource, Basis { copies, ..advanced(basis) });
+                }
                 if rules.extent == Extent::Container {
                     self.clear_states_below(owner, resource);
                 }

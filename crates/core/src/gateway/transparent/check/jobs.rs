@@ -100,16 +100,17 @@ impl State {
         bases.into_iter().map(|((position, ..), basis)| (position, basis)).collect()
     }
 
-    /// Records which steps have pinned a stale read of an object whose write is rejected.
-    pub(super) fn note_stale_pins(&mut self, write: &Candidate<'_>, position: u16) {
+    /// Records which steps have pinned a stale read of an object whose write is rejected. With `are_all_stale`,
+    /// the job's own write has outdated every read.
+    pub(super) fn note_stale_pins(&mut self, write: &Candidate<'_>, position: u16, are_all_stale: bool) {
         let Some((worker, history)) = self.job_of(write.owner.1) else { return };
         let (object, found) = (write.objects[usize::from(position)], write.inspected(position));
         let saved = self.saved_reads(write.owner.1, &history.reads, object, write.rules);
 
         let is_stale = |mark| {
-            last_reads(&saved, &[(0, mark)])
-                .iter()
-                .any(|read| self.find_conflict(write.owner, object, read, write.rules, found).is_some())
+            last_reads(&saved, &[(0, mark)]).iter().any(|read| {
+                are_all_stale || self.find_conflict(write.owner, object, read, write.rules, found).is_some()
+            })
         };
         let stale = history
             .entries

@@ -4,11 +4,13 @@
 //! with the changes of other runs, and asks the gateway to inspect the object if that can add anything. The write
 //! keeps its lease and its queue position meanwhile, and the next step decides and starts it in one log entry.
 mod conflicts;
+mod copies;
 mod effects;
 mod jobs;
 mod lookup;
 mod observations;
 mod origins;
+mod unread;
 mod verdict;
 
 use super::Step;
@@ -16,14 +18,14 @@ use crate::{
     outcome::Refusal,
     state::{
         State,
-        gateway::{bases::Basis, object_state::StoredState, transparent_writes::CheckRecord},
+        gateway::{bases::Basis, copies::Copies, object_state::StoredState, transparent_writes::CheckRecord},
     },
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::{iter::once, ops::ControlFlow};
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Tenant,
-    api::{Operation, UnseenChange, WriteCheck},
+    api::{Operation, WriteCheck},
     gateway::{
         CheckRules, CheckStatus, GatewayClaim, InspectionDepth, InspectionRequest, ObjectState, Observation,
         ReadCheck, ReadKind,
@@ -44,10 +46,6 @@ fn objects_of<'a>(
     resources: impl Iterator<Item = &'a ResourceId>,
 ) -> Vec<&'a ResourceId> {
     rules.objects.as_ref().map_or_else(|| resources.collect(), |objects| objects.iter().collect())
-}
-
-fn rejection(operation: Option<OperationId>, change: Box<UnseenChange>) -> Refusal {
-    WriteRefusal { operation, resource: change.resource.clone(), cause: WriteCause::Unseen(change) }.into()
 }
 
 /// Rejects a write without a read, if its route requires one.
@@ -168,7 +166,10 @@ impl State {
         }
 
         let pin = self.check_record(id).and_then(|earlier| earlier.pin.clone());
-        let record = CheckRecord { run: step.run, rules, bases, first_bases, pin, effect: None };
+        let arrival_version =
+            if self.features().tracks_copies() { self.gateway.changes_mut().sample() } else { 0 };
+        let record =
+            CheckRecord { run: step.run, rules, bases, first_bases, pin, effect: None, arrival_version };
         self.gateway.calls_mut().update(id, |call| call.check = Some(Box::new(record)));
     }
 
@@ -176,10 +177,11 @@ impl State {
     fn captured_bases(
         &self,
         step: &Step<'_>,
-        id: OperationId,
+        operation: &Operation,
         objects: &[&ResourceId],
         rules: &CheckRules,
     ) -> Vec<(u16, Basis)> {
+        let (id, owner) = (operation.id, (&operation.tenant, step.run));
         let Some(record) = self.check_record(id) else {
             // The request arrived before the cluster checked objects.
             let legacy =
@@ -195,10 +197,20 @@ impl State {
             let is_advanced = |live: &Basis| {
                 live.is_written && live.serial == captured.serial && live.tool == captured.tool
             };
-            let basis = match self.bases_of(step.run, object, rules).into_iter().find(is_advanced) {
+            let mut basis = match self.bases_of(step.run, object, rules).into_iter().find(is_advanced) {
                 Some(live) => Basis { read_version: live.read_version.or(captured.read_version), ..live },
                 None => captured.clone(),
             };
+
+            // A resend must not conflict with its own first copy, which may have changed the object.
+            if operation.has_not_begun() {
+                basis.copies = self.copies_at_arrival(owner, object, captured, record.arrival_version);
+            } else {
+                basis.copies = Copies::default();
+                if rules.edit.is_partial_view {
+                    basis.state = StoredState::Unknown;
+                }
+            }
             bases.push((*position, basis));
         }
         bases
@@ -218,7 +230,7 @@ impl State {
             objects.iter().all(|it| self.changes_since(owner, it, rules.extent, version).is_empty())
         };
         let inspection = step.write.inspection.as_ref().filter(|it| it.version.is_none_or(is_current));
-        Ok(Candidate { owner, rules, objects, bases, inspection })
+        Ok(Candidate { owner, rules, objects, bases, inspection, is_undo: step.write.claim.undo.is_some() })
     }
 
     /// Checks a write before its claim, so that no approver is asked about a stale one. The inspection is also a probe,
@@ -244,7 +256,9 @@ impl State {
 
         let is_unchanged = match self.decide(&write, true) {
             Verdict::Inspect(request) => return Ok(Some(request)),
-            Verdict::Reject(change) => return Err(rejection(None, change)),
+            Verdict::Reject(resource, cause) => {
+                return Err(WriteRefusal { operation: None, resource, cause }.into());
+            }
             Verdict::Pass(check) => check.unseen_change.is_none(),
         };
 
@@ -289,7 +303,7 @@ impl State {
         let id = operation.id;
         let rules = step.check_rules();
         let objects = objects_of(&rules, operation.resources());
-        let bases = self.captured_bases(step, id, &objects, &rules);
+        let bases = self.captured_bases(step, operation, &objects, &rules);
         let write = self.candidate(step, &rules, objects, bases)?;
         check_required_reads(step, &write, Some(id))?;
 
@@ -311,9 +325,9 @@ impl State {
         ) {
             Verdict::Pass(check) => Ok(ControlFlow::Continue(Some(check))),
             Verdict::Inspect(request) => Ok(ControlFlow::Break(request)),
-            Verdict::Reject(change) => {
+            Verdict::Reject(resource, cause) => {
                 self.update_check(id, |record| record.first_bases.clear());
-                Err(rejection(Some(id), change))
+                Err(WriteRefusal { operation: Some(id), resource, cause }.into())
             }
         }
     }

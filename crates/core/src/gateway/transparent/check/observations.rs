@@ -8,6 +8,7 @@ use crate::{
         digest::Digest,
         gateway::{
             bases::{Basis, BasisKey, RunBases},
+            copies::Copies,
             object_state::{FieldKey, StoredState},
             read_positions::Positions,
         },
@@ -99,6 +100,8 @@ impl State {
         let current = own.filter(|basis| {
             basis.read_version.is_some()
                 && !(ends_replay || has_windows || basis.is_rejected || basis.is_guess)
+                && (!self.features().tracks_copies()
+                    || self.has_counted_copies((tenant, run), resource, basis))
                 && self.find_conflict((tenant, run), resource, basis, &CheckRules::default(), None).is_none()
         });
         let known = match current {
@@ -117,7 +120,11 @@ impl State {
 
         for observation in items {
             if let ReadKind::Positions { upstream, header } = &observation.kind {
-                self.record_positions(*run, Digest::of(upstream), &Positions::parse(header));
+                self.record_positions(
+                    *run,
+                    Digest::of(upstream),
+                    &Positions::parse(header, self.database_of()),
+                );
                 continue;
             }
             self.observe((tenant, *run), *version, observation);
@@ -162,13 +169,28 @@ impl State {
             new.state = rejected_commits(bases, &new.state);
         }
 
-        let basis = if *kind == ReadKind::Read || is_recheck {
+        let is_read = matches!(kind, ReadKind::Read | ReadKind::Reload) || is_recheck;
+        let (mut copies, mut keeps_basis) = (old.copies.clone(), false);
+        if is_read && self.features().tracks_copies() {
+            if *kind == ReadKind::Reload || self.holds_lock(owner, resource) {
+                copies = Copies::default();
+                copies.add_read(version, &new.state);
+            } else {
+                copies = self.copies_after_read(run, &old, &new);
+                keeps_basis = bases.get(&key).is_some() && self.keeps_basis(owner, resource, &old, &new);
+            }
+        }
+
+        let basis = if keeps_basis {
+            basis_after_probe(old, new, &ReadKind::Range)
+        } else if is_read {
             old.follows_conflict |= bases.of_object(resource.as_str()).any(|it| it.follows_conflict);
             basis_after_read(old, &Basis { covers_parts: *covers_parts, ..new }, &FieldKey::of_all(groups))
         } else {
             old.is_informed |= is_shown;
             basis_after_probe(old, new, kind)
         };
+        let basis = Basis { copies, ..basis };
         if found.as_ref() != Some(&basis) {
             self.gateway.bases_mut().put(owner, key, basis);
         }

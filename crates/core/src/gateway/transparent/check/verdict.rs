@@ -15,6 +15,7 @@ use ringfence_protocol::{
     ResourceId, Timestamp,
     api::{ChangeOrigin, UnseenChange, WriteCheck},
     gateway::{CheckRules, InspectedObject, Inspection, InspectionDepth, InspectionRequest, ObjectState},
+    refusal::{Change, WriteCause},
 };
 
 const MAX_NAMED_FIELDS: usize = 8;
@@ -29,17 +30,29 @@ pub(super) struct Candidate<'a> {
     /// The bases, each with the position of its object.
     pub(super) bases: Vec<(u16, Basis)>,
     pub(super) inspection: Option<&'a Inspection>,
+    /// Whether the write belongs to an undo, which has read its objects by itself.
+    pub(super) is_undo: bool,
 }
 
 pub(super) enum Verdict {
     Pass(Box<WriteCheck>),
     Inspect(InspectionRequest),
-    Reject(Box<UnseenChange>),
+    Reject(ResourceId, WriteCause),
+}
+
+/// The rule that has found a conflict.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    UnseenChange,
+    OwnChange(Change),
+    UnreadEdit,
+    ReadRequired,
 }
 
 struct Finding<'a> {
     position: u16,
     tool: Option<&'a str>,
+    rule: Rule,
     conflict: Conflict,
 }
 
@@ -50,7 +63,7 @@ impl<'a> Candidate<'a> {
         Some(&objects[index])
     }
 
-    fn object(&self, position: u16) -> &'a ResourceId {
+    pub(super) fn object(&self, position: u16) -> &'a ResourceId {
         self.objects[usize::from(position)]
     }
 }
@@ -113,9 +126,19 @@ impl State {
         if is_rejected && let Some(change) = check.unseen_change.take() {
             for finding in &findings {
                 self.mark_rejected(write, finding);
-                self.note_stale_pins(write, finding.position);
+                self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
             }
-            return Verdict::Reject(Box::new(change));
+            let resource = change.resource.clone();
+            let cause = match findings[0].rule {
+                Rule::UnseenChange => WriteCause::Unseen(Box::new(change)),
+                Rule::OwnChange(change) => WriteCause::OwnChange(change),
+                Rule::UnreadEdit => WriteCause::NeverRead(Box::new(change)),
+                Rule::ReadRequired => WriteCause::Unread,
+            };
+            return Verdict::Reject(resource, cause);
+        }
+        if let Some(position) = self.find_stale_body(write) {
+            return Verdict::Reject(write.object(position).clone(), WriteCause::SameBody);
         }
 
         check.conflict = write.bases.iter().any(|(_, basis)| basis.follows_conflict);
@@ -133,26 +156,64 @@ impl State {
             for (position, resource) in (0..).zip(write.objects.iter().copied()) {
                 let Some(found) = write.inspected(position) else { continue };
                 if let Some(conflict) = self.find_push_conflict(write.owner, (repository, resource), found) {
-                    findings.push(Finding { position, tool: None, conflict });
+                    findings.push(Finding { position, tool: None, rule: Rule::UnseenChange, conflict });
                 }
             }
             return findings;
         }
 
-        for (position, basis) in &write.bases {
-            let resource = write.object(*position);
-            let found = write.inspected(*position);
-            // The second half of a move loses nothing.
-            let is_moved = found.is_some_and(|it| {
-                self.target_of_move(write.owner, write.rules, &write.objects, it).is_some()
-            });
-            if !is_moved
-                && let Some(conflict) = self.find_conflict(write.owner, resource, basis, write.rules, found)
-            {
-                findings.push(Finding { position: *position, tool: basis.tool.as_deref(), conflict });
-            }
+        // The second half of a move loses nothing.
+        let is_moved = |position| {
+            let found = write.inspected(position);
+            found
+                .is_some_and(|it| self.target_of_move(write.owner, write.rules, &write.objects, it).is_some())
+        };
+        for (position, basis) in write.bases.iter().filter(|(position, _)| !is_moved(*position)) {
+            findings.extend(self.finding_of_basis(write, *position, basis));
+        }
+
+        if self.features().tracks_copies() {
+            let found: BTreeSet<_> = findings.iter().map(|finding| finding.position).collect();
+            let others = (0..).take(write.objects.len()).filter(|it| !found.contains(it) && !is_moved(*it));
+            findings.extend(others.filter_map(|position| self.finding_without_read(write, position)));
         }
         findings
+    }
+
+    fn finding_of_basis<'a>(
+        &self,
+        write: &Candidate<'_>,
+        position: u16,
+        basis: &'a Basis,
+    ) -> Option<Finding<'a>> {
+        let conflict = self.find_conflict(
+            write.owner,
+            write.object(position),
+            basis,
+            write.rules,
+            write.inspected(position),
+        );
+        let is_outside = conflict.as_ref().is_some_and(|it| it.origin == ChangeOrigin::Outside);
+
+        let (rule, conflict) = match (conflict, self.find_own_change(write, (position, basis), is_outside)) {
+            (Some(conflict), _) if conflict.is_after_read => (Rule::UnseenChange, conflict),
+            (_, Some(change)) => (Rule::OwnChange(change), Conflict::STRICT),
+            (conflict, None) => (Rule::UnseenChange, conflict?),
+        };
+        Some(Finding { position, tool: basis.tool.as_deref(), rule, conflict })
+    }
+
+    fn finding_without_read(&self, write: &Candidate<'_>, position: u16) -> Option<Finding<'static>> {
+        if !write.is_unread(position) {
+            return None;
+        }
+
+        let (rule, conflict) = if self.must_read_first(write, position) {
+            (Rule::ReadRequired, Conflict::STRICT)
+        } else {
+            (Rule::UnreadEdit, self.find_unread_edit(write, position)?)
+        };
+        Some(Finding { position, tool: None, rule, conflict })
     }
 
     /// Describes the first finding, and counts the others.
@@ -213,12 +274,24 @@ impl State {
 
         let live =
             self.bases_of(run, resource, rules).into_iter().find(|it| it.tool.as_deref() == finding.tool);
-        let basis = match live {
+        let mut basis = match live {
             Some(basis) => basis,
             // A push can be rejected even if the run has never fetched.
             None if is_push => Basis::default(),
-            None => return,
+            None if finding.rule == Rule::UnseenChange => return,
+            None => {
+                let version = self.gateway.changes_mut().sample();
+                Basis::at(version, StoredState::Unknown, self.gateway.bases_mut().next_serial(run))
+            }
         };
+
+        // Only a read from before the request can have shown its client the change.
+        let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
+        let has_seen = captured.any(|(own, it)| self.has_seen_current(write, *own, &it.copies));
+        basis.copies.add_write();
+        if let Some(body) = rules.edit.body.filter(|_| !has_seen) {
+            basis.copies.add_stale_body(body);
+        }
         let rejected = Basis { is_rejected: true, follows_conflict: true, ..basis };
         self.gateway.bases_mut().put_object(write.owner, resource, rejected);
     }

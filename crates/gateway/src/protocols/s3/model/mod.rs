@@ -194,6 +194,13 @@ fn observe_bucket(call: &Call<'_>, response: &Buffered) -> Option<Observation> {
     Some(Observation::new(resource, kind, state_as_of_date(response)))
 }
 
+/// Whether the client is the S3 backend of Terraform or `OpenTofu`. It saves its state after it has changed resources,
+/// so a needless rejection would orphan those.
+fn reloads_state(call: &Call<'_>) -> bool {
+    let mut products = header(&call.headers, "user-agent").split(' ');
+    products.any(|product| product.starts_with("Terraform/") || product.starts_with("OpenTofu"))
+}
+
 /// Returns how the read of one key counts, and the state of that key.
 async fn classify_read(reader: Reader<'_>, response: &Buffered) -> Result<(ReadKind, ObjectState), Problem> {
     let call = reader.call();
@@ -324,7 +331,11 @@ impl Model for S3 {
             return Ok(Vec::new());
         }
 
-        let (kind, state) = classify_read(reader, response).await?;
+        let (mut kind, state) = classify_read(reader, response).await?;
+        if kind == ReadKind::Read && reloads_state(call) {
+            debug!("counts as a reload: the client keeps no earlier copy of its state");
+            kind = ReadKind::Reload;
+        }
         let object = Observation::new(resource_of(call, "key", &key)?, kind, state);
         Ok([object].into_iter().chain(observe_setting(call, response)).collect())
     }

@@ -1,0 +1,184 @@
+//! The check of a write against the copies that its run has read, of which a basis describes only one.
+//!
+//! A run is not sequential: its tasks and tools read by themselves, and retry with an old body. So a later read does not
+//! vouch for an earlier one, and the run's own write can outdate a copy.
+use super::{Owner, verdict::Candidate};
+use crate::state::{
+    State,
+    gateway::{
+        bases::Basis,
+        change_log::{ChangeRecord, Reach},
+        copies::Copies,
+        object_state::{FieldKey, StoredState},
+    },
+    jobs::records::CallState,
+};
+use ringfence_protocol::{
+    ResourceId, RunId,
+    gateway::{Extent, ObjectState, WriteKind},
+    refusal::Change,
+};
+
+/// Whether two states are known to differ.
+fn differs(one: &StoredState, other: &StoredState) -> bool {
+    let is_comparable =
+        one.has_comparable_fields(other) || (one.validator().is_some() && other.validator().is_some());
+    is_comparable && one != other
+}
+
+/// Whether a change came after the state of a basis, which therefore may not include its result.
+const fn is_missing_from(basis: &Basis, record: &ChangeRecord) -> bool {
+    record.version > basis.state_version && record.altered.is_none()
+}
+
+impl State {
+    /// Whether a run works for an agent's job, whose conversations are checked against their own reads.
+    pub(super) fn has_conversations(&self, run: RunId) -> bool {
+        self.job_of(run).is_some_and(|(_, history)| history.reads.has_windows || history.reads.tool.is_some())
+    }
+
+    /// Whether a basis comes from an earlier attempt of the run's job.
+    fn is_inherited(&self, run: RunId, basis: &Basis) -> bool {
+        self.job_of(run).is_some_and(|(_, history)| basis.serial <= history.reads.inherited)
+    }
+
+    /// The copies of an earlier attempt ended with its process, except for those that a step has pinned.
+    pub(super) fn copies_of(&self, run: RunId, basis: &Basis) -> Copies {
+        if self.is_inherited(run, basis) { Copies::default() } else { basis.copies.clone() }
+    }
+
+    /// Whether the history of a job shows that its reads come from one task.
+    fn is_sequential(&self, run: RunId) -> bool {
+        self.has_conversations(run)
+            || self.job_of(run).is_some_and(|(_, history)| {
+                let mut running = history.calls.values().filter(|call| call.state == CallState::Running);
+                !history.steps.is_empty() && running.nth(1).is_none()
+            })
+    }
+
+    /// Terraform reads a state again under each lock, and drops its earlier copy.
+    pub(super) fn holds_lock(&self, (tenant, run): Owner<'_>, resource: &ResourceId) -> bool {
+        self.gateway.lock(tenant, resource).is_some_and(|lock| {
+            lock.run == run && self.lessor.lease(lock.lease).is_some_and(|lease| lease.is_held())
+        })
+    }
+
+    /// Whether a read must leave the basis where it is, because the run may still write from an earlier copy.
+    pub(super) fn keeps_basis(
+        &self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        old: &Basis,
+        new: &Basis,
+    ) -> bool {
+        let run = owner.1;
+        let has_copy = (old.read_version.is_some() || old.is_written) && !self.is_inherited(run, old);
+        // A job records which read each of its steps and conversations has used.
+        let has_steps = self.job_of(run).is_some_and(|(_, history)| !history.steps.is_empty());
+        let is_fetch = matches!(new.state, StoredState::Commits(_));
+        if !has_copy || old.is_rejected || is_fetch || has_steps || self.has_conversations(run) {
+            return false;
+        }
+
+        let changes = self.changes_since(owner, resource, Extent::Nested, old.version);
+        changes.iter().any(|record| record.change.run != run)
+            || (differs(&old.state, &new.state) && !changes.iter().any(|it| is_missing_from(old, it)))
+    }
+
+    /// Returns the copies after a read. `new` is the basis that the response alone would set.
+    pub(super) fn copies_after_read(&self, run: RunId, old: &Basis, new: &Basis) -> Copies {
+        let mut copies = self.copies_of(run, old);
+        let has_action = copies.has_action;
+        copies.add_read(new.version, &new.state);
+
+        // A write of the run has ended during this read.
+        if old.is_written && new.version < old.state_version {
+            (copies.is_shared, copies.has_action) = (true, has_action);
+        }
+        if self.is_sequential(run) {
+            (copies.reads, copies.is_shared) = (1, self.copies_of(run, old).is_shared);
+        }
+        copies
+    }
+
+    /// Whether a further read of an unchanged object would add nothing to its copies.
+    pub(super) fn has_counted_copies(&self, owner: Owner<'_>, resource: &ResourceId, basis: &Basis) -> bool {
+        let copies = self.copies_of(owner.1, basis);
+        copies.reads > 1
+            && copies.has_shown(&basis.state)
+            && !self.holds_lock(owner, resource)
+            && self.changes_since(owner, resource, Extent::Nested, copies.last_read).is_empty()
+    }
+
+    /// Returns the copies of a write that arrived at `arrival_version`. It cannot build on one that ended later.
+    pub(super) fn copies_at_arrival(
+        &self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        captured: &Basis,
+        arrival_version: u64,
+    ) -> Copies {
+        let mut copies = captured.copies.clone();
+        if copies.last_read > 0 && arrival_version > 0 && !self.has_conversations(owner.1) {
+            let later = self.changes_since(owner, resource, Extent::Object, arrival_version);
+            copies.is_shared |= later.iter().any(|record| record.change.run == owner.1);
+        }
+        copies
+    }
+
+    /// Finds a write of the run that the copy behind this one may lack. `has_changed_outside` is whether the object
+    /// differs from its basis without a change of another run.
+    pub(super) fn find_own_change(
+        &self,
+        write: &Candidate<'_>,
+        (position, basis): (u16, &Basis),
+        has_changed_outside: bool,
+    ) -> Option<Change> {
+        // The resource of an MCP tool often stands for many objects, so two reads need not be two copies.
+        let copies = self.copies_of(write.owner.1, basis);
+        if copies.last_read == 0 || basis.tool.is_some() || write.is_undo {
+            return None;
+        }
+
+        let (rules, found) = (write.rules, write.inspected(position));
+        let altered = found.and_then(|found| found.altered.as_deref()).map(FieldKey::of_all);
+        let is_unchanged = found.is_some_and(|it| {
+            it.state != ObjectState::Unknown && StoredState::from(&it.state) == basis.state
+        });
+        let replaces_all = rules.edit.body.is_some() && !rules.edit.is_action;
+
+        let is_outdated_by = |record: &ChangeRecord| {
+            // The gateway has not read the object since that write, which may be the cause of the difference.
+            if has_changed_outside && rules.edit.is_partial_view && is_missing_from(basis, record) {
+                return true;
+            }
+            if record.reach == Reach::Below {
+                return replaces_all && record.version > basis.version && !is_unchanged;
+            }
+
+            let overlaps = altered.as_ref().is_none_or(|all| all.iter().any(|field| record.alters(*field)));
+            let is_parallel = copies.is_shared && rules.kind != WriteKind::Delete;
+            overlaps && (is_parallel || (replaces_all && copies.has_action))
+        };
+        let changes = self.changes_since(write.owner, write.object(position), rules.extent, copies.last_read);
+        let mut own = changes.into_iter().filter(|record| record.change.run == write.owner.1);
+        own.find(is_outdated_by).map(|record| record.change)
+    }
+
+    /// Whether the latest read has shown the object as it is now, even if that did not advance the basis.
+    pub(super) fn has_seen_current(&self, write: &Candidate<'_>, position: u16, copies: &Copies) -> bool {
+        let current = write.inspected(position).map(|found| StoredState::from(&found.state));
+        copies.last_read > 0
+            && current.is_none_or(|current| current == StoredState::Unknown || copies.has_shown(&current))
+            && self
+                .changes_since(write.owner, write.object(position), write.rules.extent, copies.last_read)
+                .is_empty()
+    }
+
+    /// Returns the position of an object for which this write's body was rejected before the run had seen the change.
+    pub(super) fn find_stale_body(&self, write: &Candidate<'_>) -> Option<u16> {
+        let body = write.rules.edit.body.filter(|_| !self.has_conversations(write.owner.1))?;
+        let is_stale = |basis| self.copies_of(write.owner.1, basis).stale_bodies().contains(&body);
+        write.bases.iter().find(|(_, basis)| is_stale(basis)).map(|(position, _)| *position)
+    }
+}

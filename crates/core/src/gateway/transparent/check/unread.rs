@@ -1,0 +1,56 @@
+//! The check of a write whose run has not read its object. Its body can still come from the read of an earlier run.
+use super::{conflicts::Conflict, verdict::Candidate};
+use crate::state::{
+    State,
+    gateway::{bases::Basis, object_state::StoredState},
+};
+use ringfence_protocol::gateway::{Extent, ObjectState, WriteKind};
+
+impl Candidate<'_> {
+    fn bases_at(&self, position: u16) -> impl Iterator<Item = &Basis> {
+        self.bases.iter().filter(move |(own, _)| *own == position).map(|(_, basis)| basis)
+    }
+
+    /// Whether the write may change an existing object that its run has not read.
+    pub(super) fn is_unread(&self, position: u16) -> bool {
+        let is_harmless = self.inspected(position).is_some_and(|found| {
+            found.state == ObjectState::Missing || found.altered.as_ref().is_some_and(|all| all.is_empty())
+        });
+        !self.is_undo && !is_harmless && self.bases_at(position).all(|basis| basis.read_version.is_none())
+    }
+}
+
+impl State {
+    /// Returns the version of the latest `run accept` that covers an object.
+    fn accepted_version(&self, write: &Candidate<'_>, position: u16) -> Option<u64> {
+        Some(self.gateway.bases().of(write.owner.1)?.acceptance(write.object(position))?.version)
+    }
+
+    /// Finds the latest edits of runs that had read the object. A blind write ends the search, so uploads stay free.
+    pub(super) fn find_unread_edit(&self, write: &Candidate<'_>, position: u16) -> Option<Conflict> {
+        let (run, resource) = (write.owner.1, write.object(position));
+        let accepted = self.accepted_version(write, position).unwrap_or(0);
+        let changes = self.changes_since(write.owner, resource, Extent::Object, accepted);
+
+        // The run's own write of some fields says nothing about the others.
+        let edits = changes.iter().filter(|record| record.change.run != run || record.altered.is_none());
+        let oldest = edits.take_while(|record| record.change.run != run && record.follows_read).last()?;
+
+        let basis = Basis::at(oldest.version - 1, StoredState::Unknown, 0);
+        self.find_conflict(write.owner, resource, &basis, write.rules, write.inspected(position))
+    }
+
+    /// Whether the write comes from a conversation, which can remember the object from before its job.
+    pub(super) fn must_read_first(&self, write: &Candidate<'_>, position: u16) -> bool {
+        let rules = write.rules;
+        let overwrites =
+            matches!(rules.kind, WriteKind::Overwrite | WriteKind::Patch) && !rules.edit.is_action;
+        let is_known = write.bases_at(position).any(|basis| basis.is_written)
+            || self.accepted_version(write, position).is_some();
+
+        overwrites
+            && rules.edit.is_readable
+            && !is_known
+            && self.job_of(write.owner.1).is_some_and(|(_, history)| history.reads.tool.is_some())
+    }
+}

@@ -1,0 +1,63 @@
+//! The copies of one object that the tasks of a run may hold.
+use super::object_state::StoredState;
+use crate::stored::digest::Digest;
+use alloc::{sync::Arc, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// The bodies of earlier rejections are dropped.
+const MAX_STALE_BODIES: usize = 8;
+
+/// No request names its task, so this follows from the order of the run's reads and writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Copies {
+    /// The version of the latest read, even if that has not advanced the basis. 0 if there was none.
+    pub(crate) last_read: u64,
+    /// The digest of the state that it showed.
+    shown: u64,
+    /// The number of reads since the last write or rejection.
+    pub(crate) reads: u8,
+    /// Whether a copy may have outlived a write. That lasts, because no later request shows whose copy it has.
+    pub(crate) is_shared: bool,
+    /// Whether a write to a URL below the object may have changed it since the last read.
+    pub(crate) has_action: bool,
+    /// The bodies that were rejected before the run had seen the change, oldest first.
+    stale_bodies: Option<Arc<[u64]>>,
+}
+
+fn digest_of(state: &StoredState) -> u64 {
+    let bytes = Digest::of(state).to_bytes();
+    u64::from_le_bytes(core::array::from_fn(|index| bytes[index]))
+}
+
+impl Copies {
+    pub(crate) fn add_read(&mut self, version: u64, state: &StoredState) {
+        self.reads = self.reads.saturating_add(1);
+        if version >= self.last_read {
+            (self.last_read, self.shown, self.has_action) = (version, digest_of(state), false);
+        }
+    }
+
+    /// Accounts for a write, which uses up one copy and leaves any other behind.
+    pub(crate) const fn add_write(&mut self) {
+        self.is_shared |= self.reads > 1;
+        self.reads = 0;
+    }
+
+    pub(crate) fn has_shown(&self, state: &StoredState) -> bool {
+        self.shown == digest_of(state)
+    }
+
+    pub(crate) fn stale_bodies(&self) -> &[u64] {
+        self.stale_bodies.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn add_stale_body(&mut self, body: u64) {
+        let all: Vec<_> =
+            self.stale_bodies().iter().copied().filter(|it| *it != body).chain([body]).collect();
+        self.stale_bodies = Some(all[all.len().saturating_sub(MAX_STALE_BODIES)..].into());
+    }
+
+    pub(crate) fn clear_stale_bodies(&mut self) {
+        self.stale_bodies = None;
+    }
+}
