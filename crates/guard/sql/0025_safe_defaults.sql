@@ -1660,7 +1660,7 @@ BEGIN
         WHERE is_changed);
 END $$;
 
-CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 2048) RETURNS text[]
+CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 1024) RETURNS text[]
 LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     collections jsonb := (SELECT jsonb_object_agg(resource || '/**', ringfence.collection_of(resource, family)) FROM unnest(written) WHERE is_new);
@@ -1747,7 +1747,7 @@ DECLARE
     covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
 BEGIN
     RETURN ARRAY(SELECT DISTINCT scope COLLATE "C"
-        FROM unnest(covers || ringfence.scopes_for(resources, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+        FROM unnest(covers || ringfence.scopes_for(resources, written, 64 - cardinality(covers), 1024 - octet_length(to_json(covers)::text)))
             AS scope ORDER BY 1);
 END $$;
 
@@ -2711,6 +2711,23 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE FUNCTION ringfence.is_unused_extension(protected ringfence.protected_tables, resource text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    found_rows record;
+BEGIN
+    IF protected.is_parent OR NOT EXISTS (SELECT FROM pg_trigger JOIN pg_index ON indrelid = tgrelid
+        WHERE tgfoid = to_regproc('ringfence.record_' || protected.number) AND indisunique AND indpred IS NULL
+            AND (indkey::smallint[])[0:indnkeyatts - 1] <@ ARRAY(
+                SELECT attnum FROM pg_attribute WHERE attrelid = indrelid AND attname = ANY (ringfence.template_columns(protected.template))))
+    THEN
+        RETURN false;
+    ELSIF resource IS NULL THEN
+        RETURN true;
+    END IF;
+    EXECUTE format('SELECT * FROM ringfence.find_%s($1, $2)', protected.number) INTO found_rows USING resource, regexp_match(resource, protected.pattern);
+    RETURN found_rows.row_count = 0;
+END $$;
+
 CREATE FUNCTION ringfence.resource_tables(resource text DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql STABLE SET jit = off AS $$
 DECLARE
     families text[] := ARRAY(SELECT family FROM ringfence.protected_tables WHERE resource IS NULL OR resource ~ pattern GROUP BY family HAVING count(*) > 1);
@@ -2730,7 +2747,8 @@ BEGIN
         named AS (SELECT number, jsonb_agg(DISTINCT relname) AS names FROM readers JOIN pg_class ON oid = relation GROUP BY number)
         SELECT coalesce(jsonb_agg(jsonb_build_object('pattern', pattern, 'tables', tables) ORDER BY segments DESC), '[]') FROM (
             SELECT min(pattern) AS pattern, jsonb_object_agg(table_name, names) AS tables, cardinality(string_to_array(family, '/')) AS segments
-            FROM ringfence.protected_tables JOIN named USING (number) GROUP BY family) AS described);
+            FROM ringfence.protected_tables AS protected JOIN named USING (number)
+            WHERE CASE WHEN family = ANY (families) THEN NOT ringfence.is_unused_extension(protected, resource) END GROUP BY family) AS described);
 END $$;
 
 CREATE FUNCTION ringfence.denial_of(resource text, action text) RETURNS jsonb LANGUAGE sql STABLE AS $$

@@ -186,3 +186,19 @@ def test_approval_for_if_match_alone_is_bound_to_that_version(agent, person):
     by_version, by_position = request(), {"read_positions": position(agent)}
     person.execute(SHELVE)
     assert (send(by_version), send(by_position)) == ("approval_mismatch", STALE)
+
+
+def test_a_direct_read_must_name_each_table_that_can_have_rows_of_its_resource(agent):
+    agent.execute("""
+        CREATE TABLE drafts (id integer PRIMARY KEY REFERENCES notes); INSERT INTO drafts VALUES (2);
+        CREATE VIEW threads AS TABLE comments; CREATE VIEW latest AS TABLE threads;
+        SELECT ringfence.protect('drafts', 'note/{id}')""")
+
+    def tables(resource):
+        [(families,)] = agent.execute("SELECT ringfence.resource_tables(%s)", [resource])
+        return [family["tables"] for family in families if "note" in family["pattern"]]
+
+    usual = {"public.notes": ["notes"], "public.comments": ["comments", "latest", "threads"]}
+    assert tables("note/3") == tables(None) == [usual]
+    assert tables("note/2") == [usual | {"public.drafts": ["drafts"]}]
+    assert tables("other/1") == []
