@@ -176,6 +176,26 @@ def test_a_replayed_action_outdates_the_draft_above_it(take, shop, stock, reads_
     assert ("412" in rejection, note.edit("")) == ((False, "eggs") if reads_again else (True, "milk pinned"))
 
 
+def test_a_model_must_read_again_between_its_action_and_its_save(take, shop, stock):
+    order = Order(shop, "note/{}")
+    note, worker, seen = Note(stock, order.name), take(order), []
+
+    def call(tool, method, path="", **json):
+        request = {"method": method, "url": note.url + path, "via": "guard"} | (
+            {"json": json} if json else {}
+        )
+        seen.append(worker.run(worker.command(tool, {"number": len(seen)}, [request], *seen)))
+        return seen[-1].text
+
+    call("read", "GET")
+    call("save", "POST", "/pin", text=" pinned")
+    assert "412" in call("save", "PUT", text="milk eggs")
+    call("read", "GET")
+    for text in ("milk pinned eggs", "milk pinned eggs jam"):
+        call("save", "PUT", text=text)
+        assert note.edit("") == text
+
+
 @pytest.mark.parametrize("language", HISTORIES)
 @pytest.mark.parametrize(
     "seeds", [(0, 10), pytest.param((10, 150), marks=pytest.mark.long)], ids=["few", "many"]

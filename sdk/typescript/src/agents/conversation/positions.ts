@@ -9,7 +9,18 @@ import {
   oldestByEpoch,
   PositionHeader,
 } from "../../request/position-header.js";
-import { DIRECT_VERSION, fieldsOf, OLDEST, POSITION, receiptOf, WRITER } from "../common/receipts.js";
+import { Actions, urlOf } from "../../request/remembered.js";
+import {
+  DIRECT_VERSION,
+  fieldsOf,
+  OLDEST,
+  POSITION,
+  READ,
+  receiptOf,
+  SAVED,
+  WRITER,
+  WRITTEN,
+} from "../common/receipts.js";
 import { tag } from "./versions.js";
 
 /** Stands for the service of a position that can make those of its epoch older, but permits no write. */
@@ -85,6 +96,7 @@ export class Positions {
   /** The versions of direct reads, by position and resource. */
   readonly #versions = new Map<string, string>();
   readonly #writers = new Map<string, string>();
+  readonly #actions = new Actions();
 
   constructor(job: string, receipts: Iterable<string> = []) {
     this.#job = shortHash(job).slice(0, 10);
@@ -96,6 +108,9 @@ export class Positions {
       const [job, service, value] = fields;
       if (kind === POSITION) this.#add(...fields);
       else if (kind === DIRECT_VERSION) this.#versions.set(fields.slice(0, 2).join(), value);
+      else if (kind === WRITTEN) this.#actions.noteWrite(urlOf("", fields[0]));
+      else if (kind === READ || kind === SAVED)
+        this.#actions.noteRead(urlOf("", fields[kind === READ ? 1 : 0]));
       // A chat that copied these from job to job would never get past an old change.
       else if (kind === OLDEST && job === this.#job) this.#add(service, value);
       else if (kind === WRITER && !job) this.#loseWriter();
@@ -142,6 +157,11 @@ export class Positions {
 
   hasReadDirectly(resource: string): boolean {
     return [...this.#oldest.keys()].some((epoch) => this.#direct.has(epoch + resource));
+  }
+
+  /** Returns whether the conversation has written below a path since it last read it. */
+  isOutdated(path: string): boolean {
+    return this.#actions.isOutdated(urlOf("", path));
   }
 
   ofNewEpochs(positions: string[]): string[] {

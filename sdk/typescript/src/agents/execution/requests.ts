@@ -9,7 +9,7 @@ import { type PositionConflict, readsBeforeAsking } from "../checks/conflicts.js
 import { type Failure, isFinal, isOutage, kindOf } from "../common/failures.js";
 import { PositionHeader, READ_POSITION } from "../../request/position-header.js";
 import { generalReceipts, NO_SERVICE, readReceipts, serviceOf } from "../conversation/positions.js";
-import { ADVANCE, GONE, READ, receiptOf, TOOL } from "../common/receipts.js";
+import { ADVANCE, GONE, READ, receiptOf, SAVED, TOOL, WRITTEN } from "../common/receipts.js";
 import { routes } from "./routes.js";
 import * as texts from "./texts.js";
 import { oldest, subjectsAt, tag, type Versions } from "../conversation/versions.js";
@@ -194,6 +194,9 @@ class Write {
   readonly #own: string;
   readonly #service: string;
   readonly #ownPositions: PositionHeader;
+  readonly #path: string;
+  /** Whether the write's copy may be older than the conversation's own action, which it would undo. */
+  readonly #isNewWriter: boolean;
   #positions = new PositionHeader();
   #precondition: Precondition = { state: "unnamed" };
 
@@ -208,6 +211,8 @@ class Write {
     this.#own = this.#headers.get(this.#header) ?? "";
     this.#service = serviceOf(parseUrl(request.url), isGateway);
     this.#ownPositions = positionsIn(this.#headers);
+    this.#path = parseUrl(request.url).pathname;
+    this.#isNewWriter = request.init.method === "PUT" && call.positions.seen.isOutdated(this.#path);
   }
 
   get subjects(): string[] {
@@ -246,7 +251,8 @@ class Write {
   /** Returns whether the write has any. */
   #addPositions(isWholeOrigin = false): boolean {
     const chosen = this.call.positions.choose(this.#service, this.step, this.#ownPositions, isWholeOrigin);
-    this.#positions = chosen.header;
+    this.#positions = this.#isNewWriter ? chosen.header.withWriter("") : chosen.header;
+    if (!chosen.header.isEmpty) chosen.receipts.push(receiptOf(WRITTEN, this.#path));
     this.call.advance(chosen.receipts);
 
     if (this.#positions.isEmpty) this.#headers.delete(READ_POSITION);
@@ -319,6 +325,7 @@ class Write {
     this.advice = this.conflict = undefined;
     this.hasSucceeded = isSuccess(response);
     if (this.hasSucceeded) {
+      if (this.#isNewWriter) this.call.advance([receiptOf(SAVED, this.#path)]);
       const after = versionIn(response);
       if (version && after && (named ?? resource) === resource)
         this.call.advance([receiptOf(ADVANCE, resource, version, after)]);

@@ -11,8 +11,19 @@ from ..._request.position_header import (
     foreign_to,
     oldest_by_epoch,
 )
+from ..._request.remembered import Actions, url_of
 from .._common.calls import short_hash
-from .._common.receipts import DIRECT_VERSION, OLDEST, POSITION, WRITER, fields_of, receipt_of
+from .._common.receipts import (
+    DIRECT_VERSION,
+    OLDEST,
+    POSITION,
+    READ,
+    SAVED,
+    WRITER,
+    WRITTEN,
+    fields_of,
+    receipt_of,
+)
 from .versions import tag
 
 NO_SERVICE = ""
@@ -84,6 +95,7 @@ class Positions:
         self._versions: dict[tuple[str, str], str] = {}
         """The versions of direct reads, by position and resource."""
         self._writers: dict[str, str] = {}
+        self._actions = Actions()
         self.has_lost_writer = False
         """Whether a hold has shown writes that came after the conversation's reads."""
         self.apply(receipts)
@@ -94,6 +106,10 @@ class Positions:
                 self._add(*fields)
             elif kind == DIRECT_VERSION:
                 self._versions[fields[0], fields[1]] = fields[2]
+            elif kind == WRITTEN:
+                self._actions.note_write(url_of("", fields[0]))
+            elif kind in (READ, SAVED):
+                self._actions.note_read(url_of("", fields[1 if kind == READ else 0]))
             # A chat that copied these from job to job would never get past an old change.
             elif kind == OLDEST and fields[0] == self._job:
                 self._add(*fields[1:])
@@ -130,6 +146,10 @@ class Positions:
 
     def has_read_directly(self, resource: str) -> bool:
         return any((epoch, resource) in self._direct for epoch in self._oldest)
+
+    def is_outdated(self, path: str) -> bool:
+        """Return whether the conversation has written below a path since it last read it."""
+        return self._actions.is_outdated(url_of("", path))
 
     def of_new_epochs(self, positions: Iterable[str]) -> list[str]:
         return [each for each in positions if epoch_of(each) not in self._oldest]

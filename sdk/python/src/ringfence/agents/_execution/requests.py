@@ -1,6 +1,7 @@
 """Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that."""
 
 import re
+from dataclasses import replace
 from typing import Any, Literal, NamedTuple
 from urllib.parse import urlsplit
 
@@ -221,6 +222,9 @@ class Write:
         self._header = "Ringfence-If-Version" if "Ringfence-If-Version" in request.headers else "If-Match"
         self._own = str(request.headers.get(self._header, ""))
         self._precondition = _Precondition()
+        self._path = urlsplit(str(request.url)).path
+        self._is_new_writer = request.method == "PUT" and call.positions.seen.is_outdated(self._path)
+        """Whether the write's copy may be older than the conversation's own action, which it would undo."""
 
     @property
     def subjects(self) -> tuple[str, ...]:
@@ -256,6 +260,10 @@ class Write:
         self._positions, receipts = self._call.positions.choose(
             self._service, self.step, self._own_positions, is_whole_origin
         )
+        if self._positions.general:
+            receipts.append(receipt_of(_receipts.WRITTEN, self._path))
+        if self._is_new_writer:
+            self._positions = replace(self._positions, writer="")
         self._call.advance(receipts)
 
         request.headers.pop(READ_POSITION, None)
@@ -333,6 +341,8 @@ class Write:
         self.advice = self.conflict = None
         self.has_succeeded = is_success(response)
         if self.has_succeeded:
+            if self._is_new_writer:
+                call.advance([receipt_of(_receipts.SAVED, self._path)])
             after = _version_in(response)
             if version and after and named in (None, resource):
                 self._call.advance([receipt_of(_receipts.ADVANCE, resource, version, after)])
