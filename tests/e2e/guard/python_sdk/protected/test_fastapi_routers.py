@@ -61,12 +61,14 @@ class Shop:
 
         self.open_session, self.guard = open_session, Guard(dsn, agent=agent, unguarded=["POST /api/search"])
         self.products = products = APIRouter(dependencies=[Depends(current_user)])
-        self.api = APIRouter(prefix="/api")
+        self.api, self._app = APIRouter(prefix="/api"), None
         Injected = Annotated[Service, Depends()]
 
         @products.get("/{id}")
         def read(id: int, service: Injected) -> list[int]:
-            return service.run(f"SELECT cents FROM products WHERE id = {id}")
+            return service.run(
+                f"SELECT DISTINCT cents FROM products LEFT JOIN sizes ON product_id = id WHERE id = {id}"
+            )
 
         @products.api_route("/{key}", methods=["PUT", "DELETE"])
         def edit(key: int, cents: int, service: Injected) -> list[int]:
@@ -89,13 +91,13 @@ class Shop:
 
     def app(self):
         self.api.include_router(self.products, prefix="/products")
-        app = FastAPI()
+        app = self._app = FastAPI()
         app.include_router(self.api)
         return app
 
     def guard_routers(self, *routers, **options):
         defaults = {"models": models, "database": self.open_session}
-        if isinstance(routers[0], FastAPI):
+        if routers[0] is self._app:
             # The bulk edit commits each row.
             defaults["options"] = {"PATCH /api/products/": {"atomic": True}}
         guard_router(self.guard, *routers, **defaults | options)
