@@ -35,7 +35,7 @@ def test_other_principals_see_the_state_but_no_command_or_result(tenant, colleag
 
 def test_a_business_key_shares_the_result_with_those_who_can_claim_it(tenant, colleague):
     operation = execute(tenant, business_key="alert-7")
-    claim = {"resource": operation["resource"], "action": "deploy", "business_key": "alert-7"}
+    claim = {"resource": operation["resource"], "action": "deploy", "command": {}, "business_key": "alert-7"}
     for shown in (
         colleague.call("POST", "/v1/operations", claim),
         colleague.call("GET", f"/v1/operations/{operation['id']}"),
