@@ -38,7 +38,9 @@ def run_pytest(tree: Path, arguments: Sequence[str], env: Mapping[str, str]) -> 
 
     results = []
     for case in ElementTree.parse(report).iter("testcase"):
-        if errors := [child.attrib["message"] for child in case if child.tag in ("failure", "error")]:
+        # pytest cuts a long message, and a traceback names its error last.
+        failures = (child for child in case if child.tag in ("failure", "error"))
+        if errors := [f"{each.attrib['message']}\n{each.text or ''}" for each in failures]:
             results += [Result(case.attrib["name"], error) for error in errors]
         elif case.find("skipped") is None:
             results.append(Result(case.attrib["name"], None))

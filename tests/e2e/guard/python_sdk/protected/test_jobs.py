@@ -1,4 +1,4 @@
-"""A write that has bypassed the guard's transaction blocks only its key, so its job must keep that key."""
+"""A write that is rejected after its handler's commit blocks only its key, so its job must keep that key."""
 
 from contextlib import closing
 
@@ -21,7 +21,7 @@ from .support import SCHEMA
 
 @pytest.mark.matrix_except("python")
 @pytest.mark.parametrize("sdk", SDKS)
-def test_no_attempt_repeats_an_escaped_write(sdk, make_cluster, binaries, postgres, cleanup, tmp_path):
+def test_no_attempt_repeats_half_a_write(sdk, make_cluster, binaries, postgres, cleanup, tmp_path):
     tenant, dsn, app = Tenant(make_cluster(1)), postgres.create_database(), flask.Flask(__name__)
     cluster = {"url": tenant.cluster.urls[0], "token": tenant.orchestrator.token}
     keys = HTTP.get(f"{cluster['url']}/.well-known/jwks.json").json()
@@ -30,9 +30,13 @@ def test_no_attempt_repeats_an_escaped_write(sdk, make_cluster, binaries, postgr
     db = cleanup.enter_context(psycopg.connect(dsn))
 
     @app.post("/")
-    @guarded(guard, "note/1", "edit", database=lambda: db, protected=True, versioned=False)
+    @guarded(guard, "note/1", "edit", database=lambda: db, protected=True, versioned=False, positions=False)
     def append():
-        return postgres.sql(dsn, "UPDATE notes SET text = text || '!'")
+        db.execute("UPDATE notes SET text = text || '!'")
+        db.commit()
+        postgres.sql(dsn, "UPDATE notes SET version = version + 1")
+        db.execute("UPDATE notes SET text = text || '?'")
+        return ""
 
     def forward(request):
         response = app.test_client().open(request.path, method=request.method, headers=dict(request.headers))

@@ -18,5 +18,7 @@ class Migration(migrations.Migration):
             ],
         ),
         migrations.RunPython(lambda apps, editor: migrate(editor.connection)),
-        migrations.RunSQL("SELECT ringfence.protect('notes_note', 'note/{id}')"),
+        migrations.RunSQL(
+            "SELECT ringfence.protect('notes_note', 'note/{id}'), ringfence.exclude('notes_tag')"
+        ),
     )
