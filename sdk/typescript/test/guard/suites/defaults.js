@@ -43,7 +43,7 @@ export default function defaults() {
     assert.equal(result, "409 approval_required");
   });
 
-  test("a read with an ETag is not direct", async (t) => {
+  test("a read with an ETag is not direct if it omits a table of its resource", async (t) => {
     const { lease, path, send } = await serveNotes(t, { route: { positions: true } });
     assert.doesNotMatch((await send("GET", path, lease())).headers[POSITION], /=/);
   });

@@ -62,6 +62,13 @@ class ProductSerializer(serializers.ModelSerializer):
         model = Product
         fields = ("id", "price")
 
+    def to_representation(self, row):
+        shown = super().to_representation(row)
+        if self.context["view"].action == "retrieve" and isinstance(row, Product):
+            stock = Stock.objects.filter(product=row).values_list("quantity")
+            shown |= {"tags": [tag.slug for tag in row.tags.all()], "stock": list(stock)}
+        return shown
+
 
 class TagSerializer(serializers.ModelSerializer):
     class Meta:
@@ -100,7 +107,7 @@ class Tags(viewsets.ModelViewSet):
     queryset = Tag.objects.all()
     lookup_field = "slug"
     serializer_class = TagSerializer
-    destroy = guarded(guard, "tags", "retire", protected=True, positions=True)(viewsets.ModelViewSet.destroy)
+    destroy = guarded(guard, "tags", "retire", protected=True)(viewsets.ModelViewSet.destroy)
 
 
 class Archive(Products):

@@ -31,9 +31,10 @@ class Elsewhere:
 
 class Products(viewsets.ModelViewSet):
     queryset = Product.objects.all()
+    fields = ("id", "price", "tags")
 
     def get_serializer_class(self):
-        fields = ("id",) if self.request.version == "v1" else ("id", "price")
+        fields = ("id", "tags") if self.request.version == "v1" else self.fields
         meta = type("Meta", (), {"model": self.queryset.model, "fields": fields})
         return type("Serializer", (serializers.ModelSerializer,), {"Meta": meta})
 
@@ -100,6 +101,12 @@ class ViewSets(SimpleTestCase):
         assert [Product.objects.using(each).get(id=self.id).price for each in self.databases] == before
         assert self.client.put(url, {"price": 30}, "application/json").status_code == 200
 
+    def test_a_retrieve_that_omits_a_join_table_is_not_direct(self):
+        url = f"/products/{self.id}/"
+        assert "=" in self.read(url)
+        with mock.patch.object(Products, "fields", ("id", "price")):
+            assert "=" not in self.read(url)
+
     def test_a_router_to_another_database_closes_the_view_set(self):
         with override_settings(DATABASE_ROUTERS=[Elsewhere([Product], [Product])]):
             self.assert_closed(f"/products/{self.id}/")
@@ -140,8 +147,8 @@ class ViewSets(SimpleTestCase):
             assert self.put(url, self.read(url)).status_code == 200
 
     def test_an_inherited_id_is_the_key_of_the_resource(self):
-        id = Novel.objects.create().id
-        for url in (f"/books/{id}/", f"/novels/{id}/"):
+        for name, id in (("books", Book.objects.create().id), ("novels", Novel.objects.create().id)):
+            url = f"/{name}/{id}/"
             assert (position := self.read(url)).startswith(f"shop/product/{id}=")
             assert self.put(url, position, f"shop/product/{id}").status_code == 200
 
@@ -149,7 +156,7 @@ class ViewSets(SimpleTestCase):
         """The reference states this limit, because the guard cannot see what a serializer omits."""
         with mock.patch.object(versioning.NamespaceVersioning, "determine_version", return_value="v1"):
             response = self.client.get(f"/v2/versioned/{self.id}/", headers=BOT)
-        assert response.json() == {"id": self.id}
+        assert response.json() == {"id": self.id, "tags": []}
         assert response[POSITION].startswith(f"shop/product/{self.id}=")
 
     def test_a_version_that_omits_a_field_can_be_left_out_of_direct(self):
