@@ -108,7 +108,7 @@ async function startApplication(t, cache, isGuarded) {
     t.after(() => guard.close());
     const routes = framework.guardRoutes(app, guard);
     routes.etag("/notes/:id", "note/{id}");
-    routes.put("/notes/:id", { ...EDIT, atomic: true }, handler);
+    routes.put("/notes/:id", { ...EDIT, atomic: true, commandHeaders: ["x-user"] }, handler);
   } else app.put("/notes/:id", handler);
   return { admin, grants: guard && localGrants(guard), url: await listen(t, app, framework) };
 }

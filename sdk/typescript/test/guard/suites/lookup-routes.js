@@ -21,7 +21,9 @@ async function assertFound({ lookUp, send }, path, { fenced = true, headers } = 
   const keys = Object.values(key);
   // A process can get a lookup before its first write.
   assert.deepEqual((await lookUp(path, { keys }, headers)).json, { fenced, records: {} }, path);
-  const id = (await send("PUT", path, { ...key, ...headers }, "{}")).headers["ringfence-guard"];
+  const written = await send("PUT", path, { ...key, ...headers }, "{}");
+  assert.equal(written.result, "204 created", written.text);
+  const id = written.headers["ringfence-guard"];
   const found = await lookUp(path, { keys }, headers);
   assert.deepEqual([found.headers["ringfence-guard"], found.json.records[keys[0]].state], [id, "succeeded"]);
   return id;
@@ -32,10 +34,10 @@ async function assertUnguarded({ lookUp, send }, path, method = "PUT") {
   assert.equal((await send(method, path, {}, "{}")).text, "plain", path);
 }
 
-async function secondGuard(t, pool = postgres.pool) {
+async function secondGuard(t, pool = postgres.pool, unguarded) {
   const issuer = new Issuer();
   await pool.query("DELETE FROM ringfence.lives");
-  const guard = await Guard.connect({ pool, jwks: issuer.jwks });
+  const guard = await Guard.connect({ pool, jwks: issuer.jwks, unguarded });
   t.after(() => guard.close());
   return { guard, issuer };
 }
@@ -113,7 +115,9 @@ function everyAdapter({ framework, plain, protect, mount }) {
   });
 
   test(`${name} lets the route's own guard answer`, async (t) => {
-    const { guard, issuer } = await secondGuard(t, await postgres.createDatabase("SELECT"));
+    // A write for the outer application passes the middleware of the inner one first.
+    const passing = name === "Express 4" ? puts("/items/7") : [];
+    const { guard, issuer } = await secondGuard(t, await postgres.createDatabase("SELECT"), passing);
     const app = framework.create();
     mount(
       app,

@@ -19,7 +19,7 @@ export default function resources() {
     test(`${framework.name}: a response about a version names its resource`, async (t) => {
       const { agent, etag, id, lease, path, person, send } = await serveNotes(t, { framework });
       const resource = `note/${id}`;
-      assert.equal(named(await send("GET", path)), `200 plain ${resource}`);
+      assert.equal(named(await send("GET", path, { "x-user": "bot" })), `200 plain ${resource}`);
       assert.equal(named(await person({ "x-user": "bot" })), "428 precondition_required undefined");
       const old = await etag();
       const asking = { ...old, "want-ringfence-resource": "true" };
