@@ -32,8 +32,9 @@ If the direct command is rejected too, the tool or the server refuses it. Otherw
 that the command succeeds. A command that writes several objects can still write those that have no
 conflict.
 
-The upstreams have `unseen_changes = "reject"`, and all of an agent's commands belong to one run. If your
-agent host wraps each command separately, use `ringfence exec --join NAME`."""
+The upstreams have `unseen_changes = "reject"`, and all of an agent's commands belong to one run. The policy
+lets a write [discard commits](policies.md#owners-of-commits), which by default would wait for approval, so the
+tables show only the check for lost updates."""
 COLUMNS = {
     "Direct": Case.DIRECT,
     "Another run": Case.RUN,

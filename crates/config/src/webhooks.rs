@@ -29,7 +29,7 @@ pub struct WebhookConfig {
     /// Tenants whose events are sent. Default: all.
     #[serde(default)]
     pub tenants: Option<Vec<Tenant>>,
-    /// Includes the effect and command of an approval. Default: `true`.
+    /// Includes the effect and command of an approval, which the `slack` format never has. Default: `true`.
     #[serde(default = "enabled")]
     pub details: bool,
     /// CA certificates (PEM) that verify the receiver. Default: those of the system.

@@ -156,8 +156,14 @@ pub const MAX_BASIS_BYTES_PER_TENANT: usize = 256 << 20;
 pub const MIN_BASIS_BYTES_PER_RUN: usize = 64 << 10;
 /// Size of the record of a tenant's latest changes, in bytes. An object with one writer takes 304 bytes.
 pub const MAX_CHANGE_BYTES_PER_TENANT: usize = 48 << 20;
-/// Time without a command after which a run of `exec --join` ends, in milliseconds.
+/// Time without a command after which a shared run of `exec` or `mcp` ends, in milliseconds.
 pub const JOINED_RUN_IDLE_MS: u64 = 12 * 3_600_000;
+
+/// Time after which a command that was killed on another machine no longer keeps its shared run busy, in milliseconds.
+pub const COMMAND_SILENCE_MS: u64 = 30 * 60_000;
+
+/// Age from which a shared run is replaced before its next command, which could otherwise outlast it, in milliseconds.
+pub const MAX_COMMAND_RUN_AGE_MS: u64 = 15 * 24 * 3_600_000;
 
 /// Time after which the run of one `exec` or `mcp` process ends if that process is gone or suspended, in milliseconds.
 pub const OWN_RUN_IDLE_MS: u64 = 3 * RECORD_RETENTION_MS;

@@ -4,7 +4,7 @@
 //! POSIX `ps` and `sh`.
 use rustix::process::{Pid, Signal, getpid};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -195,6 +195,37 @@ fn list_with_ps() -> Option<Vec<Process>> {
     Some(
         String::from_utf8_lossy(&output.stdout).lines().filter_map(read).filter(|it| it.pid != own).collect(),
     )
+}
+
+/// Returns the command line of each process above this one that the system shows, with spaces between its words.
+#[must_use]
+pub fn ancestor_commands() -> Vec<String> {
+    let table = if is_portable() { commands_with_ps() } else { BTreeMap::new() };
+    let entry = |pid: i32| {
+        if is_portable() {
+            return table.get(&pid).cloned();
+        }
+        let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        Some((Process::with_id(pid)?.parent, String::from_utf8_lossy(&words).replace('\0', " ")))
+    };
+
+    // An ID that is reused during the walk could close a cycle.
+    let mut seen = BTreeSet::new();
+    let parent = |(pid, _): &(i32, String)| entry(*pid).filter(|_| seen.insert(*pid));
+    std::iter::successors(entry(getpid().as_raw_pid()), parent).skip(1).map(|(_, command)| command).collect()
+}
+
+/// Returns the parent and the command line of each process.
+fn commands_with_ps() -> BTreeMap<i32, (i32, String)> {
+    let mut ps = Command::new("/bin/ps");
+    ps.args(["-A", "-ww", "-o", "pid=", "-o", "ppid=", "-o", "args="]);
+    let output = ps.output().map(|output| output.stdout).unwrap_or_default();
+    let read = |line: &str| {
+        let (pid, rest) = line.trim_start().split_once(' ')?;
+        let (parent, command) = rest.trim_start().split_once(' ')?;
+        Some((pid.parse().ok()?, (parent.parse().ok()?, command.to_owned())))
+    };
+    String::from_utf8_lossy(&output).lines().filter_map(read).collect()
 }
 
 /// The descendants of this process.

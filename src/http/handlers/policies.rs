@@ -3,7 +3,7 @@ use crate::http::{
     app::App,
     extract::{
         body::Json,
-        call::{Call, WriteOutcome},
+        call::{Call, Consistency, WriteOutcome},
     },
     response::{ApiError, ApiResponse},
 };
@@ -16,7 +16,7 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use ringfence_core::{OperationReply, OperationRequest, Reply, RequestKind};
+use ringfence_core::{OperationReply, OperationRequest, PolicyEvaluator, Reply, RequestKind};
 use ringfence_messages::etag;
 use ringfence_protocol::{ErrorCode, api::Policies};
 use std::sync::Arc;
@@ -35,6 +35,8 @@ pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
 }
 
 /// Replace the tenant's policies if their version matches `If-Match`.
+///
+/// A rule that can never apply is rejected, unless the current policies already shadow it.
 #[utoipa::path(put, path = "/v1/policies", operation_id = "put_policies", tag = "policies", params(
     ("If-Match" = String, Header, description = "The `ETag` returned by `GET /v1/policies`.")), request_body = Policies,
     responses((status = 200, body = Policies, description = "The new policies are in effect.",
@@ -45,7 +47,15 @@ pub(crate) async fn replace(
     Json(policies): Json<Policies>,
 ) -> Result<Response, ApiError> {
     let intent = OperationRequest::PutPolicies { expected, policies: Box::new(policies.clone()) };
-    let WriteOutcome { reply, index, .. } = call.write(RequestKind::Intent(Box::new(intent))).await?;
+    let request = RequestKind::Intent(Box::new(intent));
+    // The state machine accepts such rules, because old logs have them.
+    if request.check().is_ok() && !PolicyEvaluator(&policies).unreachable().is_empty() {
+        let ((_, stored), _) =
+            call.read(Consistency::Linearizable, |state, subject, _| state.read_policies(subject)).await?;
+        PolicyEvaluator(&policies).check_reachable(&stored).map_err(ringfence_messages::problem)?;
+    }
+
+    let WriteOutcome { reply, index, .. } = call.write(request).await?;
     let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let OperationReply::Policies(version, _) = &*reply else {
         return Err(ApiError::unexpected(&Reply::Intent(reply)));

@@ -81,6 +81,9 @@ impl<F: Fake> Site<F> {
             format!("url = 'http://{}'", listener.local_addr().unwrap()),
         ];
         testbed.step("file gateway.toml", &config).await;
+        // The oracle judges the check for lost updates, so no forced push may wait for an approver.
+        let policy = r#"{"rules": [{"scope": "api/**", "when": ["discard"], "approval": "none"}]}"#;
+        testbed.step(&format!("admin PUT /v1/policies '{policy}' -H 'If-Match: \"0\"'"), &[]).await;
         tasks.spawn(
             "upstream",
             ExitPolicy::Fine,

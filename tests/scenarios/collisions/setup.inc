@@ -2,6 +2,9 @@
 brief
 file id AKIDOFTHESCENARIOS00
 
+# Forced pushes are left to the check for lost updates, as in the recorded runs.
+rules '{"scope": "code/**", "when": ["discard"], "approval": "none"}, {"scope": "github/**", "when": ["discard"], "approval": "none"}'
+
 # The response to a request that the real gateway did not send, such as a write without its pin.
 upstream 418 --always --when ' /'
 

@@ -1,5 +1,10 @@
 //! `ringfence mcp`: the tools of a gateway's MCP upstreams, over standard input and output.
-use super::{exec::args::gateway_url, own_run, run_file};
+use super::{
+    exec::args::gateway_url,
+    own_run::{self, CommandRun},
+    run_file,
+    shared_run::{Agent, SharedRun},
+};
 use crate::shared::{
     connection::{self, ConnectionArgs},
     failure::Failure,
@@ -21,7 +26,8 @@ const NO_INTENT_STORE: &str = "--intent-store (RINGFENCE_NOTEBOOK) was removed w
 
 /// Serve the tools of a gateway's MCP upstreams over standard input and output.
 ///
-/// Joins the run in RINGFENCE_TOKEN, or creates a run that ends when the host closes standard input.
+/// Joins the run in RINGFENCE_TOKEN, or the shared run of --name. Otherwise it creates a run that ends when the host
+/// closes standard input.
 #[derive(Debug, Args)]
 #[command(after_help = "Example of the command in a host's configuration:
   ringfence mcp --cluster-dir /srv/ringfence-data --upstream notes")]
@@ -41,11 +47,12 @@ pub(crate) struct McpArgs {
     /// Scope that a new run may read and write; may be repeated. Default: any.
     #[arg(long, value_name = "SCOPE", value_parser = flags::explained::<Scope>)]
     allow: Vec<Scope>,
-    /// Name of a new run. Default: mcp.
+    /// Name of the agent. Processes with the same --name and --allow share a run, one at a time, and one that finds it
+    /// busy gets its own. Default: the run is not shared, and is named mcp.
     #[arg(long)]
     name: Option<Reason>,
-    /// File that keeps the new run's credential, so that later processes join the run and none ends it. Needed if the
-    /// host starts this command for each call. Give each agent its own file.
+    /// File that keeps the new run's credential, so that later processes join the run and none ends it. Use it if the
+    /// host starts this command for each call, and makes calls in parallel. Give each agent its own file.
     #[arg(long, value_name = "FILE")]
     run_file: Option<PathBuf>,
 }
@@ -67,22 +74,32 @@ pub(crate) async fn run(mut args: McpArgs, target: &ConnectionArgs) -> Result<Ex
 
     let caller = target.client(Role::Orchestrator)?;
     if let Some(credential) = target.token.as_deref().filter(|_| target.has_run_credential()) {
-        return serve(args, target, &url, flags::token(credential)).await;
+        return serve(args, target, &url, flags::token(credential), false).await;
     }
     let name = args.name.clone().unwrap_or_else(|| Reason::shortened("mcp"));
     if let Some(file) = &args.run_file {
         let credential = run_file::credential(&caller, file, name, &args.allow).await?;
-        return serve(args, target, &url, &credential).await;
+        return serve(args, target, &url, &credential, false).await;
     }
     let mut signals = crate::shared::signals::listen()?;
-    let run = own_run::create(&caller, name, &args.allow, None).await?;
-    let code = tokio::select! {
-        code = serve(args, target, &url, run.token.as_deref().unwrap_or_default()) => code,
-        signal = signals.next() => Ok(signal_exit_code(signal)),
-        never = own_run::keep(&caller, Some(&run), false) => match never {},
+    let shared = match args.name.clone().map(Agent::named) {
+        Some(agent) => SharedRun::join(&caller, target, &agent, &args.allow).await?,
+        None => None,
     };
-    withdraw_approvals(&caller, &run).await;
-    own_run::end(&caller, &run).await;
+    let run = match shared {
+        Some(shared) => CommandRun::Shared(shared),
+        None => CommandRun::Own(own_run::create(&caller, name, &args.allow, None).await?),
+    };
+    let (credential, is_own) = (run.run().token.as_deref(), matches!(run, CommandRun::Own(_)));
+    let code = tokio::select! {
+        code = serve(args, target, &url, credential.unwrap_or_default(), is_own) => code,
+        signal = signals.next() => Ok(signal_exit_code(signal)),
+        never = run.keep(&caller) => match never {},
+    };
+    if is_own {
+        withdraw_approvals(&caller, run.run()).await;
+    }
+    run.leave(&caller).await;
     code
 }
 
@@ -108,12 +125,12 @@ async fn serve(
     target: &ConnectionArgs,
     url: &str,
     credential: &str,
+    has_transient_run: bool,
 ) -> Result<ExitCode, Failure> {
     let ca = args.gateway_ca_file;
     ca.as_deref().filter(|file| !file.exists()).map(connection::read).transpose()?;
     let gateway = Gateway::new(url, credential, ca.or_else(|| target.ca_path()).as_deref())?;
 
-    let has_transient_run = args.run_file.is_none() && !target.has_run_credential();
     let options = RelayOptions { upstreams: args.upstream, has_transient_run, notify: output::note };
     let relayed = relay(gateway, options, Box::new(stdin()), Box::new(stdout())).await;
     relayed.map(|()| ExitCode::SUCCESS).map_err(|error| Failure::Local(error.to_string()))

@@ -11,6 +11,7 @@ pub(crate) mod run;
 mod run_changes;
 mod run_file;
 mod run_undo;
+mod shared_run;
 pub(crate) mod terms;
 mod undo_report;
 mod upgrade;

@@ -1,4 +1,5 @@
 //! A run that a command creates for itself, or shares with other commands.
+use super::shared_run::SharedRun;
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Call, Client, Error};
 use ringfence_exec::git;
@@ -8,24 +9,62 @@ use ringfence_protocol::{
     gateway::{AGENT_BY_NAME, AGENT_LABEL},
 };
 use sha2::{Digest, Sha256};
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, path::Path, time::Duration};
 
 /// The maximum that the cluster allows.
-const LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
+pub(super) const LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
 /// The interval at which a command restarts the idle time of its shared run.
-const REJOIN_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const REJOIN_INTERVAL: Duration = Duration::from_secs(600);
 /// A command that ends within this time costs no further log entry.
 const FIRST_REPORT: Duration = Duration::from_secs(5);
+
+/// The run in which a command works, unless its caller already had one.
+pub(super) enum CommandRun {
+    /// Ends with the command.
+    Own(Run),
+    /// Passes to the agent's next command.
+    Shared(SharedRun),
+    /// Is also used by any other command with the same `--join`.
+    Joined(Run),
+}
+
+impl CommandRun {
+    pub(super) const fn run(&self) -> &Run {
+        match self {
+            Self::Own(run) | Self::Joined(run) | Self::Shared(SharedRun { run, .. }) => run,
+        }
+    }
+
+    pub(super) async fn keep(&self, client: &Client) -> Infallible {
+        match self {
+            Self::Own(run) => keep(client, run, false).await,
+            Self::Shared(shared) => shared.keep(client).await,
+            Self::Joined(run) => keep(client, run, true).await,
+        }
+    }
+
+    pub(super) async fn leave(&self, client: &Client) {
+        match self {
+            Self::Own(run) => end(client, run).await,
+            Self::Shared(shared) => shared.leave(client).await,
+            Self::Joined(_) => {}
+        }
+    }
+}
 
 /// Returns the label by which later runs are the same agent, and so own the commits of this one.
 pub(super) fn agent(is_named: bool) -> Option<Reason> {
     if is_named {
         return Some(Reason::shortened(AGENT_BY_NAME));
     }
-    let directory = std::env::current_dir().ok()?;
-    let tree = git::tree_identity(git::working_tree(&directory)?);
+    git::working_tree(&std::env::current_dir().ok()?).map(tree_label)
+}
+
+/// Identifies a working tree or another directory among those of all machines.
+pub(super) fn tree_label(top: &Path) -> Reason {
+    let tree = git::tree_identity(top);
     let digest = Sha256::digest([rustix::system::uname().nodename().to_bytes_with_nul(), &tree].concat());
-    Some(Reason::shortened(&format!("tree:{}", hex::encode(&digest[..8]))))
+    Reason::shortened(&format!("tree:{}", hex::encode(&digest[..8])))
 }
 
 /// An empty `allow` list allows everything.
@@ -45,7 +84,7 @@ pub(super) async fn create(
     Ok(client.api().create_run(&body, None).await?.body)
 }
 
-async fn request_join(client: &Client, request: &JoinRun) -> Result<Run, Error> {
+pub(super) async fn request_join(client: &Client, request: &JoinRun) -> Result<Run, Error> {
     Ok(client.ask(Call::renewal("/v1/shared-runs", request)).await?.body)
 }
 
@@ -56,11 +95,8 @@ pub(super) async fn join(
     allow: &[Scope],
     is_limit: bool,
 ) -> Result<Run, Failure> {
-    let run = request_join(
-        client,
-        &JoinRun { name, allow: (!allow.is_empty()).then(|| allow.to_vec()), own: None },
-    )
-    .await?;
+    let run =
+        request_join(client, &JoinRun::new(name, (!allow.is_empty()).then(|| allow.to_vec()), None)).await?;
     let is_asked = |scope: &Scope| allow.iter().any(|asked| asked.contains(scope));
     if is_limit && !run.allow.as_ref().is_some_and(|own| own.iter().all(is_asked)) {
         return Err(Failure::Usage(format!(
@@ -73,19 +109,14 @@ pub(super) async fn join(
 }
 
 /// Keeps a run from ending as idle. One that is not shared ends that way only after the first such request.
-pub(super) async fn keep(client: &Client, run: Option<&Run>, is_shared: bool) -> Infallible {
+pub(super) async fn keep(client: &Client, run: &Run, is_shared: bool) -> Infallible {
     tokio::time::sleep(if is_shared { REJOIN_INTERVAL } else { FIRST_REPORT }).await;
     loop {
         // Joining a run that has ended would create another.
-        if let Some(run) = run
-            && client.api().run(run.id).await.is_ok_and(|found| found.body.state == run.state)
+        if client.api().run(run.id).await.is_ok_and(|found| found.body.state == run.state)
             && let Err(error) = request_join(
                 client,
-                &JoinRun {
-                    name: run.name.clone(),
-                    allow: run.allow.clone(),
-                    own: (!is_shared).then_some(run.id),
-                },
+                &JoinRun::new(run.name.clone(), run.allow.clone(), (!is_shared).then_some(run.id)),
             )
             .await
         {

@@ -52,6 +52,10 @@ pub(crate) struct UndoArgs {
     /// Also undo the objects that the preview holds back. This can split related objects, or delete a last copy.
     #[arg(long)]
     include_held: bool,
+    /// Apply the plan even if it undoes only some of the run's S3 objects. Without this or --include-held, such a plan
+    /// needs a confirmation at a terminal.
+    #[arg(long, requires = "apply")]
+    partial: bool,
     /// Print the content that this object had before the run, instead of a preview.
     #[arg(long, value_name = "RESOURCE", conflicts_with_all = ["apply", "scope", "include_held"])]
     print_copy: Option<ResourceId>,
@@ -124,7 +128,7 @@ pub(super) async fn run(
     let result = tokio::select! {
         result = undo.follow(&url, &own, &client) => result,
         signal = signals.next() => Ok(signals::signal_exit_code(signal)),
-        never = own_run::keep(&client, Some(&own), false) => match never {},
+        never = own_run::keep(&client, &own, false) => match never {},
     };
     if let Some(operation) = undo.held {
         client.api().cancel_operation(operation).await.ok();
@@ -162,19 +166,21 @@ impl Undo<'_> {
     async fn follow(&mut self, url: &str, own: &Run, client: &Client) -> Result<ExitCode, Failure> {
         let gateway =
             Gateway::new(url, own.token.as_deref().unwrap_or_default(), self.target.ca_path().as_deref())?;
-        let request = UndoRequest {
+        let mut request = UndoRequest {
             run: self.args.run,
             scopes: self.args.scope.clone(),
             apply: self.args.apply,
             include_held: self.args.include_held,
+            partial: self.args.partial,
             copy_of: self.args.print_copy.clone(),
         };
         if request.apply
+            && !request.partial
             && self.how != Output::Json
             && io::stdin().is_terminal()
             && io::stderr().is_terminal()
         {
-            self.confirm_if_partial(&gateway, &request).await?;
+            request.partial = self.confirm_if_partial(&gateway, &request).await?;
         }
         let mut events = gateway.undo(&request).await?;
         while let Some(event) = events.next().await {
@@ -214,8 +220,9 @@ impl Undo<'_> {
         ))
     }
 
-    /// Plans the undo once more, because a gateway applies its plan without waiting.
-    async fn confirm_if_partial(&self, gateway: &Gateway, request: &UndoRequest) -> Result<(), Failure> {
+    /// Plans the undo once more, because a gateway applies its plan without waiting. Returns whether the user has
+    /// confirmed a partial undo.
+    async fn confirm_if_partial(&self, gateway: &Gateway, request: &UndoRequest) -> Result<bool, Failure> {
         let (preview, mut items) = (UndoRequest { apply: false, ..request.clone() }, Vec::new());
         let mut events = gateway.undo(&preview).await?;
         while let Some(event) = events.next().await {
@@ -226,12 +233,12 @@ impl Undo<'_> {
             } else if let UndoEvent::PlanEnded { warning } = event {
                 let Some(warning) = warning.filter(|it| it.starts_with(ringfence_gateway::PARTIAL_UNDO))
                 else {
-                    return Ok(());
+                    return Ok(false);
                 };
                 self.bar.finish_and_clear();
                 output::note(&undo_report::ending(&undo_report::open_items(items), request.run));
                 if prompt::confirm(&format!("warning: {}. Continue?", escape(&warning)), false).await? {
-                    return Ok(());
+                    return Ok(true);
                 }
                 break;
             }

@@ -23,7 +23,7 @@ pub(crate) struct Terms {
     #[arg(long = "stall", value_name = "DURATION", value_parser = duration_ms)]
     stall_ms: Option<u64>,
     /// Time for which other runs stay blocked if the lease ends without a release. Use it
-    /// for targets that cannot check fencing tokens. Default: 0.
+    /// for targets that cannot check fencing tokens. Default: 2 s for a command, which takes time to stop; otherwise 0.
     #[arg(long = "lock-delay", value_name = "DURATION", value_parser = duration_ms)]
     lock_delay_ms: Option<u64>,
     /// Purpose of the lease, visible to other runs.

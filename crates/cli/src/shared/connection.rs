@@ -78,6 +78,9 @@ pub struct ConnectionArgs {
     /// A second local cluster, above the one that was discovered.
     #[arg(skip)]
     pub shadowed_dir: Option<PathBuf>,
+    /// Whether `dir` was found, and not given.
+    #[arg(skip)]
+    pub is_discovered: bool,
     /// Whether `dir` is that of the user's global cluster, which starts when it is first needed.
     #[arg(skip)]
     pub is_global: bool,
@@ -139,6 +142,9 @@ impl ConnectionArgs {
     /// # Errors
     /// Fails if the directory or the profile's token file cannot be read.
     pub(crate) fn stored_token(&self, role: Role) -> Result<Option<String>, Failure> {
+        if self.token.is_none() {
+            self.check_token_access()?;
+        }
         self.start_global()?;
         Ok(self.settings().stored_token(role)?)
     }
@@ -156,8 +162,10 @@ impl ConnectionArgs {
     pub fn client_with_any_role(&self, preferred: Role) -> Result<Client, Failure> {
         let role = self.available_role(&[&[preferred], &Role::ALL[..]].concat());
         // The gateway's role is not a `Role`.
-        let only_gateway =
-            self.dir.as_ref().filter(|_| self.role.is_none() && self.stored_token(role).is_err());
+        let only_gateway = self
+            .dir
+            .as_ref()
+            .filter(|_| !self.is_discovered && self.role.is_none() && self.stored_token(role).is_err());
         match only_gateway.and_then(|dir| settings::read_token(dir, "gateway").ok()) {
             Some(token) => Self { token: Some(token), ..self.clone() }.client(role),
             None => self.client(role),

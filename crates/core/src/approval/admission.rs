@@ -17,7 +17,7 @@ use ringfence_protocol::{
     upgrade::cancel_text::stored_detail,
 };
 
-const ADMIT: &str = "admit";
+pub(crate) const ADMIT: &str = "admit";
 
 fn resource(creator: &Principal) -> ResourceId {
     ResourceId::from_name(&format!("{ADMISSION_PREFIX}{}", super::name_of(creator)))

@@ -1,15 +1,19 @@
 //! Runs that end once they are idle: those that the commands of one principal share by name, and those of one process.
-use super::{RequestContext, done, runs::RunRequest};
+use super::{RequestContext, command_runs, done, runs::RunRequest};
 use crate::{
     limits,
     outcome::{Refusal, Success},
     state::{ApplyContext, State, digest::Digest},
 };
-use alloc::{collections::BTreeMap, format};
+use alloc::{collections::BTreeMap, format, vec::Vec};
 use ringfence_protocol::{
-    RunId, Scope,
+    Reason, RunId, Scope,
     api::{Authority, JoinRun, RunState},
+    name::LabelKey,
 };
+
+/// The ID, the name and the `allow` list of a run that may have to be created.
+pub(super) type NewRun = (RunId, Reason, Option<Vec<Scope>>);
 
 impl State {
     /// Returns the principal's shared run with this name, and restarts its idle time. A new run gets `id`.
@@ -20,7 +24,16 @@ impl State {
         request: JoinRun,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let JoinRun { name, allow, own } = request;
+        let JoinRun { name, allow, own, command, agent, has_ended } = request;
+        match (own, command) {
+            (Some(run), Some(command)) => {
+                return self.report_command(context, run, (&command, has_ended), apply);
+            }
+            (None, Some(command)) => {
+                return self.start_command(context, (id, name, allow), (command, agent), apply);
+            }
+            (_, None) => {}
+        }
         if let Some(run) = own {
             if self.owned_run(&context.subject, run)?.state != RunState::Active {
                 return Err(Refusal::RunEnded(run));
@@ -29,15 +42,7 @@ impl State {
         }
         let principal = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
         let key = Digest::of(&(context.subject.tenant()?, principal, &name));
-        let run = if let Some(run) = self.access.joined_run(key) {
-            // A new run has seen nothing, so it would let the agent's stale write pass.
-            if self.lessor.run(run).is_none_or(|record| record.state != RunState::Active) {
-                self.access.evict_run_name(key);
-                let detail = format!(
-                    "a restore has ended the shared run {run}; the next command starts one that has seen nothing, so read again before you write"
-                );
-                return Err(Refusal::Forbidden(detail.into()));
-            }
+        let run = if let Some(run) = self.shared_run(key)? {
             let own = self.lessor.run(run).and_then(|record| record.allow.as_ref());
             let is_wider = |scope: &&Scope| own.is_some_and(|own| own.iter().all(|it| !it.contains(scope)));
             if let Some(scope) = allow.iter().flatten().find(is_wider) {
@@ -48,19 +53,41 @@ impl State {
             }
             run
         } else {
-            let (labels, lifetime_ms) = (BTreeMap::new(), *limits::LIFETIME_MS.end());
-            let request = RunRequest { id, name, labels, allow, authority: Authority::Write, lifetime_ms };
-            self.create_run(
-                &RequestContext::new(context.subject.clone(), context.wall, None),
-                request,
-                apply,
-            )?;
+            self.create_shared_run(context, (id, name, allow), BTreeMap::new(), apply)?;
             id
         };
         Ok(self.restart_idle_time(key, run, limits::JOINED_RUN_IDLE_MS))
     }
 
-    fn restart_idle_time(&mut self, key: Digest, run: RunId, idle_ms: u64) -> Success {
+    /// Returns the active run that is shared under a key.
+    pub(super) fn shared_run(&mut self, key: Digest) -> Result<Option<RunId>, Refusal> {
+        let Some(run) = self.access.joined_run(key) else { return Ok(None) };
+        if self.lessor.is_active(run) {
+            return Ok(Some(run));
+        }
+
+        // A new run has seen nothing, so it would let the agent's stale write pass.
+        self.access.evict_run_name(key);
+        let detail = format!(
+            "a restore has ended the shared run {run}; the next command starts one that has seen nothing, so read again before you write"
+        );
+        Err(Refusal::Forbidden(detail.into()))
+    }
+
+    pub(super) fn create_shared_run(
+        &mut self,
+        context: &RequestContext,
+        (id, name, allow): NewRun,
+        labels: BTreeMap<LabelKey, Reason>,
+        apply: &mut ApplyContext,
+    ) -> Result<(), Refusal> {
+        let lifetime_ms = *limits::LIFETIME_MS.end();
+        let request = RunRequest { id, name, labels, allow, authority: Authority::Write, lifetime_ms };
+        let keyless = RequestContext::new(context.subject.clone(), context.wall, None);
+        self.create_run(&keyless, request, apply).map(drop)
+    }
+
+    pub(super) fn restart_idle_time(&mut self, key: Digest, run: RunId, idle_ms: u64) -> Success {
         let idle_at_ms = self.log_ms.saturating_add(idle_ms);
         self.access.join_run(key, run, idle_at_ms, &mut self.deadlines);
         self.run_reply(run).map(done).expect("the run is active")
@@ -78,7 +105,8 @@ impl State {
         let Some(record) = self.lessor.run(run).filter(|_| self.access.has_joined_runs()) else {
             return;
         };
-        for key in [Digest::of(&(&record.tenant, &record.created_by, &record.name)), Digest::of(&run)] {
+        let by_name = Digest::of(&(&record.tenant, &record.created_by, &record.name));
+        for key in [by_name, Digest::of(&run)].into_iter().chain(command_runs::key_of(record)) {
             self.access.release_run_name(key, run, &mut self.deadlines);
         }
     }

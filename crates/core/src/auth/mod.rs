@@ -1,6 +1,7 @@
 //! Request authentication, run ownership checks and idempotent replay.
 pub(crate) mod allow_list;
 pub(crate) mod audit_access;
+mod command_runs;
 mod extension;
 pub(crate) mod identity;
 mod joined_runs;

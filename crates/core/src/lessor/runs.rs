@@ -5,7 +5,7 @@ use crate::{
     time::{Deadlines, Timer},
 };
 use alloc::vec::Vec;
-use ringfence_protocol::{LeaseId, Reason, RunId, Tenant, Timestamp, api::RunState};
+use ringfence_protocol::{LeaseId, Reason, RunId, Tenant, Timestamp, api::RunState, name::LabelKey};
 
 /// A run that has just ended, with the leases that the caller must now end.
 #[must_use]
@@ -45,6 +45,12 @@ impl Lessor {
     pub(crate) fn admit_run(&mut self, run: RunId) {
         if let Some(record) = self.runs.get_mut(&run) {
             record.awaits_admission = false;
+        }
+    }
+
+    pub(crate) fn label_run(&mut self, run: RunId, key: LabelKey, value: Reason) {
+        if let Some(record) = self.runs.get_mut(&run) {
+            record.labels.insert(key, value);
         }
     }
 

@@ -5,7 +5,7 @@ use super::{
     matching::{self, DELETE},
     stricter,
 };
-use crate::{Refusal, stored::text};
+use crate::{Features, Refusal, stored::text};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::ToString,
@@ -133,7 +133,12 @@ impl Requirements {
         &mut self,
         policies: &Policies,
         input: &PolicyInput<'_>,
+        features: Features,
     ) -> Result<(), Refusal> {
+        // No guard sees what a command changes.
+        let is_unguarded = features.denies_covering_commands()
+            && !input.covers.is_empty()
+            && input.parts.iter().any(|part| OperationKind::of(part.command) == OperationKind::Exec);
         for scope in input.covers {
             let stated = || input.parts.iter().map(|part| part.action).chain(&input.covered_action);
             stated().try_for_each(|action| check_spelling(policies, scope, action))?;
@@ -141,6 +146,9 @@ impl Requirements {
             for action in stated().chain(&input.row_actions) {
                 for found in matching::of_guarded_action(policies, scope, action) {
                     let rule = &policies.rules[found.index];
+                    if rule.deny && is_unguarded {
+                        return self.meet(policies, found.index, found.region, false).map(drop);
+                    }
                     if rule.deny || !rule.holds_writes() {
                         continue;
                     }

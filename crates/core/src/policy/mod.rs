@@ -4,11 +4,14 @@
 //! is subject to every rule that applies to any of them, so a broad scope cannot bypass a narrow rule.
 mod budgets;
 mod deletions;
+pub(crate) mod discards;
 mod effects;
 pub(crate) mod grant_rules;
 mod matching;
+mod reachability;
 pub(crate) mod retention_classes;
 mod row_actions;
+mod subgroups;
 pub(crate) mod values;
 
 use crate::{
@@ -25,6 +28,7 @@ use crate::{
     },
     state::{ApplyContext, State, gateway::calls::CallRecord, operations::tables::PolicyRecord},
     stored::text,
+    upgrade::{Features, level},
 };
 use alloc::{
     boxed::Box,
@@ -35,7 +39,7 @@ use alloc::{
 };
 use effects::Conditions;
 use grant_rules::check_spelling;
-use matching::{applicable_rules, covers, holds_under};
+use matching::{applicable_rules, holds_under};
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
     api::{
@@ -243,7 +247,7 @@ impl PolicyEvaluator<'_> {
         reach: &WriteReach,
     ) -> Result<Requirements, Refusal> {
         check_claim(request)?;
-        demand(self.0, &request.into(), reach, true)
+        demand(self.0, &request.into(), reach, Features::at(level::HANDOFF))
     }
 
     /// Evaluates a lease request. Returns the indexes of the applicable rules and, for each entry, the
@@ -278,23 +282,6 @@ impl PolicyEvaluator<'_> {
         let wanted: Vec<_> =
             write_set.iter().map(|entry| actions_requiring_approval(self.0, entry)).collect();
         if wanted.iter().all(Vec::is_empty) { Vec::new() } else { wanted }
-    }
-
-    /// Returns the index of each shadowed rule, paired with that of the earlier rule that shadows it.
-    #[must_use]
-    pub fn unreachable(&self) -> Vec<(usize, usize)> {
-        let rules = &self.0.rules;
-        let elder = |at: usize| {
-            let rule = &rules[at];
-            rules[..at].iter().position(|other| {
-                let is_as_general = rule
-                    .when
-                    .as_ref()
-                    .map_or(other.when.is_none(), |when| when.iter().all(|it| holds_under(other, &[*it])));
-                other.scope.includes(&rule.scope) && covers(&other.actions, &rule.actions) && is_as_general
-            })
-        };
-        (0..rules.len()).filter_map(|at| elder(at).map(|by| (at, by))).collect()
     }
 }
 
@@ -331,7 +318,7 @@ impl State {
             self.policies(tenant).unwrap_or(&Policies::default()),
             &self.with_row_actions(tenant, input),
             reach.unwrap_or(&WriteReach::default()),
-            self.features().checks_policies_fully(),
+            self.features(),
         )
     }
 
@@ -445,8 +432,26 @@ fn demand(
     policies: &Policies,
     input: &PolicyInput<'_>,
     reach: &WriteReach,
-    checks_fully: bool,
+    features: Features,
 ) -> Result<Requirements, Refusal> {
+    let write = input.parts.first().filter(|_| features.covers_subgroups());
+    let adapted = write.map(|write| subgroups::for_write(policies, write.resource, write.action));
+    let policies = adapted.as_deref().unwrap_or(policies);
+
+    let mut demand = demand_of_rules(policies, input, reach, features)?;
+    if features.holds_discards() && discards::needs_approval(policies, reach) {
+        (demand.approval, demand.by_default) = (ApprovalRule::PerOperation, ApprovalRule::PerOperation);
+    }
+    Ok(demand)
+}
+
+fn demand_of_rules(
+    policies: &Policies,
+    input: &PolicyInput<'_>,
+    reach: &WriteReach,
+    features: Features,
+) -> Result<Requirements, Refusal> {
+    let checks_fully = features.checks_policies_fully();
     let mut demand = Requirements {
         approval: ApprovalRule::None,
         approve_within_ms: 0,
@@ -484,16 +489,10 @@ fn demand(
             checks_fully,
             &mut demand,
         )?;
-        let shown = rule
-            .map(|rule| {
-                values::check(rule, part.command, &part.field).map_err(name_rule(
-                    policies,
-                    rule,
-                    checks_fully,
-                ))
-            })
-            .transpose()?
-            .unwrap_or_default();
+        let check = |rule| {
+            values::check(rule, part.command, &part.field).map_err(name_rule(policies, rule, checks_fully))
+        };
+        let shown = rule.map(check).transpose()?.unwrap_or_default();
         within_ms.extend(rule.and_then(|rule| rule.approve_within_ms));
         let is_reversible = rule.and_then(|rule| rule.reversible);
         if !part.takes_back && (!part.is_further || is_reversible.is_some()) {
@@ -509,7 +508,7 @@ fn demand(
     }
     let own = demand.rules.len();
     demand.add_targets(policies, input, (reach, &conditions))?;
-    demand.add_covered_scopes(policies, input)?;
+    demand.add_covered_scopes(policies, input, features)?;
     for rule in demand.rules[own..].iter().map(|index| &policies.rules[*index]) {
         within_ms.extend(rule.approve_within_ms);
         reversible.push(rule.reversible);

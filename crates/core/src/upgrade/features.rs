@@ -190,6 +190,14 @@ predicates! {
         fn delays_own_members;
         /// A rejection says that a run holds a whole pool, and a wait shows its abandonment and the end of its run.
         fn explains_waits;
+        /// The check for lost updates follows the copies of an object that a run has read, and the reads of earlier runs.
+        fn tracks_copies;
+        /// A write that can drop the commits of others needs approval, unless a rule decides otherwise.
+        fn holds_discards;
+        /// A rule that holds the pushes to `*/refs` also holds those to deeper repositories.
+        fn covers_subgroups;
+        /// A denial anywhere in the scopes that a command covers rejects the command.
+        fn denies_covering_commands;
         /// Rules apply to each resource that a guard finds a write to create, edit or delete, also without a summary.
         fn judges_rows;
         /// A slot, a command's key or a job's name belongs to one principal, and is never forgotten.

@@ -16,7 +16,7 @@ use ringfence_protocol::{
     Mode,
     api::{HistoryEvent, PolicyRule, StatementRule, TokenRole, WriteSetEntry},
     format::record::Record,
-    gateway::{ReadAccess, ReadKind, WriteKind},
+    gateway::{AttemptEffect, GatewayReport, InspectionDepth, ReadAccess, ReadCheck, ReadKind, WriteKind},
     refusal::Violation,
 };
 
@@ -139,8 +139,41 @@ fn rule_level(rule: &PolicyRule) -> u32 {
 }
 
 impl GatewayRequest {
+    /// Removes the facts that a cluster cannot store while it holds its level, so that the request is checked as before.
+    pub fn lower_to(&mut self, level: u32) {
+        if level >= HANDOFF {
+            return;
+        }
+
+        if let Self::Write(_, write, _) = self
+            && let Some(rules) = &mut write.check
+        {
+            let edit = core::mem::take(&mut rules.edit);
+            if edit.is_partial_view {
+                rules.max_depth = InspectionDepth::None;
+            }
+            if edit.may_append && write.rules.read_check == ReadCheck::IfRead {
+                write.rules.read_check = ReadCheck::Off;
+            }
+        } else if let Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) = self
+        {
+            written.is_pending = false;
+        } else if let Self::Observe(all) = self {
+            for reload in all.items.iter_mut().filter(|it| it.kind == ReadKind::Reload) {
+                reload.kind = ReadKind::Read;
+            }
+        }
+    }
+
     fn level(&self) -> u32 {
         GATEWAY.max(match self {
+            Self::Write(_, write, _) if write.check.as_ref().is_some_and(|it| !it.edit.is_empty()) => HANDOFF,
+            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. })
+                if written.is_pending =>
+            {
+                HANDOFF
+            }
+            Self::Observe(all) if all.items.iter().any(|it| it.kind == ReadKind::Reload) => HANDOFF,
             Self::Claim(_, claim, ..) => claim.level(),
             Self::Start(_, start) => start.level(),
             Self::Report(report) => report.level(),
@@ -164,9 +197,8 @@ impl GatewayRequest {
             {
                 POSITIONS
             }
-            Self::Observe(_) | Self::Accept(..) | Self::Join(..) | Self::Lock(..) | Self::Session(..) => {
-                CAUSES
-            }
+            Self::Join(_, request) => CAUSES.max(request.level()),
+            Self::Observe(_) | Self::Accept(..) | Self::Lock(..) | Self::Session(..) => CAUSES,
             Self::Freeze(_) => 0,
         })
     }

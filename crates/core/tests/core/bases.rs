@@ -160,7 +160,14 @@ fn a_shared_run_ends_once_no_command_has_joined_it_for_its_idle_time() {
         world.log_ms += pause_ms;
         let join = GatewayRequest::Join(
             RunId::from_bits(world.id()),
-            JoinRun { name: "task".parse().unwrap(), allow: None, own: None },
+            JoinRun {
+                name: "task".parse().unwrap(),
+                allow: None,
+                own: None,
+                command: None,
+                agent: None,
+                has_ended: false,
+            },
         );
         let reply = world.ask(host, None, RequestKind::Gateway(Box::new(join))).reply.unwrap().reply;
         let Reply::Run(run) = reply else { panic!("no run") };

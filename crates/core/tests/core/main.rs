@@ -5,6 +5,7 @@
 mod audit;
 mod bases;
 mod clones;
+mod commands;
 mod crowds;
 mod finished_keys;
 mod gateway;

@@ -89,7 +89,14 @@ fn the_run_of_a_process_ends_once_that_has_been_silent() {
             world.log_ms += pause_ms;
             let keep = GatewayRequest::Join(
                 RunId::from_bits(world.id()),
-                JoinRun { name: "task".parse().unwrap(), allow: None, own: Some(run) },
+                JoinRun {
+                    name: "task".parse().unwrap(),
+                    allow: None,
+                    own: Some(run),
+                    command: None,
+                    agent: None,
+                    has_ended: false,
+                },
             );
             world.ask(actor, None, RequestKind::Gateway(Box::new(keep))).reply.is_ok()
         },

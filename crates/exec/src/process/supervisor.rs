@@ -7,7 +7,7 @@ use crate::{Error, signals::Signals, withdraw_approvals, workspace::PREFIX};
 use clap::Args;
 use nix::sys::signal::{SigSet, SigmaskHow};
 use ringfence_client::Client;
-use ringfence_platform::process::{Descendants, adopt_orphans, socket_address};
+use ringfence_platform::process::{Descendants, adopt_orphans, ancestor_commands, socket_address};
 use ringfence_protocol::{Reason, RunId};
 use rustix::{
     io::Errno,
@@ -68,6 +68,30 @@ impl Order {
     }
 }
 
+/// A run that no other command uses at the same time.
+#[derive(Debug, Clone, Copy)]
+pub struct OwnRun {
+    /// Its ID.
+    pub id: RunId,
+    /// Whether it passes to the next command. Otherwise it ends with this one.
+    pub is_shared: bool,
+}
+
+/// Whether this process descends from the command of an `exec` or a `lease exec`, whatever its environment.
+#[must_use]
+pub fn is_supervised() -> bool {
+    ancestor_commands().iter().any(|command| is_supervisor(command))
+}
+
+/// The program can have any name, but its directory's name is random.
+fn is_supervisor(command: &str) -> bool {
+    let arguments = command.split(" -- ").next().and_then(|own| own.split_once(" supervise "));
+    arguments.is_some_and(|(_, arguments)| {
+        let mut names = arguments.split(['/', ' ']).filter_map(|word| word.strip_prefix(PREFIX));
+        names.any(|name| name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    })
+}
+
 /// The arguments of the hidden command `supervise`.
 #[derive(Debug, Args)]
 pub struct SuperviseArgs {
@@ -79,6 +103,9 @@ pub struct SuperviseArgs {
     /// Run that was created for the command.
     #[arg(long)]
     own_run: Option<RunId>,
+    /// That run passes to the next command.
+    #[arg(long)]
+    shared: bool,
     /// The command is bubblewrap.
     #[arg(long)]
     confined: bool,
@@ -99,7 +126,9 @@ pub async fn run(args: SuperviseArgs, connect: impl FnOnce() -> Option<Client>) 
         if let Some((run, client)) = args.own_run.filter(|_| descendants.scan().is_empty()).zip(connect()) {
             let end = async {
                 withdraw_approvals(&client, run, &args.directory).await;
-                client.api().end_run(run, Reason::shortened("its process was killed"), None).await
+                if !args.shared {
+                    client.api().end_run(run, Reason::shortened("its process was killed"), None).await.ok();
+                }
             };
             timeout(GIVE_UP_AFTER, end).await.ok();
         }

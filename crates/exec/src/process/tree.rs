@@ -7,14 +7,13 @@
 //! work. Otherwise it gets its own, by which a system without subreapers finds its orphans.
 use super::{
     forwarding::{Audience, Witnesses},
-    supervisor::Order,
+    supervisor::{Order, OwnRun},
 };
 use crate::{confine::Sandbox, environment::Variable, workspace::Workspace};
 use ringfence_platform::{
     job_control,
     process::{Descendants, Process, adopt_orphans, own_executable, processes, socket_address},
 };
-use ringfence_protocol::RunId;
 use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, waitpid},
@@ -54,12 +53,12 @@ pub struct ProcessTree {
 }
 
 impl ProcessTree {
-    /// Starts a command. The supervisor ends `own_run` if this process is killed.
+    /// Starts a command. The supervisor cleans up `own_run` if this process is killed.
     pub async fn start(
         words: &[OsString],
         variables: &[Variable],
         workspace: &Workspace,
-        own_run: Option<RunId>,
+        own_run: Option<OwnRun>,
         sandbox: Option<&Sandbox<'_>>,
     ) -> io::Result<Self> {
         let Some(sandbox) = sandbox else {
@@ -114,7 +113,7 @@ impl ProcessTree {
         words: &[OsString],
         variables: &[Variable],
         workspace: &Workspace,
-        own_run: Option<RunId>,
+        own_run: Option<OwnRun>,
         is_confined: bool,
     ) -> io::Result<Self> {
         adopt_orphans()?;
@@ -128,7 +127,8 @@ impl ProcessTree {
             .arg("supervise")
             .args(group.map(|group| format!("--group={group}")))
             .arg(directory)
-            .args(own_run.map(|run| format!("--own-run={run}")))
+            .args(own_run.map(|run| format!("--own-run={}", run.id)))
+            .args(own_run.filter(|run| run.is_shared).map(|_| "--shared"))
             .args(is_confined.then_some("--confined"))
             .arg("--")
             .args(words);

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 const APPROVAL_POLL: Duration = Duration::from_millis(250);
 
-/// Cancels the requests for approval that a proxy with this directory has held for a run which is ending.
+/// Cancels the requests for approval that a proxy with this directory has held for a command which is ending.
 ///
 /// They are files, so that another process can do this if that of the proxy is killed.
 pub async fn withdraw_approvals(client: &Client, run: RunId, directory: &Path) {
@@ -37,7 +37,10 @@ impl Shared {
     /// Waits until an operation no longer awaits approval. Returns a problem if sending it would only ask again.
     pub(super) async fn hold(&self, held: &Held, id: OperationId, has_key: bool) -> Option<Problem> {
         let file = self.options.directory.join(id.to_string());
-        fs::write(&file, []).ok();
+        // Within one run, a canceled key stays canceled. So that request remains open for the next command's retry.
+        if !(has_key && self.options.has_shared_run) {
+            fs::write(&file, []).ok();
+        }
         let problem = self.await_decision(held, id, has_key).await;
         fs::remove_file(file).ok();
         problem

@@ -85,6 +85,8 @@ pub struct ProxyOptions {
     pub allow: Vec<ringfence_protocol::Scope>,
     /// Whether git's SSH remotes stay as they are, and so bypass the gateway.
     pub keeps_ssh: bool,
+    /// Whether the run passes to the next command.
+    pub has_shared_run: bool,
     /// The TTL of Terraform locks.
     pub lock_ttl: Duration,
     /// Prints a line for the person who started the command.

@@ -26,7 +26,7 @@ const MAX_QUEUED_LINES: usize = 16;
 const MAX_RETAINED_CALLS: usize = 64;
 /// A host that calls a tool without listing them has the list from an earlier process.
 const RESTARTED_HOST: &str = "warning: the host has listed no tools, so it may have restarted this command, whose new run knows no earlier read \
-    or slot; if the host starts the command for each call, add --run-file FILE";
+    or slot; if the host starts the command for each call, add --name NAME, or for parallel calls, --run-file FILE";
 /// The time limit of a request to the gateway that keeps the host's later messages waiting.
 const GATEWAY_WAIT: Duration = Duration::from_secs(5);
 

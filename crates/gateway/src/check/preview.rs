@@ -2,12 +2,16 @@
 use super::{Reader, digest, reader::is_missing};
 use crate::{
     mask::Mask,
-    request::view::{UNSHOWN_BODY, shortened},
+    request::{
+        to_pointer,
+        view::{HIDDEN, UNSHOWN_BODY, shortened},
+    },
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use ringfence_protocol::{
     Problem,
+    credentials::contains_credential,
     gateway::{DETAILS, GatewayClaim, RequestView, WriteReach, WriteTarget},
 };
 use serde_json::{Value, json};
@@ -208,7 +212,13 @@ impl Review {
     /// names, because a server may keep changing their values. For a deletion, it covers everything.
     pub(crate) fn of_json(reader: Reader<'_>, before: &Value, after: &Value) -> Self {
         let (mask, hides) = (reader.context.secrets.mask(), reader.call().concealment());
+        let is_credential = reader.call().credential_test();
         let [old, new] = [before, after].map(|value| {
+            let hides = |path: &[String]| {
+                let is_flag =
+                    || value.pointer(&to_pointer(path)).is_some_and(|it| it.is_boolean() || it.is_null());
+                hides(path) || (is_credential(value, path) && !is_flag())
+            };
             let mut leaves = Leaves::new();
             collect(value, (String::new(), &mut Vec::new()), &hides, &mut leaves);
             leaves
@@ -237,7 +247,7 @@ impl Review {
                 );
                 continue;
             }
-            let shown = |value: &Value| if is_hidden { "(hidden)".to_owned() } else { value.to_string() };
+            let shown = |value: &Value| if is_hidden { HIDDEN.to_owned() } else { value.to_string() };
             diff.extend(
                 ['-', '+']
                     .into_iter()
@@ -252,7 +262,9 @@ impl Review {
     pub(crate) fn of_content(reader: Reader<'_>, before: &Content, after: &Content) -> Self {
         // Equal values can be different texts, such as two numbers that round alike.
         let documents = before.json().zip(after.json()).filter(|(old, new)| old != new);
-        match (documents, before.text().zip(after.text()).filter(|_| !reader.call().restricts_view())) {
+        let has_credential = |side: &Content| side.json().is_some_and(|it| contains_credential(&it));
+        let shows_text = !(reader.call().restricts_view() || has_credential(before) || has_credential(after));
+        match (documents, before.text().zip(after.text()).filter(|_| shows_text)) {
             (Some((old, new)), _) => Self::of_json(reader, &old, &new),
             (None, Some((old, new))) => Self::of_text(reader, old, new),
             _ if matches!(before, Content::Missing) => Self::default(),

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 /// Assumed key retention of a guarded upstream, well below the guard's default.
 const GUARD_RETENTION_MS: u64 = 3_600_000;
+const ON_ERROR_REMOVED: &str = "`on_error` was removed, because an equal call now gets a tool's first error instead of \
+    running again; delete it";
 
 impl Config {
     /// Reads and validates a configuration. [`crate::check`] also checks its certificates and keys.
@@ -47,6 +49,7 @@ impl Config {
             // The parser has no message for a stray carriage return.
             message: match error.message() {
                 "" => "invalid character; end each line with LF or CRLF".to_owned(),
+                message if message.starts_with("unknown field `on_error`") => ON_ERROR_REMOVED.to_owned(),
                 message => message.to_owned(),
             },
         })?;

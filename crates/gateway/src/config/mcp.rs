@@ -31,14 +31,15 @@ pub(crate) struct Mcp {
     pub(crate) directory: Option<PathBuf>,
     /// Rejects a write without the argument `slot`.
     pub(crate) require_slot: bool,
-    /// Texts of errors with which a tool refuses a call before it has any effect, such as `Input validation error`. A
-    /// job can finish without a write whose error contains one.
+    /// Texts of errors with which a tool refuses a call before it has any effect, such as `Input validation error`. An
+    /// equal call then runs again, and a job can finish without that write.
     #[serde(deserialize_with = "texts")]
     pub(crate) refusals: Vec<String>,
     /// Time after which an unfinished write returns a result that tells the model to call again: 2,000 to 3,600,000.
     /// Keep it below the host's timeout. Default: 50,000.
     pub(crate) reply_ms: Option<u64>,
-    /// Gives each run its own session, or its own copy of the program. Default: `true` with `url`, otherwise `false`.
+    /// Gives each run its own session, or its own copy of the program. Set `false` only if the server keeps no state for
+    /// its client, such as a selected project. Default: `true`.
     per_run: Option<bool>,
     /// Maximum number of those at each replica: 1 to 100,000. The calls of further runs get `busy`. Default: 10,000
     /// sessions, or 32 programs.
@@ -70,10 +71,6 @@ pub(crate) struct Tool {
     pub(super) kind: Option<Kind>,
     /// The accepted definition, as `ringfence gateway tools` prints it. Default: the first that the process sees.
     pub(crate) digest: Option<String>,
-    /// The outcome of a write whose result has `isError`. Set `unknown` if the tool can report an error although it
-    /// took effect, or still may.
-    #[serde(default)]
-    pub(crate) on_error: OnError,
     /// The read tools on whose results a write builds, such as `["read_query"]`. Default: all that the run has used on
     /// its resources.
     pub(crate) reads: Option<Vec<String>>,
@@ -102,14 +99,6 @@ pub(crate) struct Tool {
     /// As for a route, with the call's arguments as the body.
     #[serde(default)]
     hide: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum OnError {
-    #[default]
-    Failed,
-    Unknown,
 }
 
 /// Whether a name can be a key of `tools`.
@@ -179,7 +168,7 @@ impl Mcp {
     /// Returns the limit of the sessions of runs, or `None` if they all share one.
     pub(crate) fn session_limit(&self) -> Option<usize> {
         let default = if self.url.is_some() { 10_000 } else { 32 };
-        self.per_run.unwrap_or(self.url.is_some()).then(|| self.max_sessions.unwrap_or(default))
+        self.per_run.unwrap_or(true).then(|| self.max_sessions.unwrap_or(default))
     }
 
     fn check(&self) -> Result<(), ConfigError> {
@@ -193,7 +182,7 @@ impl Mcp {
         )?;
         ensure(
             self.max_sessions.is_none() || self.session_limit().is_some(),
-            "`mcp.max_sessions` limits the sessions of runs; set `mcp.per_run = true`, or remove it",
+            "`mcp.max_sessions` limits the sessions of runs; remove it, or remove `mcp.per_run = false`",
         )?;
         ensure(self.command.is_empty() == self.url.is_some(), "set either `mcp.command` or `mcp.url`")?;
         ensure(

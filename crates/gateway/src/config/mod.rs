@@ -12,8 +12,8 @@ mod warnings;
 pub(crate) use auth::{Auth, read_secret};
 pub(crate) use doubts::NO_READ_TOOL;
 pub use error::{ConfigError, SecretError};
-pub(crate) use mcp::{Mcp, OnError, is_tool_name};
-pub(crate) use transparent::{Also, EtagUse, Kind, Mode, UnseenChanges};
+pub(crate) use mcp::{Mcp, is_tool_name};
+pub(crate) use transparent::{Also, EtagUse, Kind, Mode, UnseenChanges, segments_of};
 
 use crate::preset::Preset;
 use ringfence_connect::{Proxy, ProxyConfig};
@@ -151,11 +151,10 @@ pub(crate) struct Upstream {
     #[serde(default)]
     pub(crate) tools: BTreeMap<String, mcp::Tool>,
     /// In transparent mode, the gateway takes leases, tracks reads and recognizes retries for the client. In explicit
-    /// mode, the client takes leases, and sends keys and versions. Default: `explicit`.
+    /// mode, the client takes leases, and sends keys and versions. Required, except with `preset` or `mcp`.
     pub(crate) mode: Option<Mode>,
     /// In transparent mode, the treatment of a write over a change that came from outside, or over a change to an
-    /// object that the run has only probed or written. `gateway init` writes `reject`, and `gateway check` warns if the
-    /// key is missing. Default: `warn`.
+    /// object that the run has not read. With `warn`, **the write overwrites that change**. Default: `reject`.
     pub(crate) unseen_changes: Option<UnseenChanges>,
     /// Whether to read each object before a write, and store its state on the nodes for `ringfence run undo`. For the
     /// presets `s3` and `kubernetes`, and for hand-written routes in transparent mode. Pushes are always recorded. Default: `false`.
@@ -300,15 +299,16 @@ pub(crate) struct Route {
     /// The longest time for which the upstream can keep working on a request: 1 to 3,600,000. Without it, an unknown
     /// write blocks overlapping ones until it is resolved. Transparent mode only. Default: that of the upstream.
     pub(crate) settle_ms: Option<u64>,
-    /// For a write, whether it is checked for lost updates: by default PUT, PATCH, DELETE, MOVE and COPY are, except
-    /// with `creates`. For a read, whether it sets the run's basis: by default GET is a read, and HEAD and PROPFIND are
-    /// probes. Transparent mode only. Default: by method or preset.
+    /// For a write, whether it is checked for lost updates: by default it is, except with `creates`, and except for
+    /// LOCK, UNLOCK, MKCOL and PROPPATCH. If a GET route has the same resource, the gateway also compares its response
+    /// before the write, so set `false` if that response changes by itself. For a read, whether it sets the run's basis:
+    /// by default GET is a read, and HEAD and PROPFIND are probes. Transparent mode only. Default: by method or preset.
     pub(crate) stale_check: Option<bool>,
-    /// With `compare`, the gateway reads the strong `ETag` at a write's URL to detect outside changes. With `pin`, it
-    /// also sends `If-Match` or `If-None-Match: *`, and leaves a write with the client's own exact condition to the
-    /// upstream. **Use `pin` only if the upstream enforces both headers.** The route must be a checked PUT, PATCH, POST
-    /// or DELETE without `creates` or a preset, and the GET route must have the same `resource` template. Transparent
-    /// mode only.
+    /// With `compare`, the gateway reads only the strong `ETag` at a write's URL, and takes the next one from the write's
+    /// response. With `pin`, it also sends `If-Match` or `If-None-Match: *`, and leaves a write with the client's own
+    /// exact condition to the upstream. **Use `pin` only if the upstream enforces both headers.** The route must be a
+    /// checked PUT, PATCH, POST or DELETE without `creates` or a preset, and the GET route must have the same
+    /// `resource` template. Transparent mode only.
     pub(crate) etag: Option<EtagUse>,
     /// Whether the guard's route makes a summary for the approver. With this or either of the next two keys, a write
     /// goes to the guard before its approval is requested. Needs `guarded` and transparent mode.
@@ -336,6 +336,12 @@ pub(crate) struct Route {
     /// Set on the routes of a preset that `actions` leaves out.
     #[serde(skip)]
     pub(crate) is_disabled: bool,
+    /// Set on the routes of a preset, and on those that replace one.
+    #[serde(skip)]
+    pub(crate) is_of_preset: bool,
+    /// Set if the status 202 means that the upstream will apply the write later.
+    #[serde(skip)]
+    pub(crate) may_apply_later: bool,
     /// Set on the HTTP routes of a transparent upstream.
     #[serde(skip)]
     pub(crate) is_faithful: bool,
@@ -422,10 +428,10 @@ pub(crate) struct Versioning {
     /// Whether the upstream's versions never recur, which makes a resend safe. **Never set it for content hashes**,
     /// which recur if a change is reverted.
     pub(crate) unique: bool,
-    /// `true` rejects writes without a version, and `false` allows them. If unset, PUT, PATCH and DELETE need a version
-    /// or an exclusive lease. With `source = "header"`, `If-None-Match: *` is accepted too. In transparent mode, `true`
-    /// rejects a write unless the run has read the resource, or sends a version that the upstream checks. Default:
-    /// unset; `false` in transparent mode.
+    /// `true` rejects writes without a version, and `false` allows them. If unset, PUT, PATCH and DELETE need a version,
+    /// unless no route returns one and the lease is exclusive. With `source = "header"`, `If-None-Match: *` is accepted
+    /// too. In transparent mode, `true` rejects a write unless the run has read the resource, or sends a version that
+    /// the upstream checks. Default: unset; `false` in transparent mode.
     pub(crate) required: Option<bool>,
 }
 
@@ -456,7 +462,7 @@ pub(crate) struct Idempotency {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Statuses {
     /// The write took effect. A retry with the same key replays the response. Default: 2xx except 202; in transparent
-    /// mode, also 202 and 303.
+    /// mode, also 202 and 303. Unless you list 202, overlapping writes then wait for `settle_ms`.
     pub(crate) succeeded: Vec<u16>,
     /// The write failed. A retry with the same key replays the response. Default: other 4xx; in transparent mode, also
     /// 301, 307, 308, 501 and 505.

@@ -68,13 +68,9 @@ impl McpDraftOptions<'_> {
             }
         }
         text.extend(self.start_timeout_ms.map(|ms| format!("mcp.start_timeout_ms = {ms}\n")));
-        if self.url.is_none() {
-            text += "# mcp.per_run = true  # Needed if the server keeps a state for its client, such as a selected project.\n";
-        }
         if let Some(file) = self.token_file {
             text += &format!("auth = {{ type = \"bearer\", secret_file = {} }}\n", Toml::from(file));
         }
-        text += "unseen_changes = \"reject\"\n";
         text + &guess(
             "the server works on a call for at most a minute after the gateway has stopped waiting.",
             "settle_ms = 60000",

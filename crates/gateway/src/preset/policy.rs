@@ -27,7 +27,7 @@ impl Preset {
         self.description().policy.replace("{upstream}", upstream)
     }
 
-    /// Returns the starter policy, led by rules for repositories that are as deep in the server as `repository`.
+    /// Returns the starter policy, led by rules for the main branches of the server that has `repository`.
     #[must_use]
     pub fn starter_policy_for(self, upstream: &str, repository: Option<&str>) -> String {
         self.dialect().adapt_policy(self.starter_policy(upstream), upstream, repository)

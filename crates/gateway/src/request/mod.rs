@@ -17,6 +17,7 @@ pub(crate) mod view;
 
 pub(crate) use address::{Address, Via};
 pub(crate) use faithful::path::resource_id;
+pub(crate) use names::to_pointer;
 
 use crate::{
     config::{Approval, Config, Route, Upstream, VersionSource},
@@ -250,7 +251,7 @@ impl<'a> Call<'a> {
         }
         for (name, kind) in &self.route.params {
             let value = &self.body.fields[name];
-            let written = self.body.float_text(&names::to_pointer(std::slice::from_ref(name)), value);
+            let written = self.body.float_text(&to_pointer(std::slice::from_ref(name)), value);
             let text = written
                 .map(str::to_owned)
                 .or_else(|| scalar(value))
@@ -323,18 +324,26 @@ impl<'a> Call<'a> {
             && rule.required.is_none()
             && matches!(self.method, Method::PUT | Method::PATCH | Method::DELETE);
         if is_unchecked && rule.required == Some(true) {
-            return Err(Problem::new(
-                ErrorCode::PreconditionRequired,
-                format!(
-                    "read the resource through the gateway, and send its version in {}",
-                    rule.pointer.as_deref().unwrap_or("If-Match")
-                ),
-            ));
+            return Err(self.version_required());
         }
         self.version = version
             .map(|version| version.parse().map_err(|_| invalid("a version must have 1 to 256 bytes")))
             .transpose()?;
         Ok(())
+    }
+
+    pub(crate) fn version_required(&self) -> Problem {
+        let place =
+            self.route.version.as_ref().and_then(|rule| rule.pointer.as_deref()).unwrap_or("If-Match");
+        let detail = format!("read the resource through the gateway, and send its version in {place}");
+        Problem::new(ErrorCode::PreconditionRequired, detail)
+    }
+
+    /// Whether the write could come from a read that preceded its lease, so that the lease cannot replace a version.
+    pub(crate) fn lacks_version(&self) -> bool {
+        let has_versions = self.route.version_source() != VersionSource::Gateway
+            || self.upstream.reads_of(self.route).next().is_some();
+        self.needs_exclusive && has_versions
     }
 
     /// Returns the value of a placeholder, if the request has one.

@@ -13,7 +13,7 @@ pub(super) fn of_pointer(pointer: &str) -> Vec<String> {
     pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
 }
 
-pub(super) fn to_pointer(names: &[String]) -> String {
+pub(crate) fn to_pointer(names: &[String]) -> String {
     names.iter().flat_map(|name| ["/".to_owned(), name.replace('~', "~0").replace('/', "~1")]).collect()
 }
 

@@ -1,6 +1,10 @@
 //! The description of a request that an approver reviews.
 use super::{Call, body::Format, faithful::recorded_value, json, multipart, names};
-use ringfence_protocol::{Problem, gateway::RequestView};
+use ringfence_protocol::{
+    Problem,
+    credentials::{contains_credential, is_credential_name},
+    gateway::RequestView,
+};
 use serde_json::Value;
 
 /// Maximum size of the text in a view, as JSON.
@@ -16,6 +20,8 @@ const SUMMARY_COMMAND_BYTES: usize = 240;
 /// The quotes, comma and share of brackets around a string.
 const STRING_OVERHEAD: usize = 4;
 pub(crate) const UNSHOWN_BODY: &str = "The body has content that is not shown, such as a binary upload.";
+/// Stands for a value that an approver may not see.
+pub(crate) const HIDDEN: &str = "(hidden)";
 const SHORTENED: &str = "Text that ends in … was shortened to fit 16 KiB. The rest is sent too.";
 
 fn json_bytes(character: char) -> usize {
@@ -46,6 +52,28 @@ pub(crate) fn shortened(text: &str, limit: usize) -> String {
 /// Whether a pointer selects a field or one of its parents.
 fn selects(pointer: &[String], path: &[String], is_same: impl Fn(&str, &str) -> bool) -> bool {
     pointer.len() <= path.len() && pointer.iter().zip(path).all(|(own, name)| is_same(own, name))
+}
+
+/// Replaces the values of the query parameters that are named as credentials.
+fn without_credentials(target: &str) -> String {
+    let Some((path, query)) = target.split_once('?') else { return target.to_owned() };
+    let shown = query.split('&').map(|pair| {
+        match pair.split_once('=').zip(form_urlencoded::parse(pair.as_bytes()).next()) {
+            Some(((spelled, _), (name, _))) if is_credential_name(&name) => format!("{spelled}={HIDDEN}"),
+            Some(_) | None => pair.to_owned(),
+        }
+    });
+    format!("{path}?{}", Vec::from_iter(shown).join("&"))
+}
+
+fn is_credential(path: &[String]) -> bool {
+    path.iter().any(|name| is_credential_name(name))
+}
+
+/// Returns the name of a credential that a field is the value of, as in `{"name": "DB_PASSWORD", "value": "…"}`.
+fn entry_name<'a>(document: &'a Value, path: &[String]) -> Option<&'a str> {
+    let (_, parent) = path.split_last().filter(|(last, _)| *last == "value")?;
+    document.pointer(&names::to_pointer(parent))?["name"].as_str().filter(|name| is_credential_name(name))
 }
 
 /// Sorts the fields of a body into shown, hidden and missing.
@@ -81,7 +109,12 @@ impl Fields {
             self.omitted += 1;
             return;
         }
-        let is_hidden = paths.iter().any(|path| self.hides(path));
+        // A value such as that of `has_password` reveals nothing.
+        let is_flag = matches!(value, "" | "\"\"" | "null" | "true" | "false");
+        let is_hidden = paths.iter().any(|path| self.hides(path))
+            || (!is_flag
+                && !paths.iter().any(|path| self.lists(path))
+                && paths.iter().any(|path| is_credential(path)));
         let whole = name();
         let name = shortened(&whole, MAX_NAME_BYTES);
         if name != whole && !self.view.warnings.iter().any(|warning| warning == SHORTENED) {
@@ -100,6 +133,19 @@ impl Fields {
             .any(|pointer| selects(pointer, path, |own, name| own == "*" || own == names::fold(name)))
     }
 
+    /// Whether `show` names exactly this field, which declares that it is not a credential.
+    fn lists(&self, path: &[String]) -> bool {
+        self.show.iter().flatten().any(|(pointer, _)| pointer == path)
+    }
+
+    fn add_json(&mut self, text: &str) {
+        let document = serde_json::from_str(text).unwrap_or_default();
+        json::visit_leaves(text, &mut Vec::new(), &mut |path, value| {
+            let named = [path, &Vec::from_iter(entry_name(&document, path).map(str::to_owned))].concat();
+            self.add(&[path, &named], || names::to_pointer(path), value);
+        });
+    }
+
     fn add_form_field(&mut self, name: &str, value: &str) {
         self.add(&[&[name.to_owned()], &names::of_form_field(name)], || name.to_owned(), value);
     }
@@ -109,9 +155,12 @@ impl Fields {
         let mut is_complete = true;
         match (body.format, body.text()) {
             (_, Some("")) => {}
-            (Format::Json, Some(text)) => json::visit_leaves(text, &mut Vec::new(), &mut |path, value| {
-                self.add(&[path], || names::to_pointer(path), value);
-            }),
+            (Format::Json, Some(text)) => self.add_json(text),
+            // The type is often wrong, as with `curl -d`. The upstream may then read the body in another way.
+            (_, Some(text)) if serde_json::from_str(text).is_ok_and(|it| contains_credential(&it)) => {
+                self.add_json(text);
+                is_complete = false;
+            }
             (Format::Form, _) => {
                 for (name, value) in form_urlencoded::parse(&body.bytes) {
                     is_complete &= !value.contains(char::REPLACEMENT_CHARACTER);
@@ -219,6 +268,14 @@ impl Call<'_> {
         }
     }
 
+    /// Returns the test of whether the field at a path of a document is a credential, which no diff shows.
+    pub(crate) fn credential_test(&self) -> impl Fn(&Value, &[String]) -> bool + use<> {
+        let fields = Fields::new(self);
+        move |document, path| {
+            !fields.lists(path) && (is_credential(path) || entry_name(document, path).is_some())
+        }
+    }
+
     /// Whether only some fields may be shown, and so no text, which has none.
     pub(crate) fn restricts_view(&self) -> bool {
         self.route.show.is_some() || !self.route.hide.is_empty() || !self.facts.hidden.is_empty()
@@ -254,9 +311,14 @@ impl Call<'_> {
             view.description = description.map(|text| shortened(text, MAX_DESCRIPTION_BYTES));
             (view.tool, view.body_bytes) = (Some(tool.clone()), None);
         } else {
-            view.request = Some(format!("{} {}{}", self.method, self.upstream.url, self.target));
-            let text =
-                |name, value| String::from_utf8_lossy(recorded_value(name, value).as_bytes()).into_owned();
+            let target = without_credentials(&self.target);
+            view.request = Some(format!("{} {}{target}", self.method, self.upstream.url));
+            let text = |name: &http::HeaderName, value| {
+                if is_credential_name(name.as_str()) {
+                    return HIDDEN.to_owned();
+                }
+                String::from_utf8_lossy(recorded_value(name, value).as_bytes()).into_owned()
+            };
             view.headers =
                 self.headers.iter().map(|(name, value)| (name.to_string(), text(name, value))).collect();
             if self.body.length() > 0 {
@@ -266,7 +328,7 @@ impl Call<'_> {
             let effect = format!("{} {}", self.action(), self.resource()?);
             let request = self.facts.summary.as_ref().map_or_else(
                 || {
-                    let target = shortened(&self.target, SUMMARY_COMMAND_BYTES);
+                    let target = shortened(&target, SUMMARY_COMMAND_BYTES);
                     let body = body_summary(&view, self.body.format, omitted);
                     format!("{} /{}{target}{body}", self.method, self.name)
                 },

@@ -27,6 +27,17 @@ pub(super) fn lost_session() -> Reply {
 pub(super) fn with_restart_warning(reply: Reply) -> Reply {
     let text = "ringfence: warning: the server has restarted since this run's last call, and has lost whatever earlier calls \
         had selected or opened. Check that this call acted on what you meant.";
+    with_text(reply, text)
+}
+
+/// Adds to the stored error of a tool why an equal call has got it.
+pub(super) fn with_repeat_advice(reply: Reply) -> Reply {
+    let text = "ringfence: this call did not run. The error is that of an equal earlier call, which may have taken effect \
+        despite it. Check that with a read tool. To run the tool again, call it with a new slot.";
+    with_text(reply, text)
+}
+
+fn with_text(reply: Reply, text: &str) -> Reply {
     let Reply::Result(result) = &reply else { return reply };
     let Some(result) = Object::parse(result) else { return reply };
     let mut content = result.objects("content").unwrap_or_default();
@@ -60,6 +71,9 @@ pub(super) fn of_problem(problem: &Problem) -> Reply {
         }
         ErrorCode::ApprovalExpired | ErrorCode::Canceled | ErrorCode::InvalidTransition => {
             "The call did not run. To try again, call the tool with a new slot or without one."
+        }
+        ErrorCode::FingerprintConflict if problem.field.as_deref() == Some("business_key") => {
+            "This call did not run. Do not work around that; ask the user how to go on."
         }
         ErrorCode::FingerprintConflict => {
             detail = "an earlier call with this slot had other arguments, or the tool has changed since it was approved";
@@ -113,13 +127,6 @@ pub(super) async fn of_response(response: Response, is_repeatable: bool) -> Repl
     }
     if let Some(problem) = problem {
         return of_problem(problem);
-    }
-    if header("ringfence-request-differs").is_some() {
-        let text = format!(
-            "This call did not run, because an earlier one has its business key but other arguments. That one has \
-             {state}, with the result {body:.MAX_QUOTED_CHARS$}"
-        );
-        return Reply::notice(ErrorCode::FingerprintConflict, &text, operation);
     }
     stored_reply(&head.headers, &body).unwrap_or_else(|| {
         if state == OperationState::Succeeded.as_str() {

@@ -3,10 +3,10 @@ use super::{Host, Outcome, Stage, Toolbox, notices};
 use crate::{
     cluster::PendingDelivery,
     response,
-    upstream::Context,
+    upstream::{Context, mcp::is_result},
     write::{Session, Write},
 };
-use ringfence_protocol::{ErrorCode, Problem};
+use ringfence_protocol::{ErrorCode, OperationState, Problem, REPLAYED_HEADER};
 use std::sync::Arc;
 
 pub(super) async fn run(
@@ -31,15 +31,24 @@ pub(super) async fn run(
                 continue;
             }
         }
-        if let Some(link) = context.link
-            && response
-                .headers()
-                .get(ringfence_protocol::REPLAYED_HEADER)
-                .is_some_and(|value| value == "true")
-        {
+        let headers = response.headers();
+        let is_replayed = headers.get(REPLAYED_HEADER).is_some_and(|value| value == "true");
+        let may_have_effect = is_result(headers)
+            && headers.get("ringfence-state").is_some_and(|state| state == OperationState::Failed.as_str());
+        if let Some(link) = context.link.filter(|_| is_replayed) {
             link.replayed.set(()).ok();
         }
+
+        let is_repeatable = context.call.route.repeatable;
         let delivery = response.extensions_mut().remove::<Arc<PendingDelivery>>();
-        return Ok((notices::of_response(response, context.call.route.repeatable).await, delivery));
+        let reply = notices::of_response(response, is_repeatable).await;
+        if !may_have_effect || is_repeatable || key.is_some() {
+            return Ok((reply, delivery));
+        }
+
+        // A tool can report an error after its effect, as after a timeout. While the delivery is not confirmed, the
+        // cluster takes an equal call for a retry of this one.
+        drop(delivery);
+        return Ok((if is_replayed { notices::with_repeat_advice(reply) } else { reply }, None));
     }
 }

@@ -55,7 +55,6 @@ pub(crate) enum Step {
     Execute,
     Recover,
     Replay,
-    ReplayOtherRequest,
     Reject(Rejection),
 }
 
@@ -65,6 +64,7 @@ pub(crate) enum Rejection {
     KeyReused,
     Redirected,
     BusinessKeyHeld,
+    BusinessKeyUsed,
     Canceled,
     AwaitingApproval,
     InProgress,
@@ -76,7 +76,7 @@ pub(crate) const fn next_step(state: OperationState, relation: Relation) -> Step
     use OperationState::{AwaitingApproval, Canceled, Failed, Queued, Succeeded, Unknown};
     match (state, relation) {
         (_, Relation::KeyReused) => Step::Reject(Rejection::KeyReused),
-        (Succeeded | Failed, Relation::OtherRequest) => Step::ReplayOtherRequest,
+        (Succeeded | Failed, Relation::OtherRequest) => Step::Reject(Rejection::BusinessKeyUsed),
         (Succeeded | Failed, _) => Step::Replay,
         (Canceled, _) => Step::Reject(Rejection::Canceled),
         (Queued | AwaitingApproval, Relation::Redirected) => Step::Reject(Rejection::Redirected),
@@ -188,7 +188,7 @@ mod tests {
     fn a_finished_write_is_replayed_unless_its_key_was_reused() {
         for state in [Succeeded, Failed] {
             assert_eq!(next_step(state, Relation::Redirected), Step::Replay);
-            assert_eq!(next_step(state, Relation::OtherRequest), Step::ReplayOtherRequest);
+            assert_eq!(next_step(state, Relation::OtherRequest), Step::Reject(Rejection::BusinessKeyUsed));
             assert_eq!(next_step(state, Relation::KeyReused), Step::Reject(Rejection::KeyReused));
         }
     }

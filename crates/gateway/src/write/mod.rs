@@ -53,6 +53,10 @@ impl Write<'_> {
     /// Runs a write to its end. Not cancel safe: the caller must keep polling even if the agent disconnects.
     pub(crate) async fn run(&self, key: &IdempotencyKey, tasks: &TaskTracker) -> Result<Response, Problem> {
         let claim = upgrade::claim_in_stored_form(self.context, key).await?;
+        if self.context.call.lacks_version() && !upgrade::is_stored(self.context, key, &claim).await? {
+            return Err(self.context.call.version_required());
+        }
+
         let deadline = Instant::now() + self.context.wait_limit();
         let mut pause = FIRST_PAUSE;
 
@@ -165,10 +169,6 @@ impl Write<'_> {
             Step::Replay => {
                 debug!(state = %operation.state, "replaying the response: the write has already ended");
                 Ok(replay(&operation))
-            }
-            Step::ReplayOtherRequest => {
-                debug!("replaying the response of another request: it has the same business key");
-                Ok(responses::replay_of_other_request(&operation, self.has_gateway_version()))
             }
             Step::Reject(rejection) => {
                 let key = match self.session {

@@ -142,6 +142,15 @@ pub(crate) fn rejected(operation: &Operation, rejection: Rejection, key: Key<'_>
              new key",
         ),
         Rejection::BusinessKeyHeld => holds_business_key(operation),
+        Rejection::BusinessKeyUsed => {
+            let mut problem = conflict(&format!(
+                "has {} with this business key, but its headers, URL or body differ, so this request was not sent; \
+                 to get its response, send it unchanged",
+                operation.state
+            ));
+            problem.field = Some("business_key".into());
+            problem
+        }
         Rejection::Canceled => canceled(operation, key),
         Rejection::AwaitingApproval => {
             let approval = operation.approval.map(|id| id.to_string()).unwrap_or_default();
@@ -245,15 +254,4 @@ fn replay_without_stored_response(operation: &Operation) -> Response {
         body[name] = value;
     }
     Json(body).into_response()
-}
-
-/// Returns the response of an operation that has the request's business key, but was claimed for another request.
-pub(super) fn replay_of_other_request(operation: &Operation, has_gateway_version: bool) -> Response {
-    let mut response = replay(operation);
-    set(response.headers_mut(), "ringfence-request-differs", &true);
-    // The client has not seen the content that this version stands for.
-    if has_gateway_version {
-        response.headers_mut().remove("etag");
-    }
-    response
 }

@@ -46,7 +46,7 @@ pub struct CreateRun {
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct JoinRun {
     /// The name under which the principal shares the run.
     pub name: Reason,
@@ -56,6 +56,36 @@ pub struct JoinRun {
     /// A run that the caller has created for one process. It is not shared, and ends 3 days after the last such request.
     #[serde(default)]
     pub own: Option<RunId>,
+    /// The random ID of a command that needs the run to itself. It has it if the run's label `exec_command` is that ID.
+    /// `own` is then the run that the command already uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Reason>,
+    /// Identifies the agent of that command, instead of `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<Reason>,
+    /// Whether that command has ended, so that the next one can use the run.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub has_ended: bool,
+}
+
+impl JoinRun {
+    /// The label with the ID of the command that uses a run.
+    pub const COMMAND_LABEL: &str = "exec_command";
+    /// The value of that label between two commands.
+    pub const NO_COMMAND: &str = "none";
+
+    /// Creates a request for a run that any commands use at the same time.
+    #[must_use]
+    pub const fn new(name: Reason, allow: Option<Vec<Scope>>, own: Option<RunId>) -> Self {
+        Self { name, allow, own, command: None, agent: None, has_ended: false }
+    }
+
+    /// Returns the value of [`Self::COMMAND_LABEL`].
+    #[must_use]
+    pub fn command_in(labels: &BTreeMap<LabelKey, Reason>) -> Option<&str> {
+        labels.iter().find(|(key, _)| key.as_str() == Self::COMMAND_LABEL).map(|(_, value)| value.as_str())
+    }
 }
 
 /// Request body of `POST /v1/runs/{run}/end` and `…/revoke`.

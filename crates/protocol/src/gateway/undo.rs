@@ -215,6 +215,9 @@ pub struct UndoRequest {
     /// Whether to undo the objects that would be held back because of others.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub include_held: bool,
+    /// Whether to execute a plan that undoes only some of the run's files. `include_held` implies that.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub partial: bool,
     /// An object whose earlier content to send in place of a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<ResourceId>,

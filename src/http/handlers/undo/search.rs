@@ -13,7 +13,7 @@ use crate::{
 use ringfence_core::{ObjectWrite, OperationFilter, OperationListing, Subject, job_history};
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Scope,
-    api::{LaterWriter, ObjectEffect, Operation, Page, RunState, UndoItem, UndoVerdict},
+    api::{JoinRun, LaterWriter, ObjectEffect, Operation, Page, RunState, UndoItem, UndoVerdict},
     gateway::{ADMISSION_PREFIX, MARKER, ObjectHistory, OperationKind},
 };
 use std::{collections::BTreeSet, str::FromStr};
@@ -137,12 +137,17 @@ impl<'a> Search<'a> {
             let began_ms = u64::try_from(first >> 80).unwrap_or_default();
             let is_past_retention = state.retention_of(&tenant).until_ms(began_ms) < now.wall.unix_ms();
 
-            let record = state.read_run(subject, run, now).map(|run| run.state);
+            let record = state.read_run(subject, run, now);
+            // A run that commands share is active for hours after the last of them.
+            let is_idle = record
+                .as_ref()
+                .is_ok_and(|run| JoinRun::command_in(&run.labels) == Some(JoinRun::NO_COMMAND));
+            let record = record.map(|run| run.state);
             // A later assignment would replay the undone steps as done.
             let can_continue =
                 record == Ok(RunState::Expired) && state.read_job(subject, run).is_ok_and(|job| job.strict);
             let (is_active, since) =
-                (record == Ok(RunState::Active) || can_continue, OperationId::from_bits(first));
+                ((record == Ok(RunState::Active) && !is_idle) || can_continue, OperationId::from_bits(first));
             Ok((Self { call, subject, run, writers, is_active, since, is_past_retention }, record))
         });
 

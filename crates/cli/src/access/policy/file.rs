@@ -8,7 +8,12 @@ use crate::shared::{
 use ringfence_client::{Call, Error};
 use ringfence_core::{OperationRequest, PolicyEvaluator, RequestKind};
 use ringfence_gateway::Preset;
-use ringfence_protocol::{Role, api::Policies, gateway::GatewayReplicas, json};
+use ringfence_protocol::{
+    Role,
+    api::{Policies, PolicyRule},
+    gateway::GatewayReplicas,
+    json,
+};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 /// The preset of each upstream, by name.
@@ -58,12 +63,16 @@ impl PolicyFile {
         Ok(Self { policies, text })
     }
 
-    pub(crate) fn warn(&self, known: &Upstreams) {
-        for (rule, elder) in PolicyEvaluator(&self.policies).unreachable() {
-            output::note(&format!(
-                "rules[{rule}] is unreachable: rules[{elder}] comes first and matches all of its requests"
-            ));
-        }
+    /// Prints warnings about the rules.
+    ///
+    /// # Errors
+    /// Fails if a rule is unreachable.
+    pub(crate) fn review(&self, known: &Upstreams) -> Result<(), Failure> {
+        self.warn(known);
+        PolicyEvaluator(&self.policies).check_reachable(&Policies::default()).map_err(super::refused)
+    }
+
+    fn warn(&self, known: &Upstreams) {
         for (index, rule) in self.policies.rules.iter().enumerate() {
             let name = rule.scope.resource().split('/').next().unwrap_or_default();
             let usual = Preset::ALL.into_iter().find(|preset| preset.default_name() == name);
@@ -100,16 +109,45 @@ impl PolicyFile {
     }
 }
 
+/// Appends the rules that can apply there, and names those that an earlier rule shadows. Returns which it has added.
+pub(crate) fn append_starter_rules(policies: &mut Policies, rules: Vec<PolicyRule>) -> Vec<bool> {
+    let mut append = |rule: PolicyRule| {
+        if policies.rules.contains(&rule) {
+            return false;
+        }
+        let (index, scope) = (policies.rules.len(), rule.scope.clone());
+        policies.rules.push(rule);
+        let Some((_, earlier)) = PolicyEvaluator(policies).unreachable().pop().filter(|(at, _)| *at == index)
+        else {
+            return true;
+        };
+
+        policies.rules.pop();
+        output::note(&format!(
+            "warning: left out the starter rule for {scope}, because rules[{earlier}] ({}) comes first and matches all of \
+             its requests; to use it, put it before that rule",
+            policies.rules[earlier].scope
+        ));
+        false
+    };
+    rules.into_iter().map(&mut append).collect()
+}
+
 /// Adds the rules of a policy to the end of a file, unless it has them. The file keeps its comments.
 pub(crate) fn add_rules(file: &Path, policy: &str) -> Result<(), Failure> {
     let (new, mut text) = (PolicyFile::parse(file, policy.to_owned())?.policies.rules, policy.to_owned());
     if file.metadata().is_ok_and(|found| found.len() > 0) {
         let PolicyFile { mut policies, text: old } = PolicyFile::read(file)?;
-        if new.iter().all(|rule| policies.rules.contains(rule)) {
+        let added = append_starter_rules(&mut policies, new);
+        if !added.contains(&true) {
             return Ok(());
         }
-        policies.rules.extend(new);
-        text = format!("{}\n{}", old.trim_end(), policy.split_once("rules:\n").unwrap_or_default().1);
+
+        // A starter policy has one line for each rule.
+        let (mut added, lines) =
+            (added.into_iter(), policy.split_once("rules:\n").unwrap_or_default().1.lines());
+        let kept = lines.filter(|line| !line.trim_start().starts_with('-') || added.next() == Some(true));
+        text = format!("{}\n{}\n", old.trim_end(), Vec::from_iter(kept).join("\n"));
         if !PolicyFile::parse(file, text.clone()).is_ok_and(|merged| merged.policies == policies) {
             return Err(Failure::Usage(format!(
                 "{} does not end with an indented list of `rules`; write the policy to a new file, and copy its rules",

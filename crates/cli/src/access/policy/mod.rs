@@ -35,7 +35,7 @@ use std::{path::PathBuf, process::ExitCode};
 pub(crate) enum PolicyCommand {
     /// Show the policies and their version.
     Show,
-    /// Replace the policies, if their version has not changed.
+    /// Replace the policies, if their version has not changed and every rule can apply.
     Put {
         /// Policy file, in YAML or JSON; `-` for standard input.
         file: PathBuf,
@@ -105,7 +105,7 @@ pub(crate) async fn run(
         }
         PolicyCommand::Put { file, if_match } => {
             let file = PolicyFile::read(&file)?;
-            file.warn(&file::reported_upstreams(target).await.unwrap_or_default());
+            file.review(&file::reported_upstreams(target).await.unwrap_or_default())?;
             let policies = file.policies;
             note_parents(general_scopes(&policies));
             show(how, &target.client(Role::Admin)?.api().put_policies(&policies, &quoted(&if_match)).await?)
@@ -137,7 +137,7 @@ fn refused(refusal: Refusal) -> Failure {
 
 fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&args.file)?;
-    file.warn(&file::Upstreams::new());
+    file.review(&file::Upstreams::new())?;
     let policies = file.policies;
     let question = PolicyEvaluator(&policies);
     let request = args.operation_request()?;

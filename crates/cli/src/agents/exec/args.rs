@@ -1,7 +1,7 @@
 //! The options of `exec` and `lease exec`, both of which describe a [`Job`].
 use super::once::Once;
 use crate::{
-    agents::terms::Terms,
+    agents::{shared_run::Agent, terms::Terms},
     shared::{connection::ConnectionArgs, failure::Failure, input::scope::entry, local::URL_FILE, output},
 };
 use clap::Args;
@@ -16,20 +16,37 @@ use std::{
 const NO_GATEWAY: &str = "no gateway specified, so nothing would be protected; run `ringfence gateway add git --global` for all your repositories. \
     For a cluster of this directory, run `ringfence up --gateway FILE`, and for another, set --gateway or RINGFENCE_GATEWAY_URL";
 
+/// The other commands that use the same run.
+pub(super) enum Sharing {
+    None,
+    /// The agent's earlier and later commands.
+    InSequence(Agent),
+    /// Those with the same `--join`, even at the same time.
+    InParallel,
+}
+
+impl Sharing {
+    fn of(has_join: bool, name: Option<&Reason>, has_gateway: bool) -> Self {
+        if has_join {
+            return Self::InParallel;
+        }
+        // Only the gateway has a use for a run's earlier reads.
+        let agent = name.cloned().map(Agent::named).or_else(Agent::of_directory).filter(|_| has_gateway);
+        agent.map_or(Self::None, Self::InSequence)
+    }
+}
+
 /// A command, and what it runs under.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent options")]
 pub(crate) struct Job {
     /// The name and the `allow` list of the run, if one is created. An empty list allows everything.
     pub(super) name: Reason,
     pub(super) allow: Vec<Scope>,
-    /// Whether the run is shared by its name, and whether `--allow` was given.
-    pub(super) joins: bool,
+    pub(super) sharing: Sharing,
+    /// Whether `--allow` was given.
     pub(super) is_limited: bool,
     pub(super) run: Option<RunId>,
     pub(super) assignment: Option<RunId>,
     pub(super) retry: RetryOptions,
-    /// Whether the command gets the run's credential even if the caller already had it.
-    pub(super) passes_credential: bool,
     pub(super) scopes: Vec<WriteSetEntry>,
     pub(super) pool: Vec<WriteSetEntry>,
     pub(super) terms: Terms,
@@ -66,18 +83,22 @@ impl RetryOptions {
 
 /// Run a command with its requests to the gateway's upstreams protected.
 ///
-/// Creates a run, or joins the one in RINGFENCE_TOKEN, and sets the command's proxy and CA variables. Requests to an
-/// upstream go through the gateway, and others are passed on unread. A request that needs approval waits for it.
-/// Without --confine, the command can go around the gateway with any credential that it finds.
+/// Sets the command's proxy and CA variables. Requests to an upstream go through the gateway, and others are passed on
+/// unread. A request that needs approval waits for it. Without --confine, the command can go around the gateway with
+/// any credential that it finds.
 ///
-/// With --scope, a lease is held as by `lease exec`. With --once, the command is also an operation, which waits for
-/// approval if policy requires that, and runs at most once. The exit code is the command's.
+/// The command stays in the run of RINGFENCE_TOKEN. Otherwise it shares a run with your earlier commands that had the
+/// same --name, or else the same working tree, and the same --allow, so that its writes are checked against their
+/// reads. If another command is using that run, it gets its own. A shared run ends after 12 hours without a command.
+///
+/// With --scope, a lease is held and policy applies as for `lease exec`. With --once, the command runs at most once.
+/// The exit code is the command's.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence exec --allow 'files/reports/**' -- aws s3 sync out s3://reports
   ringfence exec --allow 'code/acme/app/refs/heads/agent/**' -- git push origin agent/fix
   ringfence exec --confine --host api.model.example --env MODEL_API_KEY -- my-agent
-  ringfence exec --join fix-checkout -- kubectl apply -f web.yaml
+  ringfence exec --name fix-checkout -- kubectl apply -f web.yaml
   ringfence exec --scope release/prod=deploy --once deploy-a1b2c3 --file deploy.sh -- ./deploy.sh")]
 pub(crate) struct ExecArgs {
     /// Scope that the run may read and write; may be repeated. Those of --scope are included. Default: without
@@ -90,12 +111,12 @@ pub(crate) struct ExecArgs {
     scopes: Vec<(WriteSetEntry, Option<Action>)>,
     #[command(flatten)]
     terms: Terms,
-    /// Name of the run. Runs with the same --name are one agent, which owns the commits that they push. Default: the name of
-    /// the program, and the working tree identifies the agent.
+    /// Name of the agent, whose commands share a run and own the commits that they push. Default: the working tree
+    /// identifies the agent, or outside one, the working directory.
     #[arg(long)]
     name: Option<Reason>,
-    /// Share one run with your other commands that use this name, so that a write is checked against their reads. The
-    /// first command sets --allow. The run ends after 12 hours without a command.
+    /// Share one run with your other commands that use this name, even if they run at the same time. They are then not
+    /// protected from each other. The first command sets --allow.
     #[arg(long, value_name = "NAME", env = "RINGFENCE_JOIN")]
     join: Option<Reason>,
     /// Take over this job, and hold its write set. The job is finished if the command exits with 0, and is otherwise
@@ -130,8 +151,8 @@ pub(crate) struct ExecArgs {
 /// the file contains the latest grant. With --stall, the command must write an increasing number to
 /// RINGFENCE_PROGRESS_FILE. With --one-of, RINGFENCE_CHOSEN has the member that was leased.
 ///
-/// This takes a lease, and does not ask for approval. If policy requires approval for a leased action, a
-/// warning is printed and the command still runs; only a guarded service or the gateway enforces that rule.
+/// If policy denies a leased action, the command is not run. If it requires approval, the command waits for that, and
+/// holds no lease meanwhile. A scope with such rules must therefore name its actions, unless it is `optimistic`.
 ///
 /// If the lease is lost, the command and its child processes are stopped before the lease expires, and the
 /// exit code is 3. Otherwise the exit code is the command's. Remaining child processes are stopped when the
@@ -150,7 +171,7 @@ pub(crate) struct ExecArgs {
   ringfence lease exec --scope release/prod-eu --wait 1m --max-hold 10m -- ./deploy.sh
 
 With an orchestrator token and no --run, a run limited to these scopes is created and ends with the command.
-The command receives that run's credential in RINGFENCE_TOKEN instead of the orchestrator token.")]
+The command receives that run's credential in RINGFENCE_TOKEN. It never receives the orchestrator token.")]
 pub(crate) struct LeaseExecArgs {
     /// Scope to lease; may be repeated. MODE is `exclusive` (default), `shared` or `optimistic`. ACTIONS is a
     /// comma-separated list.
@@ -185,12 +206,11 @@ impl From<LeaseExecArgs> for Job {
         Self {
             name,
             allow,
-            joins: false,
+            sharing: Sharing::None,
             is_limited: true,
             run,
             assignment: None,
             retry: RetryOptions::default(),
-            passes_credential: false,
             scopes,
             pool,
             terms,
@@ -284,8 +304,7 @@ impl ExecArgs {
         let once = match (once, scopes.first()) {
             (None, _) => None,
             (Some(key), Some((entry, Some(action)))) => {
-                let resource = entry.scope.resource().parse().expect("a scope starts with a resource");
-                Some(Once { key, resource, action: action.clone(), files })
+                Some(Once::new(key, &entry.scope, action.clone(), files))
             }
             (Some(_), _) => {
                 return usage("--once needs a --scope with an action, such as --scope release/prod=deploy");
@@ -304,7 +323,7 @@ impl ExecArgs {
         allow.extend(scopes.iter().map(|entry| entry.scope.clone()));
         let program = Path::new(&command[0]).file_name().unwrap_or("exec".as_ref()).to_string_lossy();
         Ok(Job {
-            joins: join.is_some(),
+            sharing: Sharing::of(join.is_some(), name.as_ref(), gateway.is_some()),
             agent: crate::agents::own_run::agent(name.is_some()),
             keeps_ssh: keep_ssh,
             name: join.or(name).unwrap_or_else(|| Reason::shortened(&program)),
@@ -313,7 +332,6 @@ impl ExecArgs {
             run: None,
             assignment,
             retry,
-            passes_credential: true,
             scopes,
             pool: Vec::new(),
             terms,

@@ -2,7 +2,7 @@
 use super::{Session, args::Job, is_still_running, keep_alive, once::CONFLICT};
 use crate::shared::{connection::ConnectionArgs, failure::Failure, output, signals::Signals};
 use ringfence_client::{Client, Error, TakenAssignment, job::describe};
-use ringfence_exec::workspace::Workspace;
+use ringfence_exec::{process::supervisor::OwnRun, workspace::Workspace};
 use ringfence_protocol::{
     ErrorCode, RunId,
     api::{AssignedJob, HistoryEvent, HistoryOutcome, ResumeJob},
@@ -54,7 +54,7 @@ pub(super) async fn run(
         caller,
         holder,
         credential: run.token.as_deref(),
-        own_run: Some(run.id),
+        own_run: Some(OwnRun { id: run.id, is_shared: false }),
         assignment: Some(&taken),
         history: Some(&history),
     };

@@ -1,12 +1,17 @@
 //! `ringfence exec` and `ringfence lease exec`: a command in a run, with a lease, a proxy and an operation as asked.
-mod approval_warning;
+mod approvals;
 pub(crate) mod args;
 mod assignment;
 mod once;
 mod once_keys;
 mod supervision;
 
-use super::{own_run, terms::Terms, wait_notice};
+use super::{
+    own_run::{self, CommandRun},
+    shared_run::SharedRun,
+    terms::Terms,
+    wait_notice,
+};
 use crate::shared::{
     advice::in_own_terms,
     connection::ConnectionArgs,
@@ -15,23 +20,24 @@ use crate::shared::{
     output,
     signals::{Signals, signal_exit_code},
 };
-use args::Job;
+use approvals::Approvals;
+use args::{Job, Sharing};
 use futures_util::FutureExt;
 use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenAssignment};
 use ringfence_exec::{
     Gateway, Proxy, ProxyOptions,
     confine::Sandbox,
     environment::{self, Variable},
-    process::supervisor::{self, SuperviseArgs},
+    process::supervisor::{self, OwnRun, SuperviseArgs},
     withdraw_approvals,
     workspace::{GRANT, PROGRESS, Workspace},
 };
 use ringfence_protocol::{
-    ErrorCode, OperationState, Role, RunId,
-    api::{AssignedJob, Json, Operation},
+    ErrorCode, OperationId, OperationState, Role,
+    api::{AssignedJob, Json, Operation, WriteSetEntry},
 };
 
-use std::{mem, ops::ControlFlow, process::ExitCode, time::Duration};
+use std::{future::pending, mem, ops::ControlFlow, process::ExitCode, time::Duration};
 use supervision::{Ended, Termination, margin};
 use tokio::time::sleep;
 
@@ -39,6 +45,8 @@ use tokio::time::sleep;
 const RUN_CREATION_GRACE: Duration = Duration::from_secs(1);
 /// Polling interval while the run waits for admission.
 const ADMISSION_INTERVAL: Duration = Duration::from_secs(1);
+/// Default lock delay. It covers the news of a revocation, [`supervisor::GRACE`], and the effect of SIGKILL.
+const LOCK_DELAY_MS: u64 = 2000;
 
 /// A job, and the run in which it executes.
 struct Session<'a> {
@@ -49,8 +57,8 @@ struct Session<'a> {
     /// Has the run's credential, unless the caller named the run with `--run`.
     holder: &'a Client,
     credential: Option<&'a str>,
-    /// Set if the run ends with the command.
-    own_run: Option<RunId>,
+    /// Set if no other command uses the run meanwhile.
+    own_run: Option<OwnRun>,
     assignment: Option<&'a TakenAssignment>,
     /// The assigned job, with the history of its earlier attempts.
     history: Option<&'a AssignedJob>,
@@ -74,26 +82,22 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
     if let Some(id) = job.assignment {
         return Box::pin(assignment::run(id, &job, target, &caller, signals)).await;
     }
-    let run = async {
-        if job.run.is_some() || target.has_run_credential() {
-            Ok(None)
-        } else if job.joins {
-            own_run::join(&caller, job.name.clone(), &job.allow, job.is_limited).await.map(Some)
-        } else {
-            own_run::create(&caller, job.name.clone(), &job.allow, job.agent.clone()).await.map(Some)
-        }
-    };
     let run = tokio::select! {
-        run = run => run?,
+        run = enter_run(&job, target, &caller) => run?,
         // A run that is created at once is still ended, by the same signal later.
         signal = sleep(RUN_CREATION_GRACE).then(|()| signals.next()) => return Ok(signal_exit_code(signal)),
     };
-    let own_run = run.as_ref().filter(|_| !job.joins).map(|run| run.id);
-    let created = run.as_ref().map(|run| run.token.as_deref().unwrap_or_default());
+    let own_run = match &run {
+        Some(CommandRun::Own(run)) => Some(OwnRun { id: run.id, is_shared: false }),
+        Some(CommandRun::Shared(shared)) => Some(OwnRun { id: shared.run.id, is_shared: true }),
+        Some(CommandRun::Joined(_)) | None => None,
+    };
+    let created = run.as_ref().map(|run| run.run().token.as_deref().unwrap_or_default());
     let holder = created.map(|token| caller.with_token(token)).transpose();
     let holder = holder.map_err(|error| Failure::local("failed to create the API client", error))?;
     let holder = holder.as_ref().unwrap_or(&caller);
-    let credential = created.or(target.token.as_deref().map(flags::token).filter(|_| job.passes_credential));
+    let credential =
+        created.or(target.token.as_deref().map(flags::token).filter(|_| target.has_run_credential()));
     let session = Session {
         job: &job,
         target,
@@ -104,17 +108,47 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
         assignment: None,
         history: None,
     };
+    let keep = async {
+        match &run {
+            Some(run) => run.keep(&caller).await,
+            None => pending().await,
+        }
+    };
     let code = tokio::select! {
         code = Box::pin(session.run(signals)) => code,
-        never = own_run::keep(&caller, run.as_ref(), job.joins) => match never {},
+        never = keep => match never {},
     };
     if !is_still_running(&code) {
         holder.settled().await;
-        if let Some(run) = run.as_ref().filter(|_| !job.joins) {
-            own_run::end(&caller, run).await;
+        if let Some(run) = &run {
+            run.leave(&caller).await;
         }
     }
     code
+}
+
+/// Returns `None` if the caller has given the run.
+async fn enter_run(
+    job: &Job,
+    target: &ConnectionArgs,
+    caller: &Client,
+) -> Result<Option<CommandRun>, Failure> {
+    if job.run.is_some() || target.has_run_credential() {
+        return Ok(None);
+    }
+    let shared = match &job.sharing {
+        Sharing::None => None,
+        Sharing::InSequence(agent) => {
+            SharedRun::join(caller, target, agent, &job.allow).await?.map(CommandRun::Shared)
+        }
+        Sharing::InParallel => Some(CommandRun::Joined(
+            own_run::join(caller, job.name.clone(), &job.allow, job.is_limited).await?,
+        )),
+    };
+    if shared.is_some() {
+        return Ok(shared);
+    }
+    Ok(Some(CommandRun::Own(own_run::create(caller, job.name.clone(), &job.allow, job.agent.clone()).await?)))
 }
 
 pub(crate) async fn supervise(args: SuperviseArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
@@ -125,8 +159,9 @@ fn keep_alive(job: &Job) -> KeepAlive {
     KeepAlive { margin: Some(margin(job.terms.min_lifetime())), ..KeepAlive::default() }
 }
 
-fn hold(job: &Job) -> Result<Hold, Failure> {
-    let body = job.terms.to_request(job.run, job.scopes.clone(), job.pool.clone(), None);
+fn hold(job: &Job, pool: &[WriteSetEntry]) -> Result<Hold, Failure> {
+    let mut body = job.terms.to_request(job.run, job.scopes.clone(), pool.to_vec(), None);
+    body.lock_delay_ms.get_or_insert(LOCK_DELAY_MS);
     Hold::of(body, keep_alive(job)).map_err(|error| Failure::Usage(in_own_terms(&error.to_string())))
 }
 
@@ -147,17 +182,28 @@ async fn once_admitted<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result
 }
 
 impl Session<'_> {
-    async fn run(&self, mut signals: Signals) -> Result<ExitCode, Failure> {
+    async fn run(&self, signals: Signals) -> Result<ExitCode, Failure> {
+        let mut approvals = Approvals::default();
+        let outcome = self.run_approved(&mut approvals, signals).await;
+        approvals.withdraw(self.holder).await;
+        outcome
+    }
+
+    async fn run_approved(
+        &self,
+        approvals: &mut Approvals,
+        mut signals: Signals,
+    ) -> Result<ExitCode, Failure> {
         let Ready { gateway, operation, lease } = tokio::select! {
             // Dropping the request leaves the queue, or releases the lease if it was granted.
             signal = signals.next() => return Ok(signal_exit_code(signal)),
-            ready = self.prepare() => match ready? {
+            ready = self.prepare(approvals) => match ready? {
                 ControlFlow::Continue(ready) => ready,
                 ControlFlow::Break(code) => return Ok(code),
             },
         };
         let view = lease.as_deref().or(self.assignment.map(|taken| &**taken));
-        let outcome = self.execute(gateway, operation, view, &mut signals).await;
+        let outcome = self.execute(gateway, operation, approvals.ids(), view, &mut signals).await;
         match lease {
             // Dropping the lease would release it, and another holder could start while the command is still
             // running.
@@ -168,9 +214,9 @@ impl Session<'_> {
         outcome
     }
 
-    /// Breaks with an exit code if the key of `--once` is used up. Cancel safe.
-    async fn prepare(&self) -> Result<ControlFlow<ExitCode, Ready>, Failure> {
-        let Self { job, caller, holder, .. } = *self;
+    /// Breaks with an exit code if the key of `--once` is used up, or the command is not approved. Cancel safe.
+    async fn prepare(&self, approvals: &mut Approvals) -> Result<ControlFlow<ExitCode, Ready>, Failure> {
+        let Self { job, caller, .. } = *self;
         // With --wait, the lease shows when another invocation has finished.
         let outcome = |operation: &Operation| {
             if operation.state == OperationState::Running && job.terms.waits() {
@@ -211,18 +257,47 @@ impl Session<'_> {
                 return Ok(ControlFlow::Break(code));
             }
         }
-        let mut lease = None;
-        if !(job.scopes.is_empty() && job.pool.is_empty()) {
-            let (hold, waiter) = (hold(job)?, wait_notice::reporting(holder, "the lease"));
-            lease = Some(once_admitted(async || waiter.hold(hold.clone()).await).await?);
+        if job.scopes.is_empty() && job.pool.is_empty() {
+            return Ok(ControlFlow::Continue(Ready { gateway, operation, lease: None }));
         }
-        Ok(ControlFlow::Continue(Ready { gateway, operation, lease }))
+        let once = operation.as_ref().map(|(operation, _)| operation);
+        let lease = self.acquire(approvals, once, gateway.as_ref()).await?;
+        Ok(lease.map_continue(|lease| Ready { gateway, operation, lease: Some(lease) }))
     }
 
+    /// Returns a lease whose actions the policy permits, or has had approved. Cancel safe.
+    async fn acquire(
+        &self,
+        approvals: &mut Approvals,
+        once: Option<&Operation>,
+        gateway: Option<&Gateway>,
+    ) -> Result<ControlFlow<ExitCode, HeldLease>, Failure> {
+        let Self { job, holder, .. } = *self;
+        let (waiter, mut pool) = (wait_notice::reporting(holder, "the lease"), job.pool.clone());
+        loop {
+            let hold = hold(job, &pool)?;
+            let lease = once_admitted(async || waiter.hold(hold.clone()).await).await?;
+            let missing = approvals.missing(&lease, once, gateway);
+            if missing.as_ref().is_ok_and(Vec::is_empty) {
+                return Ok(ControlFlow::Continue(lease));
+            }
+
+            // The approver decides on this member, and the wait must block no other writer.
+            pool.retain(|member| lease.chosen() == Some(&member.scope));
+            release_lease(lease).await;
+            let console = self.target.console_url().await?;
+            if let Some(code) = approvals.request(holder, missing?, &job.command, &console).await? {
+                return Ok(ControlFlow::Break(code));
+            }
+        }
+    }
+
+    /// `operations` are those that stand for the command, besides that of `--once`.
     async fn execute(
         &self,
         gateway: Option<Gateway>,
         operation: Option<(Operation, Json)>,
+        mut operations: Vec<OperationId>,
         lease: Option<&LeaseView>,
         signals: &mut Signals,
     ) -> Result<ExitCode, Failure> {
@@ -232,9 +307,7 @@ impl Session<'_> {
             self.cluster_variables()?,
         );
         if let Some(lease) = lease {
-            let approved =
-                operation.as_ref().map(|(operation, _)| operation).filter(|it| it.approval.is_some());
-            variables.extend(lease_variables(lease, &workspace, &job.terms, approved)?);
+            variables.extend(lease_variables(lease, &workspace, &job.terms)?);
         }
         if self.assignment.is_some() {
             let file = self.history.map(|job| assignment::write_history(job, &workspace)).transpose()?;
@@ -251,8 +324,7 @@ impl Session<'_> {
             .zip(proxy.as_ref())
             .map(|(confinement, proxy)| Sandbox::new(confinement, proxy, &workspace))
             .transpose()?;
-        let mut attempt = None;
-        if let (Some(once), Some((operation, command)), Some(lease)) = (&job.once, operation, lease) {
+        if let Some((once, (operation, command))) = job.once.as_ref().zip(operation) {
             once.check_files(&job.command, &command, operation.id)?;
             // With --wait, this can be the operation of another directory, which its approver saw.
             if operation.command.as_ref() != Some(&command) {
@@ -264,12 +336,16 @@ impl Session<'_> {
                     ))
                 });
             }
-            if let Some(code) = once::start(holder, operation.id, lease.id()).await? {
-                return Ok(code);
-            }
+            operations.push(operation.id);
+        }
+        if let Some(lease) = lease
+            && let Some(code) = once::start_all(holder, &operations, lease.id()).await?
+        {
+            return Ok(code);
+        }
+        if let Some(once) = &job.once {
             // The operation has started, so a failure here must not keep the command from running.
             once.warn_of_unknown(holder).await.ok();
-            attempt = Some((operation.id, lease.id()));
         }
         self.record_command(true).await?;
         let ended =
@@ -279,12 +355,15 @@ impl Session<'_> {
             self.record_command(false).await.ok();
         }
         if let Some(run) = self.own_run {
-            withdraw_approvals(holder, run, workspace.directory()).await;
+            withdraw_approvals(holder, run.id, workspace.directory()).await;
         }
-        match attempt {
-            Some(attempt) => once::report(holder, attempt, &ended).await?,
-            None if self.assignment.is_none() => return ended?.into_exit_code(),
-            None => {}
+        if let Some(lease) = lease {
+            for id in operations {
+                once::report(holder, (id, lease.id()), &ended).await?;
+            }
+        }
+        if job.once.is_none() && self.assignment.is_none() {
+            return ended?.into_exit_code();
         }
         once::exit_code(ended?)
     }
@@ -301,6 +380,7 @@ impl Session<'_> {
                 console,
                 allow: job.allow.clone(),
                 keeps_ssh: job.keeps_ssh,
+                has_shared_run: self.own_run.is_some_and(|run| run.is_shared),
                 lock_ttl,
                 notify: output::note,
                 directory,
@@ -315,10 +395,9 @@ impl Session<'_> {
     /// Limits the command to the run's permissions: hides the orchestrator token and the cluster directory, which has
     /// every token.
     fn cluster_variables(&self) -> Result<Vec<Variable>, Failure> {
-        let Some(credential) = self.credential else { return Ok(Vec::new()) };
         let ca_file = self.target.ca_path().and_then(|file| std::path::absolute(file).ok());
         let mut variables = vec![
-            ("RINGFENCE_TOKEN", Some(credential.into())),
+            ("RINGFENCE_TOKEN", self.credential.map(Into::into)),
             ("RINGFENCE_URL", Some(self.target.urls()?.join(",").into())),
             ("RINGFENCE_CA_FILE", ca_file.map(Into::into)),
             ("RINGFENCE_DIR", None),
@@ -347,11 +426,9 @@ fn lease_variables(
     lease: &LeaseView,
     workspace: &Workspace,
     terms: &Terms,
-    approved: Option<&Operation>,
 ) -> Result<Vec<Variable>, Failure> {
     let authority = lease.check().map_err(|lost| Failure::Lost { lease: lease.id(), lost })?;
     super::lease::note_grant_size(&authority.grant);
-    approval_warning::print(&authority.grant, approved);
     Ok(vec![
         ("RINGFENCE_FENCE", Some(authority.fence.to_string().into())),
         ("RINGFENCE_LEASE", Some(authority.lease.to_string().into())),
@@ -385,9 +462,19 @@ mod tests {
                 let lifetime = Duration::from_millis(shortest);
                 assert_eq!(args.terms.min_lifetime(), lifetime);
                 assert!(margin(lifetime) >= Duration::from_millis(200), "{lifetime:?}");
-                assert!(hold(&args).is_ok(), "{option} {shortest}");
+                assert!(hold(&args, &[]).is_ok(), "{option} {shortest}");
             }
         }
-        assert!(hold(&parse(&["--scope", "a/b", "--ttl", "1h", "--", "true"])).is_ok());
+        assert!(hold(&parse(&["--scope", "a/b", "--ttl", "1h", "--", "true"]), &[]).is_ok());
+    }
+
+    #[test]
+    fn the_lock_delay_outlasts_the_command_unless_it_is_given() {
+        let delay_ms = |options: &[&str]| {
+            let job = parse(&[&["--scope", "a/b"], options, &["--", "true"]].concat());
+            hold(&job, &[]).unwrap().request().lock_delay_ms.unwrap()
+        };
+        assert!(Duration::from_millis(delay_ms(&[])) > 2 * supervisor::GRACE);
+        assert_eq!(delay_ms(&["--lock-delay", "0s"]), 0);
     }
 }

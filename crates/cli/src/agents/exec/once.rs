@@ -3,7 +3,7 @@ use super::supervision::{Ended, Termination};
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Client, Error, OperationFilter};
 use ringfence_protocol::{
-    Action, LeaseId, OperationId, OperationState, Reason, ResourceId,
+    Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Scope,
     api::{CancelReason, CompleteOperation, DoubtOperation, Ending, Json, Operation, OperationResult},
     gateway::EXEC_MARKER,
     idempotency::IdempotencyKey,
@@ -21,17 +21,19 @@ use std::{
 
 const APPROVAL_POLL: Duration = Duration::from_millis(250);
 pub(super) const CONFLICT: u8 = 3;
-const NOT_ALLOWED: u8 = 4;
+pub(super) const NOT_ALLOWED: u8 = 4;
 
 pub(super) struct Once {
     pub(super) key: IdempotencyKey,
     pub(super) resource: ResourceId,
+    /// The scope, if it is a subtree, to whose every resource the rules must apply.
+    pub(super) covers: Vec<Scope>,
     pub(super) action: Action,
     pub(super) files: Vec<PathBuf>,
 }
 
 fn text(word: &OsStr) -> Result<&str, Failure> {
-    let invalid = || format!("--once records `{}` for the approver, so it must be UTF-8", word.display());
+    let invalid = || format!("`{}` is recorded for the approver, so it must be UTF-8", word.display());
     word.to_str().ok_or_else(|| Failure::Usage(invalid()))
 }
 
@@ -84,6 +86,17 @@ pub(super) fn outcome(operation: &Operation) -> Option<ExitCode> {
 }
 
 impl Once {
+    pub(super) fn new(key: IdempotencyKey, scope: &Scope, action: Action, files: Vec<PathBuf>) -> Self {
+        let resource = scope.resource().parse().expect("a scope starts with a resource");
+        Self {
+            key,
+            resource,
+            covers: Vec::from_iter(scope.is_subtree().then(|| scope.clone())),
+            action,
+            files,
+        }
+    }
+
     /// Describes the command and the files as they are now.
     pub(super) fn describe(&self, command: &[OsString]) -> Result<Json, Failure> {
         let argv: Vec<_> = command.iter().map(|word| text(word)).collect::<Result<_, _>>()?;
@@ -150,12 +163,26 @@ pub(super) async fn await_decision(
     Ok(operation)
 }
 
-/// Starts the operation. Returns an exit code if another invocation has done that.
-pub(super) async fn start(
+/// Starts all of the operations or none. Returns an exit code if one of them cannot start.
+pub(super) async fn start_all(
     client: &Client,
-    id: OperationId,
+    ids: &[OperationId],
     lease: LeaseId,
 ) -> Result<Option<ExitCode>, Error> {
+    for (index, id) in ids.iter().enumerate() {
+        let result = start(client, *id, lease).await;
+        if !matches!(result, Ok(None)) {
+            for started in &ids[..index] {
+                client.api().requeue_operation(*started, lease).await.ok();
+            }
+            return result;
+        }
+    }
+    Ok(None)
+}
+
+/// Returns an exit code if another invocation has started the operation.
+async fn start(client: &Client, id: OperationId, lease: LeaseId) -> Result<Option<ExitCode>, Error> {
     let Err(error) = client.api().start_operation(id, Some(lease), None).await else { return Ok(None) };
     if error.may_have_happened() {
         client.api().requeue_operation(id, lease).await.ok();

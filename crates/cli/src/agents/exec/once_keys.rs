@@ -68,7 +68,9 @@ async fn find(client: &Client, key: &IdempotencyKey) -> Result<Option<Operation>
 impl Once {
     /// Returns the operation that has the key now. It can start only if it has exactly this command.
     pub(super) async fn claim(&self, client: &Client, command: &Json) -> Result<Operation, Error> {
-        let request = CreateOperation::new(self.resource.clone(), self.action.clone(), Some(command.clone()));
+        let mut request =
+            CreateOperation::new(self.resource.clone(), self.action.clone(), Some(command.clone()));
+        request.covers.clone_from(&self.covers);
         let mut key = self.key.clone();
         loop {
             let (operation, is_moved) = match client.api().create_operation(&request, key.clone()).await {

@@ -16,10 +16,12 @@ use ringfence_client::{BootInstant, Clock as _, LeaseView, Lost, SystemClock};
 use ringfence_exec::{
     confine::Sandbox,
     environment::Variable,
-    process::{ProcessTree, RunningJob, describe, supervisor},
+    process::{
+        ProcessTree, RunningJob, describe,
+        supervisor::{self, OwnRun},
+    },
     workspace::{GRANT, Workspace},
 };
-use ringfence_protocol::RunId;
 use std::{
     future::pending,
     os::unix::process::ExitStatusExt,
@@ -69,7 +71,7 @@ pub(super) fn margin(min_lifetime: Duration) -> Duration {
 /// Returns [`Failure::GoesOn`] if a process under a lease cannot be stopped.
 pub(super) async fn run(
     job: &Job,
-    own_run: Option<RunId>,
+    own_run: Option<OwnRun>,
     lease: Option<&LeaseView>,
     workspace: &Workspace,
     variables: &[Variable],
@@ -77,6 +79,8 @@ pub(super) async fn run(
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
     assert_eq!(job.confinement.is_some(), sandbox.is_some(), "a confined command has a proxy");
+    // A killed command's lease is freed by the end of its run, so that run cannot pass to the next command.
+    let own_run = own_run.map(|run| OwnRun { is_shared: run.is_shared && lease.is_none(), ..run });
     let mut tree = match ProcessTree::start(&job.command, variables, workspace, own_run, sandbox.as_ref())
         .await
     {
@@ -107,10 +111,7 @@ pub(super) async fn run(
         && let left @ [_, ..] = &tree.processes()[..]
     {
         if lease.is_none() && sandbox.is_none() {
-            output::note(&format!(
-                "note: still running, but without the run and its proxy: {}",
-                describe(left)
-            ));
+            output::note(&format!("note: still running, but without the proxy: {}", describe(left)));
             workspace.keep_for_daemons();
             tree.detach().await;
             return Ok(ended);

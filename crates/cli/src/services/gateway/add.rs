@@ -263,6 +263,16 @@ fn reject_connection_options() -> Result<(), Failure> {
     Ok(())
 }
 
+/// This takes the admin's token from the cluster's directory.
+async fn install_policy(
+    connection: &ConnectionArgs,
+    entry: &NewEntry<'_>,
+    dir: &Path,
+) -> Result<(), Failure> {
+    connection.check_token_access()?;
+    store::install_policies(&[entry.file(SECRET)], dir).await
+}
+
 async fn add(
     mut args: AddArgs,
     file: &Path,
@@ -319,7 +329,7 @@ async fn add(
     // The rules must be in force before the gateway serves the upstream.
     let running = connection.dir.as_deref().filter(|dir| runs_gateway(dir, &store));
     if let Some(dir) = running {
-        store::install_policies(&[entry.file(SECRET)], dir).await?;
+        install_policy(connection, &entry, dir).await?;
     }
     store.rewrite(&old, &text).map_err(unwritable)?;
     super::print(&format!(

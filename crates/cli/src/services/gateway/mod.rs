@@ -122,8 +122,14 @@ pub(crate) async fn run(
     if args.global {
         let Global { config, dir } = Global::paths()?;
         args.config = config;
-        connection =
-            ConnectionArgs { dir: Some(dir), is_global: true, url: Vec::new(), token: None, ..connection };
+        connection = ConnectionArgs {
+            dir: Some(dir),
+            is_discovered: true,
+            is_global: true,
+            url: Vec::new(),
+            token: None,
+            ..connection
+        };
     }
     let connection = &connection;
 
@@ -215,7 +221,7 @@ async fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure>
         return Err(Failure::Local(errors.join("\nerror: ")));
     }
     let policy = args.policy.as_deref().map(policy::file::PolicyFile::read).transpose()?;
-    policy.iter().for_each(|file| file.warn(&config.presets()));
+    policy.iter().try_for_each(|file| file.review(&config.presets()))?;
     let (Some(method), Some(path)) = (args.method, args.path) else {
         let mut result = serde_json::json!({"valid": true});
         if !failed.is_empty() {

@@ -3,7 +3,7 @@
 //! Each upstream has an *entry*, a random name that its files share. A configuration that names an entry of its own
 //! path was set up by this user, unlike one that came with a checkout, so `up` may run it without being told to.
 use crate::{
-    access::policy::file::PolicyFile,
+    access::policy::file::{PolicyFile, append_starter_rules},
     shared::{
         discovery::upwards,
         failure::Failure,
@@ -190,10 +190,8 @@ pub async fn install_policies(secrets: &[PathBuf], dir: &Path) -> Result<(), Fai
         let cluster = ClusterFile::read(dir)?;
         let admin = Client::new(cluster.urls(), &cluster.token(Role::Admin).unwrap_or_default())
             .map_err(|error| Failure::local("failed to create the API client", error))?;
-        let (mut rules, mut current) =
-            (PolicyFile::read(&file)?.policies.rules, admin.api().policies().await?);
-        rules.retain(|rule| !current.body.rules.contains(rule));
-        current.body.rules.extend(rules);
+        let mut current = admin.api().policies().await?;
+        append_starter_rules(&mut current.body, PolicyFile::read(&file)?.policies.rules);
         admin.api().put_policies(&current.body, &current.etag.unwrap_or_default()).await?;
         write_private(&marker, b"").map_err(|error| Failure::local(&marker.display().to_string(), error))?;
         let upstream = entry.rsplit_once('-').unwrap_or_default().0;

@@ -1,30 +1,58 @@
 //! The cluster's part of the condition `discard`. It knows the owners of commits, and the gateway knows which a push drops.
 //!
-//! Owners are recorded only while a rule has that condition, because the gateway must query the server for each push.
+//! The gateway must query the server for each push, so it does not if the policy lets every discard pass.
 use super::Step;
-use crate::state::{State, digest::Digest};
+use crate::{
+    policy::discards,
+    state::{State, digest::Digest},
+};
 use alloc::vec::Vec;
 use ringfence_protocol::{
     OperationId, RunId, Tenant,
-    api::{PolicyRule, RuleCondition},
-    gateway::{AGENT_BY_NAME, AGENT_LABEL, WriteReach},
+    api::{Policies, PolicyRule, RuleCondition},
+    gateway::{AGENT_BY_NAME, AGENT_LABEL, WriteReach, WriteTarget},
 };
 
-/// Assumes the worst of a write that can take commits from a ref, if its gateway has not examined them.
-pub(super) fn assume_discards(reach: &mut WriteReach) {
-    for target in &mut reach.targets {
-        let may_hold =
-            |condition| target.conditions.contains(&condition) || target.possible.contains(&condition);
-        let is_ref = target.scope.as_str().contains("/refs/");
-        if may_hold(RuleCondition::Force) || (is_ref && may_hold(RuleCondition::Delete)) {
-            target.possible.push(RuleCondition::Discard);
-        }
-    }
-}
-
 impl State {
-    pub(super) fn tracks_commits(&self, tenant: &Tenant) -> bool {
-        self.policies(tenant).is_some_and(|policies| policies.rules.iter().any(PolicyRule::names_discard))
+    fn discard_rules(&self, tenant: &Tenant) -> impl Iterator<Item = &PolicyRule> {
+        self.policies(tenant).into_iter().flat_map(|policies| &policies.rules).filter(|it| it.names_discard())
+    }
+
+    fn tracks_commits(&self, tenant: &Tenant) -> bool {
+        self.features().holds_discards() || self.discard_rules(tenant).next().is_some()
+    }
+
+    /// Assumes the worst of a write that can take commits from a ref, if its gateway has not examined them.
+    ///
+    /// Returns whether the gateway has to, because of this write or to record the owner of its commits.
+    pub(super) fn assume_discards(&self, tenant: &Tenant, step: &Step<'_>, reach: &mut WriteReach) -> bool {
+        if step.write.commits.is_some() || !self.tracks_commits(tenant) {
+            return false;
+        }
+        let has_default = self.features().holds_discards();
+
+        // The key of a file can look like a ref, and the default must not apply to that.
+        let is_ref = |target: &WriteTarget| {
+            let has_rule =
+                || self.discard_rules(tenant).any(|it| it.scope.intersection(&target.scope).is_some());
+            target.scope.as_str().contains("/refs/") && (!has_default || step.is_push() || has_rule())
+        };
+        for target in &mut reach.targets {
+            let may_hold =
+                |condition| target.conditions.contains(&condition) || target.possible.contains(&condition);
+            if may_hold(RuleCondition::Force) || (may_hold(RuleCondition::Delete) && is_ref(target)) {
+                target.possible.push(RuleCondition::Discard);
+            }
+        }
+        if !has_default {
+            return step.is_push();
+        }
+
+        let none = Policies::default();
+        let policies = self.policies(tenant).unwrap_or(&none);
+        let needs_owners = self.discard_rules(tenant).any(PolicyRule::holds_writes)
+            || reach.targets.iter().any(|target| discards::has_default_rule(policies, reach, target));
+        (step.is_push() && needs_owners) || discards::needs_approval(policies, reach)
     }
 
     /// Identifies the agent of a run. A default name is that of a program, and does not tell two agents apart.

@@ -28,13 +28,17 @@ impl State {
     ) -> Result<Option<ReviewDepth>, Refusal> {
         let (subject, write) = (&step.context.subject, step.write);
         let (tenant, owner) = (subject.tenant()?, owner_of(subject));
-        if !self.features().reviews_reach() || (self.policies(tenant).is_none() && !claim.needs_approval) {
+        if !self.features().reviews_reach() {
             return Ok(None);
         }
-        claim.reach.follows_conflict = self.follows_conflict((tenant, step.run), write);
-        let is_unexamined = write.commits.is_none() && self.tracks_commits(tenant);
-        if is_unexamined {
-            super::commits::assume_discards(&mut claim.reach);
+        let has_rules = self.policies(tenant).is_some() || claim.needs_approval;
+        if has_rules {
+            claim.reach.follows_conflict = self.follows_conflict((tenant, step.run), write);
+        }
+        let needs_examination = self.assume_discards(tenant, step, &mut claim.reach);
+        // A push that has been examined can still need the default approval of a discard.
+        if !(has_rules || needs_examination || (self.features().holds_discards() && step.is_push())) {
+            return Ok(None);
         }
         let (key, Some(depth)) = (KeyId::new(&owner, &claim.key), write.review) else { return Ok(None) };
         let known = self.operations.by_key(key).and_then(|id| self.operations.get(id)).cloned();
@@ -57,7 +61,7 @@ impl State {
             self.requirements_for(tenant, &operation_request(claim.clone()), Some(&claim.reach))
                 .is_ok_and(|it| it.holds.is_empty())
         };
-        if depth == ReviewDepth::Request && ((is_unexamined && step.is_push()) || !is_free()) {
+        if depth == ReviewDepth::Request && (needs_examination || !is_free()) {
             return Ok(Some(ReviewDepth::Targets));
         }
         let is_approved = known

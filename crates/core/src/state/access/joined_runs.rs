@@ -19,6 +19,11 @@ impl Access {
         self.joined_runs.get(&name).map(|(run, _)| *run)
     }
 
+    /// Returns the log time at which the run with this name ends, unless it is joined again.
+    pub(crate) fn run_idle_at_ms(&self, name: Digest) -> Option<u64> {
+        self.joined_runs.get(&name).map(|(_, idle_at_ms)| *idle_at_ms)
+    }
+
     /// Gives a name to a run, and moves the end of its idle time to `idle_at_ms`.
     pub(crate) fn join_run(&mut self, name: Digest, run: RunId, idle_at_ms: u64, deadlines: &mut Deadlines) {
         if let Some((_, earlier_ms)) = self.joined_runs.insert(name, (run, idle_at_ms)) {

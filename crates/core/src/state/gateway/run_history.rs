@@ -115,6 +115,11 @@ impl RunHistories {
         lost.is_some_and(|lost| (lost.lease, lost.reason) == (lease, EndReason::Expired))
     }
 
+    /// Whether the run has lost any lease, and has not acquired its scope again.
+    pub(crate) fn has_losses(&self, run: RunId) -> bool {
+        self.get(run).is_some_and(|history| !history.lost.is_empty() || history.lost_overflow.is_some())
+    }
+
     /// Returns a lease on part of `wanted` that the run lost and has not acquired again.
     pub(crate) fn lost(&self, run: RunId, wanted: &Scope) -> Option<&LostLease> {
         let history = self.get(run)?;

@@ -3,10 +3,10 @@ use crate::syntax::git::repository_names;
 
 pub(crate) const ONE_SEGMENT: &str = "`*` is one segment, so write `*/*` for every `OWNER/NAME`";
 
-/// Leads a policy with rules for the repositories that are as deep in the server as `repository`.
+/// Leads a policy with rules for the repositories of a server that has `repository`. They also apply to deeper ones.
 pub(super) fn protect_main(policy: &str, upstream: &str, repository: Option<&str>) -> String {
-    let depth =
-        repository.map_or(2, |path| repository_names(path).0.split('/').filter(|it| !it.is_empty()).count());
+    let depth = repository
+        .map_or(2, |path| repository_names(path).0.split('/').filter(|it| !it.is_empty()).count().min(2));
     let refs = format!("{upstream}/{}refs", "*/".repeat(depth));
 
     let rules = ["main", "master"]

@@ -87,8 +87,9 @@ impl Plan {
         writes.any(|write| write.rules.may_need_approval && !write.rules.has_budget)
     }
 
-    /// The gateway cannot see which files belong together, such as a table's data and its manifest.
-    fn warning(&self) -> Option<String> {
+    /// Describes a plan that leaves some of the run's files as they are. The gateway cannot see which belong together,
+    /// such as a table's data and its manifest.
+    fn partial(&self) -> Option<String> {
         let written = self.written().filter(|object| object.is_file()).count();
         let left = self.objects.iter().filter(|object| object.is_file() && object.stays()).count();
         // Only `--include-held` leaves such a write in the plan.
@@ -101,14 +102,17 @@ impl Plan {
             ""
         };
 
-        let partial = (written > 0 && left > 0).then(|| format!(
+        (written > 0 && left > 0).then(|| format!(
             "{PARTIAL_UNDO} {written} of the {} files that the run changed; if they belong together, the result is a state that never existed{loss}",
             written + left
-        ));
+        ))
+    }
+
+    fn warning(&self) -> Option<String> {
         let recreates =
             |object: &Object| object.relations.as_ref().is_some_and(|it| it.may_have_lost_dependents);
         let owned = self.written().any(recreates).then(|| DEPENDENTS_WARNING.to_owned());
-        partial.into_iter().chain(owned).reduce(|first, second| format!("{first}; also, {second}"))
+        self.partial().into_iter().chain(owned).reduce(|first, second| format!("{first}; also, {second}"))
     }
 
     /// The view has no content, because it enters the log unencrypted.
@@ -316,6 +320,13 @@ impl Undo<'_> {
             }
         }
         self.emit(UndoEvent::PlanEnded { warning: plan.warning() }).await;
+
+        let UndoRequest { apply, partial, include_held, .. } = self.request;
+        if apply && !partial && !include_held && plan.partial().is_some() {
+            let detail = "nothing was changed, because the plan undoes only some of the run's files; check that they \
+                do not depend on the others, and add --partial";
+            return Err(Problem::new(ringfence_protocol::ErrorCode::InvalidTransition, detail));
+        }
 
         let state = |object: &Object| Some((object.item.resource.clone(), object.write.as_ref()?.state));
         self.planned.get_or_init(|| plan.objects.iter().filter_map(state).collect());

@@ -196,11 +196,9 @@ impl Prepared {
     pub(super) async fn send(self, context: Context<'_>, attempt: &Attempt) -> Sent {
         let (call, Self { session, connection, post }) = (context.call, self);
         let result = session.exchange(post, connection, attempt.deadline).await;
-        let tool = call.route.tool.as_ref().and_then(|name| call.upstream.tools.get(name));
         match result {
             Ok(reply) => outcome::of_reply(
                 &reply,
-                tool.map(|it| it.on_error).unwrap_or_default(),
                 call.upstream.mcp.as_ref().map_or(&[], |mcp| &mcp.refusals),
                 &context.secrets.mask(),
             ),

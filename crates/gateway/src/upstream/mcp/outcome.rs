@@ -1,7 +1,7 @@
 //! What the response of a server proves about a write, and the form in which it is stored. Nothing here does I/O.
 use super::error::McpError;
 use crate::{
-    config::{OnError, Statuses},
+    config::Statuses,
     mask::Mask,
     response::Buffered,
     syntax::{
@@ -34,12 +34,12 @@ pub(crate) fn is_complete(result: &Object) -> bool {
     result.get("resultType").is_none() || result.value("resultType") == "complete"
 }
 
-fn outcome_of(reply: &Reply, on_error: OnError) -> AttemptOutcome {
+fn outcome_of(reply: &Reply) -> AttemptOutcome {
     match reply {
         Reply::Result(text) => match Object::parse(text).filter(is_complete) {
             Some(result) if result.value("isError") != true => Succeeded,
-            Some(_) if on_error == OnError::Failed => Failed,
-            Some(_) | None => Unknown,
+            Some(_) => Failed,
+            None => Unknown,
         },
         Reply::Error(text) => {
             let code = Object::parse(text).and_then(|error| error.value("code").as_i64());
@@ -57,9 +57,9 @@ fn is_refusal(reply: &Reply, refusals: &[String]) -> bool {
     })
 }
 
-pub(super) fn of_reply(reply: &Reply, on_error: OnError, refusals: &[String], mask: &Arc<Mask>) -> Sent {
+pub(super) fn of_reply(reply: &Reply, refusals: &[String], mask: &Arc<Mask>) -> Sent {
     let is_refused = !refusals.is_empty() && is_refusal(reply, refusals);
-    let outcome = if is_refused { Failed } else { outcome_of(reply, on_error) };
+    let outcome = outcome_of(reply);
     let status = match outcome {
         Succeeded => StatusCode::OK,
         Failed => StatusCode::UNPROCESSABLE_ENTITY,
@@ -123,18 +123,17 @@ mod tests {
     #[test]
     fn only_a_complete_result_or_a_rejection_settles_a_write() {
         let result = |text: &str| Reply::Result(text.to_owned());
-        for (reply, on_error, expected) in [
-            (result(r#"{"content":[]}"#), OnError::Unknown, Succeeded),
-            (result(r#"{"isError":false,"resultType":"complete"}"#), OnError::Failed, Succeeded),
-            (result(r#"{"isError":true}"#), OnError::Failed, Failed),
-            (result(r#"{"isError":true}"#), OnError::Unknown, Unknown),
-            (result(r#"{"resultType":"input_required"}"#), OnError::Failed, Unknown),
-            (result("7"), OnError::Failed, Unknown),
-            (Reply::error(mcp::INVALID_PARAMS, ""), OnError::Unknown, Failed),
-            (Reply::error(mcp::INTERNAL_ERROR, ""), OnError::Failed, Unknown),
-            (Reply::error(-32000, ""), OnError::Failed, Unknown),
+        for (reply, expected) in [
+            (result(r#"{"content":[]}"#), Succeeded),
+            (result(r#"{"isError":false,"resultType":"complete"}"#), Succeeded),
+            (result(r#"{"isError":true}"#), Failed),
+            (result(r#"{"resultType":"input_required"}"#), Unknown),
+            (result("7"), Unknown),
+            (Reply::error(mcp::INVALID_PARAMS, ""), Failed),
+            (Reply::error(mcp::INTERNAL_ERROR, ""), Unknown),
+            (Reply::error(-32000, ""), Unknown),
         ] {
-            assert_eq!(outcome_of(&reply, on_error), expected, "{reply:?}");
+            assert_eq!(outcome_of(&reply), expected, "{reply:?}");
         }
     }
 }

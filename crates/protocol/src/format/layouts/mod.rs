@@ -4,7 +4,7 @@
 mod jobs;
 
 use crate::{
-    api::{Lease, Token},
+    api::{JoinRun, Lease, Token},
     record_layout,
 };
 #[cfg(feature = "json")]
@@ -12,7 +12,8 @@ use {
     crate::{
         api::{CreateOperation, Operation, Policies, PolicyRule},
         gateway::{
-            GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteRules,
+            CheckRules, GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite,
+            WriteRules, WrittenObjects,
         },
         upgrade::cancel_text::{stored_detail, stored_reason, with_typed_reason},
     },
@@ -25,6 +26,11 @@ record_layout!(with_json Lease {
         granted_at, queue_position, [purpose], grant, previous
     }
     tagged { 1 => pool since 16, 2 => chosen since 16, 3 => abandoned since 17 }
+});
+
+record_layout!(with_json JoinRun {
+    released { name, allow, [own] }
+    tagged { 1 => command since 17, 2 => agent since 17, 3 => has_ended since 17 }
 });
 
 record_layout!(with_json Token {
@@ -181,6 +187,18 @@ record_layout!(with_json GatewayWrite {
 record_layout!(with_json WriteRules {
     released { effect, read_check, is_resendable, deduplicates, covers_children, [settle_ms] }
     tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json CheckRules {
+    released { objects, extent, kind, max_depth, always_inspects, rejects_unseen, tools, repository, [undone_by] }
+    tagged { 1 => edit since 17 }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json WrittenObjects {
+    released { states, [altered], probes, is_final }
+    tagged { 1 => is_pending since 17 }
 });
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! checked only against other runs.
 mod document;
 mod issue;
+mod merged_files;
 mod mutations;
 mod nodes;
 mod queries;
@@ -22,8 +23,8 @@ use nodes::Nodes;
 use ringfence_protocol::{
     Problem, ResourceId, Scope,
     gateway::{
-        CheckRules, Extent, InspectedObject, InspectionDepth, InspectionRequest, ObjectState, Observation,
-        ReadKind, WrittenObjects,
+        CheckRules, EditFacts, Extent, InspectedObject, InspectionDepth, InspectionRequest, ObjectState,
+        Observation, ReadKind, WrittenObjects,
     },
 };
 use serde_json::{Value, json};
@@ -281,6 +282,11 @@ impl Model for Github {
             max_depth: InspectionDepth::Effect,
             ..CheckRules::default()
         })
+    }
+
+    /// A merge replaces no content.
+    fn edit_facts(&self, call: &Call<'_>) -> EditFacts {
+        if call.facts.has(Fact::Merge) { EditFacts::default() } else { routes::edit_facts(call) }
     }
 
     fn reach(&self, call: &Call<'_>) -> Result<crate::check::Reach, Problem> {

@@ -150,10 +150,15 @@ pub(super) fn targets(call: &Call<'_>, found: &[Values]) -> Result<Vec<WriteTarg
 
 /// Returns an object below `/repos`, or `null`.
 pub(super) async fn get_object(reader: Reader<'_>, object: &str) -> Result<Value, Problem> {
+    get_list(reader, object, "").await
+}
+
+/// Like [`get_object`], with a `query` that starts with `?`.
+pub(super) async fn get_list(reader: Reader<'_>, object: &str, query: &str) -> Result<Value, Problem> {
     let prefix = if reader.call().path().starts_with("/api/") { "/api/v3" } else { "" };
     let path: Vec<_> = object.split('/').map(encode).collect();
     let response =
-        reader.read(Method::GET, &format!("{prefix}/repos/{}", path.join("/")), accept_json()).await?;
+        reader.read(Method::GET, &format!("{prefix}/repos/{}{query}", path.join("/")), accept_json()).await?;
     Ok(if response.status.is_success() { json_of(&response) } else { Value::Null })
 }
 
@@ -378,7 +383,8 @@ pub(super) async fn review_write(reader: Reader<'_>, depth: ReviewDepth) -> Resu
     } else {
         Vec::new()
     };
-    let targets = targets(call, &found)?;
+    let mut targets = targets(call, &found)?;
+    super::merged_files::narrow(reader, &found, &mut targets).await?;
 
     let is_merge = targets
         .iter()
