@@ -9,6 +9,7 @@ import ringfence
 from ringfence.fingerprint import fingerprint
 
 from harness import REPOSITORY, Api
+from harness.api import HTTP
 
 from .releases import PREVIOUS, matrix_since, only
 from .sdks import SDKS, run_agent
@@ -25,11 +26,21 @@ def token(expected):
     return expected["tokens"]["default"]["orchestrator"]
 
 
+@pytest.fixture
+def cluster(stored, expected):
+    """A node of the test's own, because all stores have the same slots. Its policy lists its scopes."""
+    admin = Api(stored.start().urls, expected["tokens"]["default"]["admin"])
+    current = admin.send("GET", "/v1/policies")
+    policy = current.json() | {"registered": [*current.json()["registered"], "imported/slots/**"]}
+    headers = admin.headers | {"If-Match": current.headers["ETag"]}
+    HTTP.put(f"{admin.urls[0]}/v1/policies", json=policy, headers=headers).raise_for_status()
+    return stored
+
+
 @matrix_since("0.1.1")
 @pytest.mark.parametrize("sdk", SDKS)
-def test_imported_slots_replay_in_the_current_sdk(sdk, stored, token, release, tmp_path):
-    # The two stores have the same slots, so each needs its own node.
-    cluster, store = stored.start(), release.unpack(f"{sdk}-intents.tar.xz", tmp_path) / "store"
+def test_imported_slots_replay_in_the_current_sdk(sdk, cluster, token, release, tmp_path):
+    store = release.unpack(f"{sdk}-intents.tar.xz", tmp_path) / "store"
     first = json.loads((tmp_path / "results.json").read_text())
     assert first["executed"] == ["größer", "large", "failed", "crashed"]
 
@@ -41,7 +52,7 @@ def test_imported_slots_replay_in_the_current_sdk(sdk, stored, token, release, t
             "failed",
             "unknown",
         ]
-    replayed = {"größer": first["outcomes"]["größer"], "large": "Gone"}
+    replayed = {slot: first["outcomes"][slot] for slot in ("größer", "large")}
     assert run_agent(sdk, REPOSITORY, Api(cluster.urls, token)) == {
         "outcomes": replayed | {"failed": "Failed", "crashed": "OutcomeUnknown"},
         "executed": [],
@@ -75,21 +86,41 @@ class Reason(enum.Enum):
     LATE = "late"
 
 
-@only(PREVIOUS.version)
-def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(opened, token, release, tmp_path):
-    command = fingerprint("", "app/enum", "refund", {"order": 7, "reason": "late"})
-    cluster = Api(opened.urls, token).call("GET", "/.well-known/jwks.json")["cluster"]
+def import_result(cluster, token, store, slot, command, body):
+    """Import a store with one slot that has succeeded."""
+    identity = Api(cluster.urls, token).call("GET", "/.well-known/jwks.json")["cluster"]
     record = {
         "format": 1,
-        "slot": "refund/7-Reason.LATE",
-        "value": {"state": "succeeded", "result": {"body": "stored"}},
-        "binding": {"cluster": cluster, "tenant": "default", "command": command},
+        "slot": slot,
+        "value": {"state": "succeeded", "result": {"body": body}},
+        "binding": {"cluster": identity, "tenant": "default", "command": command},
     }
-    name = hashlib.sha256(json.dumps(record["slot"]).encode()).hexdigest()
-    (tmp_path / f"{name}.ending").write_text(json.dumps(record))
-    assert run_import(opened, token, tmp_path) == {record["slot"]: "succeeded"}
+    name = hashlib.sha256(json.dumps(slot).encode()).hexdigest()
+    (store / f"{name}.ending").write_text(json.dumps(record))
+    assert run_import(cluster, token, store) == {slot: "succeeded"}
 
-    with ringfence.Client(opened.urls, token) as client:
+
+@only(PREVIOUS.version)
+def test_slot_whose_result_is_too_large_for_the_cluster_does_not_run_again(cluster, token, tmp_path):
+    command = fingerprint("", "app/large", "export", {"day": 7})
+    import_result(cluster, token, tmp_path, "export/7", command, "x" * 300_000)
+
+    with ringfence.Client(cluster.urls, token) as client:
+
+        @client.once("app/large", "export", slot="{day}")
+        def export(day: int) -> str:
+            return "new"
+
+        with pytest.raises(ringfence.Gone):
+            export(7)
+
+
+@only(PREVIOUS.version)
+def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(cluster, token, tmp_path):
+    command = fingerprint("", "app/enum", "refund", {"order": 7, "reason": "late"})
+    import_result(cluster, token, tmp_path, "refund/7-Reason.LATE", command, "stored")
+
+    with ringfence.Client(cluster.urls, token) as client:
 
         @client.once("app/enum", "refund", slot="{order}-{reason}")
         def refund(order: int, reason: Reason) -> str:

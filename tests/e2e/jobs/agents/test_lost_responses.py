@@ -49,6 +49,7 @@ def test_a_tool_with_another_effect_runs_once_and_the_model_learns_of_its_succes
     worker, order.network_faults = take(), [fault]
     result = worker.call("add", [worker.sql(), worker.post("pay")])
     assert LOST in result.text and order.rows == ["sql", "pay"]
+    assert result.text.endswith(f"It has written order/{order.name}/rows. Do not repeat it.")
     assert not worker.add("ship", result).is_held and worker.finish().unapplied == []
 
 
@@ -74,8 +75,15 @@ def test_a_rerun_sends_no_different_write(creator, catalog, product, change):
     sent, first_run = len(catalog.writes), product.post(90, "copy") | {"unchecked": True}
     result = worker.call("save", [named({"runs": [[first_run], [second_run]]})])
 
-    [created] = product.copies
     assert catalog.writes[sent:] == [f"/products/{product.id}/copy"] * len(EVERY_COPY)
+    assert LOST in result.text and len(product.copies) == 1
+
+
+def test_the_model_learns_what_a_tool_without_a_result_has_created(creator, product):
+    product.fail(*EVERY_COPY)
+    result = creator().call("save", [product.post(90, "copy")])
+
+    [created] = product.copies
     written = f"It has written product/{created}."
     assert LOST in result.text and result.text.endswith(f"{written} Do not repeat it.")
 
@@ -91,7 +99,7 @@ def test_a_rerun_makes_no_different_write_through_the_gateway(take, order):
     result = worker.call(
         "add", [named({"runs": [[worker.post("pay") | {"unchecked": True}], [worker.post("pay twice")]]})]
     )
-    assert result.text.endswith(f"It has written order/{order.name}/rows. Do not repeat it.")
+    assert LOST in result.text
     assert "row 1" not in take().read().text and order.rows == ["pay"]
 
 

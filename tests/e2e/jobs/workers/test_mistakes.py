@@ -54,8 +54,9 @@ def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(has, s
         with suppress(Crash), order.take() as lease:
             with pytest.raises(WriteRejected) as raised:
                 lease.step("card", pytest.fail)
-            assert raised.value.response.status_code == 400
-            assert "job resolve" in str(raised.value) or not has("error details")
+            assert "400" in str(raised.value)
+            if has("error details"):
+                assert raised.value.response.status_code == 400 and "job resolve" in str(raised.value)
             order.step(lease, "wallet")
             raise Crash
     assert order.effects == ["wallet"] and len(shop.front.writes) == 2

@@ -23,7 +23,7 @@ use std::fmt::Display;
 
 /// The SDKs recognize an imported operation by its action.
 const ACTION: &str = "import_slot";
-pub(super) const SCOPE: &str = "imported-slots";
+pub(super) const SCOPE: &str = "imported/slots";
 
 pub(super) struct Importer<'a> {
     pub(super) client: &'a Client,
