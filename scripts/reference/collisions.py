@@ -29,10 +29,10 @@ without a row has not been tested. [Lost updates](../concepts/lost-updates.md) e
 
 If the direct command is rejected too, the tool or the server refuses it. Otherwise the gateway returns
 `stale_version` and does not send that write. The test then does the read that the error names, and checks
-that the command succeeds. A command that writes several objects can still write those that have no
+that the redone change succeeds. A command that writes several objects can still write those that have no
 conflict.
 
-The upstreams have `unseen_changes = "reject"`, and all of an agent's commands belong to one run. The policy
+The upstreams have their default settings, and all of an agent's commands belong to one run. The policy
 lets a write [discard commits](policies.md#owners-of-commits), which by default would wait for approval, so the
 tables show only the check for lost updates."""
 COLUMNS = {

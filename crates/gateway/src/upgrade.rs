@@ -8,7 +8,7 @@ use crate::{
 };
 use ringfence_client::OperationFilter;
 use ringfence_protocol::{
-    OperationState, Problem,
+    ErrorCode, OperationState, Problem,
     api::Json,
     gateway::{GatewayClaim, MARKER},
     idempotency::IdempotencyKey,
@@ -35,6 +35,21 @@ pub(crate) fn legacy_claim(call: &Call<'_>, current: &GatewayClaim) -> Option<Ga
     command[MARKER] = call.fingerprint_input().ok()?;
     let legacy = GatewayClaim { command: Json::from(&command), ..call.claim(&current.key).ok()? };
     (legacy != *current).then_some(legacy)
+}
+
+/// Whether a write that lacks its lock is the retry of a stored one. Up to release 0.1.9, a save needed no lock.
+pub(crate) async fn is_exempt(
+    context: Context<'_>,
+    problem: &Problem,
+    key: Option<&str>,
+    claim: &GatewayClaim,
+) -> Result<bool, Problem> {
+    match key.and_then(|key| IdempotencyKey::from_text(key).ok()) {
+        Some(key) if problem.error == ErrorCode::PreconditionRequired => {
+            is_stored(context, &key, claim).await
+        }
+        Some(_) | None => Ok(false),
+    }
 }
 
 /// Whether the cluster has the operation of a claim. Up to release 0.1.9, that could lack a version that is now required.

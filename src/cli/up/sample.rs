@@ -23,7 +23,6 @@ const CONFIG: &str = r#"listen = "127.0.0.1:0"
 
 [upstreams.notes]
 mode = "transparent"
-unseen_changes = "reject"
 record_earlier_states = true
 url = "http://ADDRESS"
 hosts = ["notes.test"]

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import tomllib
 
 import jsonschema
 import pytest
@@ -44,17 +45,29 @@ def immutable_fields(resource):
     return {name: resource.get("spec", {}).get(name) for name in names}
 
 
+def add_modes(file):
+    """The upgrade step of 0.2.0: name the mode of each upstream that relied on the default."""
+    text = file.read_text()
+    for name, upstream in tomllib.loads(text)["upstreams"].items():
+        if not upstream.keys() & {"mode", "preset", "mcp"}:
+            text = text.replace(f"[upstreams.{name}]", f'[upstreams.{name}]\nmode = "explicit"')
+    file.write_text(text)
+
+
 @matrix_since("0.1.1")
 def test_a_gateway_configuration_handles_requests_as_before(binaries, release, tmp_path):
     checks = json.loads((release.unpack("gateway-configs.tar.xz", tmp_path) / "checks.json").read_text())
     assert {check["config"] for check in checks} == {file.name for file in tmp_path.glob("*.toml")}
+    for file in tmp_path.glob("*.toml"):
+        add_modes(file)
+
     for check in checks:
         options = ["--offline", "--config", tmp_path / check["config"], "--output", "json", *check["args"]]
         output = json.loads(binaries.cli("gateway", "check", *options).stdout)
         # The target is now sent as the client spelled it. The command has the form that keys depend on.
         check["output"].pop("sent_to", None)
-        # A preset may check more than it did, but not less.
-        if check["config"].startswith("preset-") and check["output"].get("stale_check") is False:
+        # A route may check more than it did, but not less.
+        if check["output"].get("stale_check") is False:
             del check["output"]["stale_check"]
         assert_preserved(check["output"], output, f"{check['config']} {check['args']}")
 

@@ -20,6 +20,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use ringfence_protocol::{ErrorCode, Problem};
 use std::time::Duration;
+use tracing::debug;
 
 /// Spares an agent's next job from repeating the read, because a write that lacks it fails with 428.
 const VERSION_REQUIRED_HEADER: &str = "ringfence-version-required";
@@ -105,10 +106,7 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     let is_shown =
         (shows_state(head.status) || may_be_missing || is_redirected) && error.is_none() && !is_failure;
     if !is_shown {
-        tracing::debug!(
-            status = head.status.as_u16(),
-            "counts as nothing: the response is an error or is incomplete"
-        );
+        debug!(status = head.status.as_u16(), "counts as nothing: the response is an error or is incomplete");
     } else if is_observed {
         observations.extend(model.observe(reader, &response).await?);
     }

@@ -12,6 +12,7 @@ use crate::{
         exec::{LOCK_LEASE, RUN_ONLY},
         headers::set,
     },
+    upgrade,
     upstream::{Backend, Context},
     write::{Session, Write, keys},
 };
@@ -104,8 +105,16 @@ impl Writer<'_> {
             session.use_guard(call);
         }
         let lock = match protocol {
-            Some(protocol) => protocol.required_lease(pending).await?,
-            None => None,
+            Some(protocol) => protocol.required_lease(pending).await,
+            None => Ok(None),
+        };
+        let lock = match lock {
+            Err(problem)
+                if upgrade::is_exempt(*context, &problem, key.as_deref(), &session.claim).await? =>
+            {
+                None
+            }
+            lock => lock?,
         };
         session.required_lease = lock.map(|(lease, _)| lease);
         let mut response =

@@ -41,7 +41,8 @@ def preset_writes(name: str) -> list[Write]:
         branch_deletion(name),
         Write(f"{maps}?fieldManager=agent", '{"metadata": {"name": "flags"}}'),
         Write(f"{maps}/flags", '{"data": {}}', {"Content-Type": "application/merge-patch+json"}, "PATCH"),
-        Write(f"/states/{name}/network", '{"version": 4, "serial": 1}'),
+        # A save would need a lock.
+        Write(f"/states/{name}/network", "", method="DELETE"),
         Write(f"/github/repos/Acme/{name}/issues", '{"title": "Disk full"}'),
         Write(f"/github/repos/Acme/{name}/contents/A.md", '{"branch": "main", "content": ""}', method="PUT"),
         Write(f"/stripe/v1/customers/cus_{name}", "metadata[tier]=gold", FORM),

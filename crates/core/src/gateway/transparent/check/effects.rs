@@ -76,6 +76,11 @@ fn is_structured(rules: &CheckRules, written: &WrittenObjects) -> bool {
     has_effect || (rules.edit.is_partial_view && written.altered.is_some())
 }
 
+/// Whether a write builds on a read of its object. A deletion leaves no edit that a later write could lose.
+fn is_edit(rules: &CheckRules, bases: &[Basis]) -> bool {
+    rules.kind != WriteKind::Delete && bases.iter().any(|it| it.read_version.is_some() && !it.is_guess)
+}
+
 /// Returns the place of a write's change, relative to each of its objects.
 fn reach_of_write(rules: &CheckRules, creates: bool) -> Reach {
     // A create that names no object adds a member to the claimed collection, and leaves the others as they are.
@@ -124,8 +129,6 @@ impl State {
         let is_checked = write.is_some_and(|write| write.rules.read_check != ReadCheck::Off);
         let has_passed = is_checked && operation.state == OperationState::Succeeded;
         let is_partial = is_structured(rules, written);
-        // A deletion leaves no edit that a later write could lose.
-        let may_edit = self.features().tracks_copies() && rules.kind != WriteKind::Delete;
 
         let version = self.gateway.changes_mut().advance();
         let change = Change { operation: operation.id, run, at: apply.wall };
@@ -140,7 +143,7 @@ impl State {
                 is_informed: !is_checked || bases.iter().any(|basis| basis.is_informed),
                 state: written.states.get(position).map(Into::into).unwrap_or_default(),
                 altered: written.altered.as_deref().map(|names| FieldKey::of_all(names).into()),
-                follows_read: may_edit && bases.iter().any(|it| it.read_version.is_some() && !it.is_guess),
+                follows_read: self.features().tracks_copies() && is_edit(rules, &bases),
             };
 
             // A new member does not advance the basis of its collection. A push advances that of its repository, below.
