@@ -36,7 +36,7 @@ def measure(database: psycopg.Connection, rows: int, rounds: int) -> list[list[f
     inventory = Inventory(database)
     database.execute(PORTS.format(rows=rows) + "; ANALYZE")
     attempt = inventory.attempt("device/**", "port/**", check_positions=True, positions=position(database))
-    attempt["grant"]["deletions"] = [{"s": scope, "apr": True} for scope in ("device/**", "port/**")]
+    attempt["grant"]["judges_rows"] = True
 
     def as_agent(attempt: Json, outcome: str) -> Json:
         result = write(database, attempt, DELETE)

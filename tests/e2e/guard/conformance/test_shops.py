@@ -153,7 +153,10 @@ def test_create_route_inserts_no_denied_row(cluster, shop):
 def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, cleanup):
     set_rules(cluster, {"scope": "product/*", "approval": "per_operation"})
     client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
-    job, before = client.assign_job(f"{shop.language}-create", ["products/new"]), shop.rows()
+    job, before = (
+        client.assign_job(f"{shop.language}-create", [ringfence.Scope("products/new", "optimistic")]),
+        shop.rows(),
+    )
 
     def create():
         with client.take(job) as lease:
