@@ -74,6 +74,7 @@ mod error;
 mod follow;
 #[cfg(feature = "reqwest")]
 mod guarded;
+mod header_budget;
 mod hold;
 pub mod job;
 mod kind;
@@ -101,6 +102,8 @@ pub use error::Error;
 pub use follow::{EventBatch, Follow, FollowState};
 #[cfg(feature = "reqwest")]
 pub use guarded::{Http, resources_to_read};
+#[doc(hidden)]
+pub use header_budget::fit_headers;
 pub use hold::{
     Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
     TakenAssignment, TimingError, local_deadline,

@@ -416,7 +416,7 @@ $$;
 -- Returns sorted scopes that include these resources, and are at most `room` if that is possible. They travel in a header, so they are
 -- also merged until they have at most `room_bytes`. A new resource gets another ID in the next run of the write, so its collection stands
 -- for it and for all that is below it.
-CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 2048) RETURNS text[]
+CREATE FUNCTION ringfence.scopes_for(resources text[], written ringfence.written_resource[], room integer, room_bytes integer DEFAULT 1024) RETURNS text[]
 LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     collections jsonb := (SELECT jsonb_object_agg(resource || '/**', ringfence.collection_of(resource, family)) FROM unnest(written) WHERE is_new);
@@ -543,7 +543,7 @@ DECLARE
     covers text[] := ARRAY(SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')));
 BEGIN
     RETURN ARRAY(SELECT DISTINCT scope COLLATE "C"
-        FROM unnest(covers || ringfence.scopes_for(resources, written, 64 - cardinality(covers), 2048 - octet_length(to_json(covers)::text)))
+        FROM unnest(covers || ringfence.scopes_for(resources, written, 64 - cardinality(covers), 1024 - octet_length(to_json(covers)::text)))
             AS scope ORDER BY 1);
 END $$;
 
@@ -561,7 +561,8 @@ BEGIN
 END $$;
 
 -- Returns the summary with its seal, and with its rows if the cluster accepts that size. Returns null if even the counts are too large.
--- A seal has at most 2 KiB, as `covers` has, so that the statement with both stays below the 8 KiB that a proxy allows for a header.
+-- A seal has at most 2 KiB, and `covers` and the read positions 1 KiB each, so that the statement leaves room for the grant in the 8 KiB
+-- that a proxy allows.
 CREATE FUNCTION ringfence.sealed_summary(state jsonb, changes ringfence.row_change[], row_actions text[]) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     unprotected oid[] := ringfence.unprotected_tables();

@@ -570,6 +570,7 @@ impl<'a> JobWrite<'a> {
         value.set_sensitive(true);
         request.headers_mut().insert(name, value);
         request.headers_mut().insert(IDEMPOTENCY_KEY_HEADER, self.entry.key.parse().map_err(invalid)?);
+        crate::fit_headers(request.headers_mut());
         Ok(request)
     }
 

@@ -290,6 +290,7 @@ impl WriteReads {
         if let Some(value) = HeaderValue::try_from(self.header()).ok().filter(|value| !value.is_empty()) {
             headers.insert(READ_POSITION_HEADER, value);
         }
+        crate::fit_headers(headers);
     }
 
     /// Returns whether the write has got further positions, and must be resent. Only a rejection needs its `body`.

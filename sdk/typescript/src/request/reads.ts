@@ -6,6 +6,7 @@
  */
 import { type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
 import { isSuccess, problemOf, resourcesToRead } from "./evidence.js";
+import { fitHeaders } from "./header-budget.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
 import { isWrite, type Prepared } from "./prepare.js";
 import {
@@ -125,6 +126,7 @@ export class WriteReads {
 
     const text = this.#write ? String(this.#write.sent) : shortenJoined(headers.get(READ_POSITION) ?? "");
     if (text) headers.set(READ_POSITION, text);
+    fitHeaders(headers);
   }
 
   /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
@@ -147,6 +149,7 @@ export class WriteReads {
       else remembered.noteWritten(parseUrl(url).origin, this.#reader, positionsIn(init), received, isReplay);
     } else if (this.#write && (await this.#noteRejection(this.#write, response))) {
       init.headers.set(READ_POSITION, String(this.#write.sent));
+      fitHeaders(init.headers);
       return true;
     }
     return false;

@@ -5,6 +5,7 @@ import autocommit from "./suites/autocommit.js";
 import batches from "./suites/batches.js";
 import bodies from "./suites/bodies.js";
 import caches from "./suites/caches.js";
+import boundCommands from "./suites/bound-commands.js";
 import cluster from "./suites/cluster.js";
 import commitChecks from "./suites/commit-checks.js";
 import commits from "./suites/commits.js";
@@ -60,6 +61,7 @@ describe("guard", { timeout: 900_000 }, () => {
     mounts,
     bodies,
     inputs,
+    boundCommands,
     parameters,
     lookups,
     lookupRoutes,

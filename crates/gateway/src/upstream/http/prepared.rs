@@ -83,8 +83,9 @@ impl Prepared<'_> {
         &self,
         call: &Call<'_>,
         attempt: &Attempt,
-        headers: HeaderMap,
+        mut headers: HeaderMap,
     ) -> Result<Request<Body>, SendError> {
+        ringfence_client::fit_headers(&mut headers);
         let body = body_of(call, attempt.operation).map_err(|_| NotSent(UpstreamError::Body))?;
         build(call, call.method.clone(), &call.target, headers, body, &self.connection.credential)
             .map_err(NotSent)

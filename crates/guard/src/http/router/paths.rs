@@ -73,7 +73,7 @@ fn own_resource(method: &Method, path: &[&str], prefix: &str) -> String {
     path.iter().fold(start, |resource, segment| format!("{resource}/{}", segment.replace("{*", "{")))
 }
 
-/// An approval does not name the route, so the routes of one row need different actions. `rest` follows the row's path.
+/// A rule names only the action, so the routes of one row get different ones. `rest` follows the row's path.
 fn action(method: &Method, rest: &[&str]) -> String {
     if rest.is_empty() && matches!(*method, Method::PUT | Method::PATCH) {
         return "edit".to_owned();

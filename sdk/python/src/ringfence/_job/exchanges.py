@@ -17,6 +17,7 @@ from .._lease.lease import RETRY_S
 from .._lease.step_context import refuse, refuse_unnamed, unnamed
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._request.redirects import trace_of
+from .._request.header_budget import fit_headers
 from .._request.responses import (
     deciding_response,
     evidence_in,
@@ -346,6 +347,7 @@ class StepExchange(_RecordedExchange):
     def _authorize(self, request: Any) -> None:
         self._set_key(request, self._entry.key)
         self._renew_grant(request)
+        fit_headers(request.headers)
 
     async def _announce(self) -> None:
         step = self._step

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from .._lease.run import RunState
 from .._lease.step_context import current_step
 from .bodies import body_digest
+from .header_budget import fit_headers
 from .position_header import PositionHeader, shorten_joined
 from .relay import Relay, tick
 from .remembered import ALL_WRITES, PendingWrite, Reader, RememberedReads, Renewals, direct_reads, url_of
@@ -182,6 +183,7 @@ class WriteReads:
             request.headers[READ_POSITION] = text
         elif isinstance(own, str):
             request.headers[READ_POSITION] = shorten_joined(own)
+        fit_headers(request.headers)
 
     def receive(self, request: Any, response: Any) -> bool:
         """Return whether the request has got further positions, and must be resent."""

@@ -26,6 +26,6 @@ const INTEGER = /^[+-]?(\d[\d_]*(\.0*)?|[\d.]+e[+-]?\d+|0x0*[\da-f]{1,16}|0o[0-7
 /** Returns whether a key is an integer or UUID that a typed parameter would have spelled differently. */
 export function isUnusual(key: string): boolean {
   const text = key.trim();
-  const digits = text.replace(/^(urn:)?(uuid:)?|[-{}]/gi, "");
+  const digits = text.replace(/^(urn:)?(uuid:)?/i, "").replace(/[-{}]/g, "");
   return !USUAL.test(key) && (INTEGER.test(text) || /^[\da-f]{32}$/i.test(digits));
 }

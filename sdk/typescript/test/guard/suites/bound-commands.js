@@ -8,6 +8,7 @@ import { HEADER_WORDS, isCredentialHeader } from "../../../dist/guard/common/cre
 import { KINDS, NAMES, PREFIXES, PURPOSES, mayVary } from "../../../dist/guard/route/header-reads.js";
 import { identify } from "../../../dist/guard/write/identity.js";
 import { isUnusual } from "../../../dist/guard/write/spellings.js";
+import { fitHeaders, shorten } from "../../../dist/request/header-budget.js";
 import { EXPRESS, FASTIFY, HONO } from "../support/frameworks.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, ROUTE, newKey, saveThen, serve } from "../support/service.js";
@@ -30,6 +31,17 @@ export default function boundCommands() {
     for (const { name, may_vary, is_credential } of headers)
       assert.deepEqual([mayVary(name), isCredentialHeader(name)], [may_vary, is_credential], name);
     for (const { key, is_unusual } of load("spellings").cases) assert.equal(isUnusual(key), is_unusual, key);
+  });
+
+  test("read positions give way to a statement as in the shared vectors", () => {
+    for (const { header, room, shortened } of load("header-budget").cases) assert.equal(shorten(header, room), shortened);
+    const positions = "E.1,a=E.2,b=E.2";
+    const headers = new Headers({ "Ringfence-Read-Position": positions, "Ringfence-Approval": "s".repeat(8128) });
+    fitHeaders(headers);
+    assert.equal(headers.get("Ringfence-Read-Position"), positions);
+    headers.set("Ringfence-Approval", "s".repeat(8129));
+    fitHeaders(headers);
+    assert.equal(headers.get("Ringfence-Read-Position"), "E.1,b=E.2");
   });
 
   test("an approver gets an HMAC that binds the password", async (t) => {

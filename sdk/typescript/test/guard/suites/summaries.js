@@ -70,6 +70,16 @@ export default function summaries() {
     );
   });
 
+  test("a command gets no third approval after a column has failed twice", async (t) => {
+    const work = running("UPDATE devices SET name = gen_random_uuid() WHERE id = $1");
+    const { approve, send } = await serveDevices(t, { work });
+    for (let round = 0; round < 2; round++) {
+      const { result, json } = await send(approve((await send()).json));
+      assert.deepEqual([result, json.columns], ["412 stale_version", ["public.devices.name"]]);
+    }
+    assert.equal((await send()).result, "403 action_not_permitted");
+  });
+
   test("only the denied command gets no dry run", async (t) => {
     const { runs, send } = await serveDevices(t);
     const { fingerprint } = (await send(PREVIEW)).json;
@@ -173,7 +183,9 @@ export default function summaries() {
     const { json } = await send();
 
     const harmless = { ...json, summary: { ...json.summary, title: "Change nothing" } };
-    for (const response of [await send(approve(harmless)), await send(approve(json), `/spares/${id}`)]) {
+    const moved = { ...json, command: { ...json.command, route: "POST spares" } };
+    assert.equal((await send(approve(json), `/spares/${id}`)).result, "409 approval_mismatch");
+    for (const response of [await send(approve(harmless)), await send(approve(moved), `/spares/${id}`)]) {
       assert.equal(response.result, "409 approval_mismatch");
       assert.match(response.json.detail, /did not make the approval's summary/);
     }

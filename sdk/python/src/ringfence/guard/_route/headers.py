@@ -106,7 +106,8 @@ def _watched_class(plain: Any) -> Any:
 def watch(headers: Any, note: Note) -> None:
     """Watch a framework's headers. The object stays the same, because earlier code may have kept it."""
     if _NOTE not in vars(headers):
-        headers.__class__ = _watched_class(type(headers))
+        plain: type = type(headers)
+        headers.__class__ = _watched_class(plain)
     vars(headers)[_NOTE] = note
 
 
@@ -120,7 +121,7 @@ def watching(native: Any, environ_name: str | None, note: Note) -> Iterator[None
     """Watch the headers of a framework's request, and its attribute with the WSGI environment."""
     headers, environ = native.headers, getattr(native, environ_name) if environ_name else {}
     copy = _watched_class(dict)(environ)
-    vars(copy)[_NOTE] = lambda name: name.startswith("http-") and note(name.removeprefix("http-"))
+    vars(copy)[_NOTE] = lambda name: note(name.removeprefix("http-")) if name.startswith("http-") else None
     watch(headers, note)
     if environ_name:
         setattr(native, environ_name, copy)

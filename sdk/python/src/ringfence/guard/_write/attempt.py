@@ -113,7 +113,7 @@ class Attempt:
         # The approvals of another route with the same resource and action must not fit this one.
         names_route = self.request.declared.is_shared is not False and _has_rules(self.grant)
         name = route_name(self.request) if names_route else None
-        self._inputs = command.inputs | {"route": name}
+        self._inputs: Json = command.inputs | {"route": name}
         try:
             self._identify()
         except InexactNumberError as error:
@@ -169,7 +169,8 @@ class Attempt:
         An approver who saw `null` in the body has also approved sending it, so the last three lack `nulls`.
         """
         command, forms = self._command, []
-        for inputs in (self._inputs | {"route": route}, self._inputs | {"route": route, "nulls": []}):
+        with_route: Json = self._inputs | {"route": route}
+        for inputs in (with_route, with_route | {"nulls": []}):
             full = command.with_inputs(inputs)
             forms += [command.concealed(inputs, self._hide), reveal(full), full]
         return forms

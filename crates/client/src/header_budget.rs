@@ -1,0 +1,74 @@
+//! Keeps all of a write's `Ringfence-` headers within the 8 KiB that servers and proxies usually allow.
+//!
+//! The grant and the statement are signed, so only the read positions can give way.
+use http::{HeaderMap, HeaderValue};
+use ringfence_protocol::READ_POSITION_HEADER;
+
+const MAX_BYTES: usize = 8192;
+/// Beside many open transactions, only a version resolves a conflict, so the latest are dropped last.
+const KEPT_VERSIONS: usize = 4;
+
+/// Shortens a write's read positions, if its other `Ringfence-` headers leave too little room.
+#[doc(hidden)]
+pub fn fit_headers(headers: &mut HeaderMap) {
+    let own = headers.iter().filter(|(name, _)| name.as_str().starts_with("ringfence-"));
+    let excess = own
+        .map(|(name, value)| name.as_str().len() + value.len() + 4)
+        .sum::<usize>()
+        .saturating_sub(MAX_BYTES);
+    if excess == 0 || !headers.contains_key(READ_POSITION_HEADER) {
+        return;
+    }
+    let lines =
+        headers.get_all(READ_POSITION_HEADER).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+    let text = lines.collect::<Vec<_>>().join(",");
+    if let Ok(value) = HeaderValue::try_from(shorten(&text, text.len().saturating_sub(excess))) {
+        headers.insert(READ_POSITION_HEADER, value);
+    }
+}
+
+/// Drops versions and then the oldest direct reads. Either can add a conflict, but never hide one.
+fn shorten(text: &str, room: usize) -> String {
+    let all: Vec<_> = text.split(',').map(str::trim).collect();
+    let mut items = all.clone();
+    let mut drop_versions_and = |name: &str, read: Option<&str>| {
+        if items.join(",").len() > room {
+            items.retain(|item| {
+                Some(*item) != read && item.split_once(';').is_none_or(|(own, _)| own != name)
+            });
+        }
+    };
+
+    // Two versions of a resource void each other, so they go together.
+    let versions: Vec<_> = all.iter().filter_map(|item| item.split_once(';')).collect();
+    for (name, _) in &versions[..versions.len().saturating_sub(KEPT_VERSIONS)] {
+        drop_versions_and(name, None);
+    }
+    for item in all.iter().filter(|item| !item.contains(';')) {
+        let Some((name, position)) = item.split_once('=') else { continue };
+        // The resource then gets a general position, which must not be newer.
+        if all.iter().any(|general| {
+            !general.contains('=')
+                && general.split('.').next() == position.split('.').next()
+                && *general <= position
+        }) {
+            drop_versions_and(name, Some(item));
+        }
+    }
+    items.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value};
+
+    #[test]
+    fn shortened_positions_agree_with_the_other_clients() {
+        let file: Value =
+            serde_json::from_slice(&std::fs::read("../../sdk/vectors/header-budget.json").unwrap()).unwrap();
+        for case in file["cases"].as_array().unwrap() {
+            let room = from_value(case["room"].clone()).unwrap();
+            assert_eq!(super::shorten(case["header"].as_str().unwrap(), room), case["shortened"], "{case}");
+        }
+    }
+}
