@@ -86,7 +86,8 @@ function patchLayers(layer: object | undefined): void {
   prototype[name] = function (req, res, next) {
     const { method, originalUrl: url } = req;
     for (const visit of visits.get(req) ?? []) {
-      if (!isWrite(method) || leadsToGuard(this, req, visit)) continue;
+      // Express 4 gives the request its methods, which `agent` may use, in a layer of its own.
+      if (!isWrite(method) || !req.app || leadsToGuard(this, req, visit)) continue;
       try {
         const rejection = visit.undeclared.check({ method, url, headers: req.headers }, req);
         if (rejection) return sendResponse(res, encodeRejection(rejection));

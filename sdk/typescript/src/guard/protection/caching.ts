@@ -21,7 +21,7 @@ export function isRead(method: string | undefined): boolean {
 
 /** The result is one line, because nginx before 1.23 reads only the last. */
 export function addVary(headers: ResponseHeaders): void {
-  const own = [headers.get("vary") ?? []].flat().join().split(",");
+  const own = String((headers.get("vary") as OutgoingHttpHeader | undefined) ?? "").split(",");
   const names = own.map((name) => name.trim()).filter(Boolean);
   if (names.includes("*")) return;
   const known = names.map((name) => name.toLowerCase());

@@ -202,6 +202,11 @@ export default function undeclared() {
     });
   }
 
+  test("Express 4: `agent` can use the methods of the request", async (t) => {
+    const send = await serve(t, { ...EXPRESS, create: express4 }, undefined, (req) => req.get("x-user"));
+    assert.deepEqual([await send("/early"), await send("/early", BOT)], ["ran", 403]);
+  });
+
   test("a list that cannot be applied fails at startup", async (t) => {
     for (const list of ["POST /login", ["/login"], ["post /login"], ["POST /a/*"], ["POST /{*a}/b"]]) {
       await assert.rejects(connect(t, list), /`unguarded`/);
