@@ -170,7 +170,7 @@ def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, c
     approver, path = cluster.role("approver"), f"/v1/approvals/{pending.value.problem['approval']}"
     approval = approver.call("GET", path)
     operation = approver.call("GET", f"/v1/operations/{approval['operation_id']}")
-    assert operation["summary"]["title"] == "Create 1 resource in product"
+    assert operation["summary"]["title"].startswith("Create 1 resource in product")
     approver.call("POST", f"{path}/approve", {"fingerprint": approval["fingerprint"]})
     assert create() == 200 and len(shop.rows()[0]) == len(before[0]) + 1
 

@@ -44,7 +44,7 @@ class _Url:
         self.view_set: Any = self.callback.cls
         self._model: Any = getattr(self._setting("queryset"), "model", None)
 
-        # A write to a part also changes its parent, whose rules may name another action.
+        # A write to a part changes its parent's resource, which its URL does not name.
         resources = resources_in(using)
         naming = resources.namings.get(self._model._meta.concrete_model) if self._model else None
         self._naming: Naming | None = None if naming and naming.is_part else naming
