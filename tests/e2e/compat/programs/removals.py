@@ -46,10 +46,11 @@ REMOVALS = [
         for test in [
             "test_existing_handlers_on_a_protected_table",
             "test_a_proxy_gives_a_service_layer_the_transaction",
-            "test_local_grants_need_no_cluster",
             "test_the_retry_loop_loses_no_edit",
         ]
     ),
+    # This one imports the same `setup.ts`, but its test reporter does not print the error.
+    Removal("guard_typescript", "test_local_grants_need_no_cluster", "'test failed'", "`redirect`"),
     Removal("superseded", "test_script[jobs.py]", "has no attribute 'run_jobs'", "`run_jobs`"),
     Removal("superseded", "test_script[jobs.ts]", "runJobs is not a function", "`runJobs`"),
 ]
