@@ -91,6 +91,10 @@ impl Reader {
         renewals
     }
 
+    fn writer_at(&self, url: &str) -> Option<&String> {
+        self.actions.writer_at(url).or(self.writer.as_ref())
+    }
+
     fn ensure_writer(&mut self) {
         self.writer.get_or_insert_with(|| format!("{:032x}", rand::random::<u128>()));
     }
@@ -144,7 +148,7 @@ impl PendingWrite {
         if self.sent.positions().any(|position| position != FOREIGN) {
             reader.ensure_writer();
         }
-        self.sent.writer = reader.actions.writer_at(&self.url).or(reader.writer.as_ref()).cloned();
+        self.sent.writer = reader.writer_at(&self.url).cloned();
     }
 }
 
@@ -155,8 +159,8 @@ pub(super) struct RememberedReads {
     services: BTreeMap<String, Service>,
     /// The resource that a direct read of each URL has shown.
     resources: Ordered<String>,
-    /// The PUTs that have got 412, each with the reads from before its first send.
-    stale_bodies: Ordered<Ordered<DirectRead>>,
+    /// The PUTs that have got 412, each with the reads from before its first send, and its writer ID.
+    stale_bodies: Ordered<(Ordered<DirectRead>, Option<String>)>,
     restored_writers: BTreeSet<String>,
     has_unknown_reads: bool,
 }
@@ -232,7 +236,7 @@ impl RememberedReads {
         let (own, body) = (self.resources.get(&write.url), format!("{} {digest}", write.url));
         let seen = self.stale_bodies.get(&body);
         write.body = Some(body);
-        let Some(seen) = seen else {
+        let Some((seen, writer)) = seen else {
             write.seen = renewed.clone();
             if let Some((name, read)) = own.and_then(|name| Some((name, reader.latest.get(name)?))) {
                 write.seen.set(name, read.clone());
@@ -240,7 +244,10 @@ impl RememberedReads {
             return renewed;
         };
 
+        // Another ID could excuse the very change for which the body was rejected.
+        write.is_new_writer |= writer.as_ref() != reader.writer_at(&write.url);
         write.seen = seen.clone();
+
         let mut counted = Ordered::default();
         for (name, renewal) in renewed.entries() {
             // The body does not depend on another row that the handler changes.
@@ -274,7 +281,7 @@ impl RememberedReads {
         if error == ErrorCode::StaleVersion.as_str() {
             reader.await_retry(&write.target, resources);
             if let Some(body) = &write.body {
-                self.stale_bodies.push(body, write.seen.clone(), MAX_SHOWN);
+                self.stale_bodies.push(body, (write.seen.clone(), write.sent.writer.clone()), MAX_SHOWN);
             }
         }
         if error != ErrorCode::PreconditionRequired.as_str() || write.sent.general.is_empty() {
@@ -298,7 +305,7 @@ impl RememberedReads {
         if let Some(body) = &write.body {
             self.stale_bodies.remove(body);
         }
-        if write.is_new_writer && !is_replay {
+        if write.is_new_writer && !is_replay && reader.actions.is_outdated(&write.url) {
             reader.actions.note_save(&write.url, received.writer.as_deref());
         }
         self.note_written(&write.origin, reader, &write.sent, received, is_replay || write.is_new_writer);

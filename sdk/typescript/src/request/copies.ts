@@ -39,6 +39,8 @@ export interface CopyWrite extends CopyFacts {
 export class RunCopies {
   readonly #byUrl = new Map<string, Copies>();
   readonly #byResource = new Map<string, Copies>();
+  /** The writes that have not ended, and whose resource is not known yet. */
+  readonly #unnamedWrites = new Set<{ url: string }>();
   #hasHadTwoCopies = false;
   #time = 0;
 
@@ -79,7 +81,9 @@ export class RunCopies {
     // POSTs to a URL without a resource are creates. They can be edits only if each can have a copy of its own.
     const isCollection = method === "POST" && !copies.resource;
     if (isCollection) copies.reads = 0;
-    copies.isShared ||= copies.writing > 0;
+    const hasWriteBelow =
+      !isCollection && [...this.#unnamedWrites].some((each) => each.url.startsWith(`${url}/`));
+    copies.isShared ||= copies.writing > 0 || hasWriteBelow;
     if (isCollection && !this.#hasHadTwoCopies) copies.isShared = false;
 
     // The first write to `/notes/1/edit` has not yet shown its resource.
@@ -87,14 +91,18 @@ export class RunCopies {
       .map((each) => this.#byUrl.get(each))
       .find((each) => each?.resource);
     const own = known ?? copies;
-    const isCurrent = own.writing + copies.writing === 0 && (step?.firstReads.get(own) ?? 0) > own.writtenAt;
-    const isShared = !isCurrent && (copies.isShared || own.isShared);
+    const isIdle = own.writing + copies.writing === 0 && !hasWriteBelow;
+    const isCurrent = isIdle && (step?.firstReads.get(own) ?? 0) > own.writtenAt;
+    const isShared = !isCurrent && (copies.isShared || own.isShared || (own !== copies && own.writing > 0));
     const read = copies.isShared || copies.reads > 1 ? undefined : copies.latest;
 
     noteWrite(copies, ownCopies);
     copies.writing++;
+    const write = { url };
+    if (!copies.resource) this.#unnamedWrites.add(write);
     const end = (resource = "") => {
       copies.writing--;
+      this.#unnamedWrites.delete(write);
       copies.writtenAt = this.tick();
 
       const named = this.#byResource.get(resource) ?? copies;

@@ -143,6 +143,10 @@ export class Reader {
         put(this.#renewed, name, read, 2 * MAX_DIRECT_READS);
   }
 
+  writerAt(url: string): string {
+    return this.actions.writerAt(url) ?? this.writer.id;
+  }
+
   ensureWriter(): string {
     return (this.writer.id ||= randomBytes(16).toString("hex"));
   }
@@ -168,7 +172,7 @@ export interface PendingWrite {
   seen: DirectReads;
   /** The resources whose renewal does not count, because the body is older. */
   readonly unseen: string[];
-  readonly isNewWriter: boolean;
+  isNewWriter: boolean;
 }
 
 /** The facts about a write that the order of its run's requests shows. */
@@ -185,8 +189,8 @@ export class RememberedReads {
   readonly #services = new Map<string, Service>();
   /** The resource that a direct read of each URL has shown. */
   readonly #resources = new Map<string, string>();
-  /** The PUTs that have got 412, each with the reads from before its first send. */
-  readonly #staleBodies = new Map<string, DirectReads>();
+  /** The PUTs that have got 412, each with the reads from before its first send, and its writer ID. */
+  readonly #staleBodies = new Map<string, { seen: DirectReads; writer: string }>();
   readonly #restoredWriters = new Set<string>();
   #hasUnknownReads = false;
 
@@ -242,13 +246,17 @@ export class RememberedReads {
 
   /** Returns the renewals of a PUT. A generic retry reads again, and then sends its old body. */
   #readsBehindBody(write: PendingWrite, renewed: DirectReads, copy: CopyFacts): DirectReads {
-    const [own, seen] = [this.#resources.get(write.url), this.#staleBodies.get(write.body!)];
+    const own = this.#resources.get(write.url);
+    const { seen, writer } = this.#staleBodies.get(write.body!) ?? {};
     write.seen = seen ?? new Map(renewed);
     if (!seen) {
       const latest = own && (write.reader.latest.get(own) ?? copy.read);
       if (latest) write.seen.set(own, latest);
       return renewed;
     }
+
+    // Another ID could excuse the very change for which the body was rejected.
+    write.isNewWriter ||= writer !== write.reader.writerAt(write.url);
 
     const counted: DirectReads = new Map();
     for (const [name, renewal] of renewed) {
@@ -279,14 +287,14 @@ export class RememberedReads {
     // attempt is rejected alike.
     if (write.isNewWriter) return;
     if (write.sent.positions.some((each) => each !== FOREIGN)) reader.ensureWriter();
-    write.sent = write.sent.withWriter(reader.actions.writerAt(write.url) ?? reader.writer.id);
+    write.sent = write.sent.withWriter(reader.writerAt(write.url));
   }
 
   /** Returns whether to resend the write, whose `sent` has then changed. */
   noteRejection(write: PendingWrite, error: string | undefined, resources: readonly string[]): boolean {
     if (error === "stale_version") {
       write.reader.expect(resources, write.target);
-      if (write.body) put(this.#staleBodies, write.body, write.seen);
+      if (write.body) put(this.#staleBodies, write.body, { seen: write.seen, writer: write.sent.writer });
     }
     if (error !== "precondition_required" || write.sent.isEmpty) return false;
 

@@ -6,9 +6,9 @@ import { Client, guardFetch, resourcesToRead } from "ringfence";
 const MAX_TRIES = 40;
 const [url, store, firstSeed, endSeed] = process.argv.slice(2);
 const counts = { finished: 0, rejected: 0, lost: 0, stuck: 0 };
-const json = (method, text) => ({
+const json = (method, text, etag) => ({
   method,
-  headers: { "Content-Type": "application/json" },
+  headers: { "Content-Type": "application/json", ...(etag && { "If-Match": etag }) },
   body: JSON.stringify({ text }),
 });
 
@@ -27,24 +27,32 @@ async function runHistory(seed, id, lease) {
   }
   const shared = guardFetch(lease, { fetch: inTurns });
 
-  /** A task begins with the shared function, and makes each retry as the guide does. */
-  function newTask() {
+  /** A task makes its first try with `send`, and each retry as the guide does. */
+  function newTask(send) {
     const rereads = [];
-    let send = shared;
+    let needsEtag = false;
     const task = {
       read: async (query = "") => (await send(note + query)).text(),
-      async write(method, text, path = "") {
-        const response = await send(note + path, json(method, text));
-        assert.ok([200, 303, 412].includes(response.status), String(response.status));
-        if (response.status !== 412) return true;
+      async write(method, text, path = "", etag = undefined) {
+        const response = await send(note + path, json(method, text, etag));
+        assert.ok([200, 303, 412, 428].includes(response.status), String(response.status));
+        if (response.status < 400) return true;
         counts.rejected++;
         rereads.push(...(await resourcesToRead(response)));
+        needsEtag = (await response.text()).includes("If-Match");
         send = guardFetch(lease, { fetch: inTurns, rereads });
         return false;
       },
       async finish(word, isSaved) {
-        for (let tries = 0; tries < MAX_TRIES && !isSaved; tries++)
-          isSaved = await task.write("PUT", (await task.read()) + word);
+        for (let tries = 0; tries < MAX_TRIES && !isSaved; tries++) {
+          const read = await send(note);
+          isSaved = await task.write(
+            "PUT",
+            (await read.text()) + word,
+            "",
+            needsEtag && read.headers.get("ETag"),
+          );
+        }
         counts[isSaved ? "finished" : "stuck"]++;
         if (isSaved) words.push(word);
       },
@@ -86,9 +94,13 @@ async function runHistory(seed, id, lease) {
   await appendAsPerson(".");
   const kinds = [editor, downloader, poller, blindRetrier, saverAfterAction, doubleSaver];
   const actors = [person, person, ...Array.from({ length: 1 + below(3) }, () => kinds[below(kinds.length)])];
+  // Beside another task, a second write from one read looks like that task's, so the manual asks for `rereads`.
+  const needsRereads = (actor) => actors.length > 3 && [saverAfterAction, doubleSaver].includes(actor);
+  const sendOf = (actor) =>
+    needsRereads(actor) ? guardFetch(lease, { fetch: inTurns, rereads: [] }) : shared;
   const tasks = actors.map((actor, number) =>
     turn()
-      .then(() => actor(`w${number}.`, newTask()))
+      .then(() => actor(`w${number}.`, newTask(sendOf(actor))))
       .finally(() => onYield()),
   );
   while (turns.length > 0)

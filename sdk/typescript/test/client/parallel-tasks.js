@@ -69,6 +69,8 @@ describe("the tasks of a run", () => {
     ["a read during a write", "GET, PUT+, GET, END, PUT", [2]],
     ["a write during a write", "GET, PUT+, PUT, END, PUT", [2, 3]],
     ["edits below the URL", "GET, GET, PUT, POST /doc/1/edit", [2]],
+    ["a write during an edit below its URL", "POST+ /doc/1/edit, GET, PUT", [2]],
+    ["an edit below a URL during its write", "GET, PUT+, POST /doc/1/edit", [2]],
     ["edits at another URL", "GET, GET, POST /edit, POST /edit, PUT", [2, 3]],
     ["concurrent edits at another URL", "GET, GET, POST+ /edit, POST /edit", [2]],
     ["a step that polls", "GET @a, GET @a, PUT @b, PUT @c", []],

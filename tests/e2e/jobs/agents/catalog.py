@@ -39,7 +39,7 @@ class Catalog(ExitStack):
         cluster, port = shop.cluster, reserve_port()
         command = [sys.executable, "-m", "uvicorn", f"jobs.agents.{app}_app:app", "--port", port]
         env = shop.env | cluster.cli_env(cluster.role("target").token) | {"DATABASE_URL": dsn}
-        service = Process(command, shop.directory / app, env, cwd=REPOSITORY / "tests/e2e")
+        service = Process(command, shop.directory / f"{app}-{port}", env, cwd=REPOSITORY / "tests/e2e")
         self.callback(service.kill)
         wait_until("the catalog listens", lambda: "running on" in service.stderr or not service.running, 120)
         assert service.running, service.stderr
@@ -59,7 +59,7 @@ class Catalog(ExitStack):
             url = "{self.url}"
             routes = [{routes}]
         """
-        self.gateway = Gateway(shop.directory / f"{app}-gateway", cluster, config)
+        self.gateway = Gateway(shop.directory / f"{app}-{port}-gateway", cluster, config)
         self.callback(self.gateway.kill)
         self.gateway.start()
 

@@ -27,7 +27,7 @@ def catalog(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
         yield catalog.start(shop, postgres.create_database())
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def stock(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
     routes = '{ method = "GET", path = "/products", resource = "products/all" }'
     with Catalog() as stock:

@@ -10,7 +10,6 @@ import json
 import random
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
 import httpx
@@ -44,20 +43,31 @@ class History(httpx.AsyncBaseTransport):
     def append_as_a_person(self, text: str) -> str:
         return str(PEOPLE.post(self.people, json={"text": text}).raise_for_status().json())
 
+    async def get(self, **query: str) -> httpx.Response:
+        return (await self.http.get(self.note, params=query, follow_redirects=True)).raise_for_status()
+
     async def read(self, **query: str) -> str:
-        return (await self.http.get(self.note, params=query, follow_redirects=True)).raise_for_status().text
+        return (await self.get(**query)).text
+
+    async def send(self, method: str, text: str, path: str = "", etag: str = "") -> httpx.Response:
+        headers = {"If-Match": etag} if etag else {}
+        response = await self.http.request(method, self.note + path, json={"text": text}, headers=headers)
+        assert response.status_code in (200, 303, 412, 428), response.text
+        self.counts["rejected"] += response.is_error
+        return response
 
     async def write(self, method: str, text: str, path: str = "") -> bool:
-        status = (await self.http.request(method, self.note + path, json={"text": text})).status_code
-        assert status in (200, 303, 412), status
-        self.counts["rejected"] += status == 412
-        return status != 412
+        return not (await self.send(method, text, path)).is_error
 
-    async def finish(self, word: str, first: Callable[[], Awaitable[bool]]) -> None:
-        """After a rejection, read again and recompute."""
-        is_saved = await first()
-        for _ in range(MAX_TRIES):
-            is_saved = is_saved or await self.write("PUT", await self.read() + word)
+    async def finish(self, word: str, is_saved: bool) -> None:
+        """After a rejection, read again and recompute. If that gives the old body, do as the 412 says."""
+        needs_etag = False
+        for _ in range(0 if is_saved else MAX_TRIES):
+            read = await self.get()
+            response = await self.send("PUT", read.text + word, etag=read.headers["ETag"] * needs_etag)
+            is_saved, needs_etag = not response.is_error, "If-Match" in response.text
+            if is_saved:
+                break
         self.counts["finished" if is_saved else "stuck"] += 1
         self.words += [word] if is_saved else []
 
@@ -69,11 +79,11 @@ class History(httpx.AsyncBaseTransport):
 
     async def editor(self, word: str) -> None:
         text = await self.read()
-        await self.finish(word, lambda: self.write("PUT", text + word))
+        await self.finish(word, await self.write("PUT", text + word))
 
     async def downloader(self, word: str) -> None:
         text = await self.read(store=self.store)
-        await self.finish(word, lambda: self.write("PUT", text + word))
+        await self.finish(word, await self.write("PUT", text + word))
 
     async def poller(self, word: str) -> None:
         await self.read()
@@ -81,30 +91,24 @@ class History(httpx.AsyncBaseTransport):
 
     async def blind_retrier(self, word: str) -> None:
         text = await self.read() + word
-
-        async def retry() -> bool:
-            for _ in range(3):
-                if await self.write("PUT", text):
-                    return True
-                await self.read()
-            return False
-
-        await self.finish(word, retry)
+        for _ in range(3):
+            if is_saved := await self.write("PUT", text):
+                break
+            await self.read()
+        await self.finish(word, is_saved)
 
     async def saver_after_action(self, word: str) -> None:
         text, action = await self.read(), word.replace(".", "a.")
         if await self.write("POST", action, "/append"):
-            self.counts["finished"] += 1
-            self.words.append(action)
-        await self.finish(word, lambda: self.write("PUT", text + word))
+            await self.finish(action, is_saved=True)
+        await self.finish(word, await self.write("PUT", text + word))
 
     async def double_saver(self, word: str) -> None:
         text, second = await self.read() + word, word.replace(".", "b.")
-        if not await self.write("PUT", text):
-            return await self.editor(word)
-        self.counts["finished"] += 1
-        self.words.append(word)
-        await self.finish(second, lambda: self.write("PUT", text + second))
+        is_saved = await self.write("PUT", text)
+        await self.finish(word, is_saved)
+        if is_saved:
+            await self.finish(second, await self.write("PUT", text + second))
 
     async def run(self, auth: ringfence.GuardAuth) -> None:
         self.http = httpx.AsyncClient(auth=auth, transport=self, trust_env=False, timeout=60)

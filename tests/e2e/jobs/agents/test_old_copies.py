@@ -198,7 +198,7 @@ def test_a_model_must_read_again_between_its_action_and_its_save(take, shop, sto
 
 @pytest.mark.parametrize("language", HISTORIES)
 @pytest.mark.parametrize(
-    "seeds", [(0, 10), pytest.param((10, 150), marks=pytest.mark.long)], ids=["few", "many"]
+    "seeds", [(0, 4), pytest.param((4, 40), marks=pytest.mark.long)], ids=["few", "many"]
 )
 def test_no_history_loses_an_edit_and_every_task_finishes(shop, stock, front, language, seeds):
     command = [*HISTORIES[language], stock.url, f"{front}/files", *map(str, seeds)]

@@ -1,6 +1,7 @@
 """A policy changes while a lease is held whose next renewal is far away."""
 
 import asyncio
+from uuid import uuid4
 
 import httpx
 import pytest
@@ -11,22 +12,18 @@ from harness import wait_until
 from harness.api import HTTP
 
 from .catalog import RULES, Product
+from .drivers import POSITION
 from .shop import Order
 from .test_rust_reads import SAVED, rust
 
 
 @pytest.fixture
-def order(shop):
-    return Order(shop, "product/{}")
+def row(stock, shop):
+    return Product(stock, Order(shop), "guard")
 
 
 @pytest.fixture
-def row(stock, order):
-    return Product(stock, order, "guard")
-
-
-@pytest.fixture
-def change_policy(shop, row):
+def change_policy(shop, stock, row):
     """Return a function that puts further rules, and waits until the guard rejects older grants."""
     url, headers = f"{shop.cluster.urls[0]}/v1/policies", shop.cluster.role("admin").headers
     other = f"{row.id}-probe"
@@ -37,16 +34,18 @@ def change_policy(shop, row):
 
     def change(*rules):
         with shop.client.run("probe") as run, run.lease(f"product/{other}", ttl=600) as lease:
-            probe = {"json": {"value": 1}, "headers": lease.headers(other)}
+            auth, probe = ringfence.GuardAuth(lease), row.post(1)["url"].replace(row.id, other)
+            grant = {"Ringfence-Grant": lease.headers()["Ringfence-Grant"]}
             put({"scope": f"product/{other}", "actions": ["dump"], "deny": True}, *rules)
 
             def is_outdated():
-                # Without a position, this write of an existing row is always rejected.
-                return HTTP.post(row.post(0)["url"].replace(row.id, other), **probe).status_code == 503
+                position = HTTP.get(row.get("")["url"], auth=auth).headers[POSITION]
+                own = grant | {POSITION: position, "Idempotency-Key": uuid4().hex}
+                return HTTP.post(probe, json={"value": 1}, headers=own).status_code == 503
 
             wait_until("the guard knows the policy", is_outdated)
 
-    row._catalog.db.execute("INSERT INTO products VALUES (%s, 1, 1)", [other])
+    stock.db.execute("INSERT INTO products VALUES (%s, 1, 1)", [other])
     yield change
     put()
 
@@ -72,7 +71,7 @@ def through_requests(auth, op):
 @pytest.mark.parametrize("post", [through_httpx, through_async_httpx, through_requests])
 def test_the_next_write_passes_unless_the_new_rule_holds_it(shop, row, change_policy, post):
     with shop.client.run("edit") as run, run.lease(f"product/{row.id}", ttl=600) as lease:
-        auth = ringfence.GuardAuth(lease)
+        auth = ringfence.GuardAuth(lease, rereads=[])
         HTTP.get(row.get()["url"], auth=auth)
         change_policy()
         assert post(auth, row.post(90)).status_code == 200
@@ -81,8 +80,8 @@ def test_the_next_write_passes_unless_the_new_rule_holds_it(shop, row, change_po
         assert post(auth, row.post(80)).json()["error"] == "approval_required" and row.price == 90
 
 
-def test_a_step_does_not_notice(take, row, change_policy):
-    worker = take()
+def test_a_step_does_not_notice(take, shop, row, change_policy):
+    worker = take(Order(shop, f"product/{row.id}"))
     change_policy()
     body = {"step": "save", "effect": {"runs": [[row.get(), row.post(90)]]}, "options": {}}
     assert not worker.send("unwrapped", body=body).text and row.price == 90

@@ -108,6 +108,9 @@ class Reader:
         self._targets: dict[str, dict[str, DirectRead | None]] = {}
         """The resources that a 412 has named, each with the next direct read of it."""
 
+    def writer_at(self, url: str) -> str:
+        return self.actions.writer_at(url) or self.writer
+
     def expect(self, target: str, resources: Iterable[str]) -> None:
         """Let the next direct read of each resource renew it."""
         named = self._targets.get(target, {})
@@ -175,8 +178,8 @@ class RememberedReads:
         self._services: dict[str, _Service] = {}
         self._resources: dict[str, str] = {}
         """The resource that a direct read of each URL has shown."""
-        self._stale_bodies: dict[str, dict[str, DirectRead]] = {}
-        """The PUTs that have got 412, each with the reads from before its first send."""
+        self._stale_bodies: dict[str, tuple[dict[str, DirectRead], str]] = {}
+        """The PUTs that have got 412, each with the reads from before its first send, and its writer ID."""
         self._restored_writers: set[str] = set()
         self._has_unknown_reads = False
 
@@ -239,7 +242,11 @@ class RememberedReads:
             write.seen = renewed | ({own: latest[own]} if own and own in latest else {})
             return renewed
 
-        write.seen, counted = self._stale_bodies[write.body], {}
+        # Another ID could excuse the very change for which the body was rejected.
+        write.seen, writer = self._stale_bodies[write.body]
+        write.is_new_writer |= writer != write.reader.writer_at(write.url)
+
+        counted = {}
         for name, read in renewed.items():
             # The body does not depend on another row that the handler changes.
             if own and not f"{name}/".startswith(f"{own}/"):
@@ -266,15 +273,14 @@ class RememberedReads:
         if not write.is_new_writer:
             if set(write.sent.positions) != {FOREIGN}:
                 write.reader.writer = write.reader.writer or secrets.token_hex(16)
-            writer = write.reader.actions.writer_at(write.url) or write.reader.writer
-            write.sent = replace(write.sent, writer=writer)
+            write.sent = replace(write.sent, writer=write.reader.writer_at(write.url))
 
     def note_rejection(self, write: PendingWrite, error: object, resources: Sequence[str]) -> bool:
         """Return whether to resend the write, whose `sent` has then changed."""
         if error == "stale_version":
             write.reader.expect(write.target, resources)
             if write.body:
-                _put(self._stale_bodies, write.body, write.seen)
+                _put(self._stale_bodies, write.body, (write.seen, write.sent.writer))
         if error != "precondition_required" or not write.sent.general:
             return False
 
@@ -285,7 +291,7 @@ class RememberedReads:
     def note_success(self, write: PendingWrite, received: PositionHeader, is_replay: bool) -> None:
         write.reader.use_up(write.target)
         self._stale_bodies.pop(write.body, None)
-        if write.is_new_writer and not is_replay:
+        if write.is_new_writer and not is_replay and write.reader.actions.is_outdated(write.url):
             write.reader.actions.note_save(write.url, received.writer)
         self.note_written(write.origin, write.reader, write.sent, received, is_replay or write.is_new_writer)
 
