@@ -240,6 +240,9 @@ class MockUpstream:
             gate.set()
 
     def _numbered(self, request: Received) -> Reply:
+        if request.method == "GET":
+            # The gateway compares this body before a write, so only a write may change it.
+            return Reply(200, {"number": sum(each.path == request.path for each in self.writes)})
         return Reply(201 if request.method == "POST" else 200, {"number": len(self.requests)})
 
     def _receive(self, handler: BaseHTTPRequestHandler) -> Reply:
