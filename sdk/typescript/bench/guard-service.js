@@ -14,7 +14,10 @@ const pool = new pg.Pool({ connectionString: DATABASE_URL, max: Number(CONNECTIO
 await migrate(pool);
 
 const app = express();
-const routes = guardRoutes(app, await Guard.connect({ pool, jwks: JSON.parse(JWKS) }));
+const routes = guardRoutes(
+  app,
+  await Guard.connect({ pool, jwks: JSON.parse(JWKS), unguarded: ["PUT /baseline/{id}"] }),
+);
 
 app.put("/baseline/:id", express.json(), async (req, res) => {
   const { title } = req.body;

@@ -56,7 +56,11 @@ export class Shop {
     await postgres.start();
     const pool = (this.#pool = await postgres.createDatabase(TABLE));
     // This guard does not follow the cluster, so only a write or a lookup fences out an earlier worker.
-    const guard = await Guard.connect({ pool, jwks: await cluster.connect().jwks() });
+    const guard = await Guard.connect({
+      pool,
+      jwks: await cluster.connect().jwks(),
+      unguarded: ["POST /plain/{job}/{action}"],
+    });
     this.#cleanups.push(() => guard.close());
 
     const server = application(guard, pool).listen(0, "127.0.0.1");

@@ -136,12 +136,15 @@ def test_optimistic_grant_finds_writes_but_does_not_fence(job):
     assert job.record(later)["state"] == "succeeded"
 
 
-def test_unguarded_route_is_never_fenced(job):
+def test_an_undeclared_route_is_fenced_only_if_agents_cannot_write_to_it(job):
     grant = job.take()
     for method, path in (("POST", ""), ("DELETE", ""), ("PUT", "/form"), ("PUT", "/none"), ("", "")):
         found = job.look_up(grant, path, method=method)
         assert found.status_code < 500
-        assert "ringfence-outcome" not in found.headers or not found.json()["fenced"], (method, path)
+        if "ringfence-outcome" in found.headers and found.json()["fenced"]:
+            assert method, "a lookup without a method has no route"
+            write = HTTP.request(method, job.url + path, headers={"Ringfence-Grant": grant}, json={})
+            assert write.status_code in (403, 404, 405), (method, path)
 
 
 def test_bad_headers_are_rejected_and_fence_nothing(job):
