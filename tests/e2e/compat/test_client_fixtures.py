@@ -73,6 +73,10 @@ def test_a_sled_guard_keeps_its_fences_and_keys(recent, expected, release, clean
 
     SLED.assert_stale(service, stale)
     SLED.assert_replayed(service, current, writes["current"])
+    # The stored grant names no version of the policies, so it must be renewed first.
+    assert SLED.write(service, current).status_code == 503
+    path = f"/v1/leases/{writes['current']['lease']['id']}/renew"
+    current = Api(recent.urls, tokens["holder"]).call("POST", path, {})["grant"]
     assert SLED.write(service, current).is_success
     SLED.write_under_new_lease(service, Api(recent.urls, tokens["holder"]), writes["current"])
     SLED.assert_stale(service, current)

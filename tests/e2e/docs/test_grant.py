@@ -168,7 +168,7 @@ def test_statement(cluster):
     operation = run.call("POST", "/v1/operations", {**write, "command": {}}, key="deploy-1")
     path, decision = f"/v1/approvals/{operation['approval']}", {"fingerprint": operation["fingerprint"]}
     cluster.role("approver", "alice").call("POST", f"{path}/approve", decision)
-    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+    run.start(operation)
     claims = verify(cluster, run.call("GET", path)["statement"], "ringfence-approval+jwt")
     assert claims.pop("exp") > time.time()
     assert claims == {

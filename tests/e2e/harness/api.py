@@ -91,6 +91,12 @@ class Api:
             assert page["next_cursor"] != parameters.get("cursor"), f"the cursor of {path} does not advance"
             parameters["cursor"] = page["next_cursor"]
 
+    def start(self, operation: Any) -> Any:
+        """Start a run's operation, under that run's lease on its resource."""
+        holders = self.call("GET", f"/v1/resources/{operation['resource']}")["holders"]
+        lease = next(holder["lease"] for holder in holders if holder["run"] == operation["run"])
+        return self.call("POST", f"/v1/operations/{operation['id']}/start", {"lease": lease})
+
     def acquire(self, scope: str, mode: str = "exclusive", key: str | None = None, **fields: Any) -> Any:
         """Acquire a lease on one scope. Requires a run credential."""
         body = {"write_set": [{"scope": scope, "mode": mode}], "ttl_ms": 300_000, **fields}

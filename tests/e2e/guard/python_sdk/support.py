@@ -28,7 +28,7 @@ def approve(cluster: Cluster, run: Api, name: str) -> tuple[str, str, dict[str, 
     approval = f"/v1/approvals/{operation['approval']}"
     cluster.role("approver").call("POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]})
     grant = run.acquire(f"release/{name}")["grant"]
-    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+    run.start(operation)
     headers = {"Idempotency-Key": name, "Ringfence-Approval": run.call("GET", approval)["statement"]}
     return f"/v1/operations/{operation['id']}", grant, CREATE | headers
 

@@ -35,7 +35,7 @@ def test_audit_reconcile_finds_the_receipt(cluster, releases, run, name, approve
     else:
         operation, headers = f"/v1/operations/{claim(run, name)['id']}", CREATE | {"Idempotency-Key": name}
         grant = run.acquire(f"release/{name}")["grant"]
-        run.call("POST", f"{operation}/start", {})
+        run.start(run.call("GET", operation))
     auditor = cluster.role("auditor")
     for sent in (headers | PREVIEW, headers, headers, CREATE):
         releases.put(name, grant, sent)

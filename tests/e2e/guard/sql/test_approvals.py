@@ -14,7 +14,7 @@ def create_operation(run, name, **fields):
 
 
 def statement_headers(run, operation, name):
-    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+    run.start(operation)
     statement = run.call("GET", f"/v1/approvals/{operation['approval']}")["statement"]
     return {"Idempotency-Key": name, "Ringfence-Approval": statement}
 

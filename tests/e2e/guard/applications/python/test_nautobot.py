@@ -70,7 +70,7 @@ class Inventory:
         operation = self._run.call("POST", "/v1/operations", claim, key)
         path, decision = f"/v1/approvals/{operation['approval']}", {"fingerprint": operation["fingerprint"]}
         self.cluster.role("approver").call("POST", f"{path}/approve", decision)
-        self._run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+        self._run.start(operation)
         return {"Idempotency-Key": key, "Ringfence-Approval": self._run.call("GET", path)["statement"]}
 
 
