@@ -86,7 +86,8 @@ export default function parameters() {
       routes.under("", router).put("/:id", route, () => ({}));
       app.use("/items/7/:account", router);
     };
-    const { print } = await printer(t, undefined, { setup });
+    // The declaration lacks the mount path, so only the list lets a request reach the route.
+    const { print } = await printer(t, undefined, { setup, unguarded: ["PUT /items/7/{account}/7"] });
     assert.equal(await print("/ann/7"), "204 created");
     assert.equal(await print("/bob/7"), CONFLICT);
   });
