@@ -18,11 +18,11 @@ const onlyBody = checking((body) => body);
 const renaming = checking((body, { copies }) => ({ ...body, count: Number(copies) }));
 
 /** The functions take the part of the URL after `/items/7`. */
-async function printer(t, command, { body = PAGES, framework, setup, ignore } = {}) {
+async function printer(t, command, { body = PAGES, framework, setup, ignore, unguarded } = {}) {
   const route = { ...ROUTE, versioned: false, command, ignore };
   const handler = () => ({});
   setup ??= (routes) => routes.put("/items/:id/:copies", route, handler);
-  const service = await serve(t, { framework, route, handler, setup });
+  const service = await serve(t, { framework, route, handler, setup, unguarded });
   const { issuer, send } = service;
   const key = newKey();
   const put = (rest, headers) => send("PUT", `/items/7${rest}`, { ...key, ...headers }, JSON.stringify(body));
