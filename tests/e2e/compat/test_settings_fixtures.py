@@ -60,6 +60,7 @@ def test_a_gateway_configuration_handles_requests_as_before(binaries, release, t
     assert {check["config"] for check in checks} == {file.name for file in tmp_path.glob("*.toml")}
     for file in tmp_path.glob("*.toml"):
         add_modes(file)
+        file.write_text(file.read_text().replace(', on_error = "unknown"', ""))
 
     for check in checks:
         options = ["--offline", "--config", tmp_path / check["config"], "--output", "json", *check["args"]]

@@ -1,6 +1,5 @@
 """Slack messages show an agent's text as visible, inert text."""
 
-import json
 import re
 
 import pytest
@@ -13,7 +12,6 @@ MARKUP = "<!channel> <https://elsewhere.example|review> & *urgent*"
 ESCAPED = "&lt;!channel&gt; &lt;https://elsewhere.example|review&gt; &amp; *urgent*"
 INVISIBLE = "\u202e\u200b\u2066\u00ad\ufeff\U000e0041"
 MAX_TEXT_CHARACTERS = 3000
-MAX_BLOCKS = 50
 
 
 def texts(node, kind):
@@ -29,8 +27,8 @@ def slack(receivers):
 
 
 def test_markup_and_invisible_characters_are_escaped(tenant, slack):
-    run = Run(tenant, name="<@U123> agent").acquire()
-    approval = run.claim(command={"note": MARKUP + INVISIBLE})["approval"]
+    run = Run(tenant, name=f"<@U123> {MARKUP}\u200b").acquire()
+    approval = run.claim()["approval"]
 
     message = slack.wait_accepted(approval).json
 
@@ -38,38 +36,37 @@ def test_markup_and_invisible_characters_are_escaped(tenant, slack):
     plain = "\n".join(texts(message["blocks"], "plain_text"))
     assert ESCAPED in plain and "&lt;@U123&gt;" in plain
     assert not set(plain) & set("<>" + INVISIBLE)
-    assert json.dumps(INVISIBLE).strip('"') in plain
+    assert r"\u200b" in plain
     formatted = "\n".join([message["text"], *texts(message["blocks"], "mrkdwn")])
     assert not re.search("channel|elsewhere|U123", formatted)
 
 
-def test_a_reason_is_escaped(tenant, slack):
-    lease = tenant.admin.acquire("orders/7", break_glass={"reason": MARKUP})
-    assert ESCAPED in "\n".join(texts(slack.wait_accepted(lease["id"]).json["blocks"], "plain_text"))
+def test_a_message_has_no_reason_and_no_command(tenant, slack, receiver):
+    lease = tenant.admin.acquire("orders/7", break_glass={"reason": "confidential"})
+    blocks = slack.wait_accepted(lease["id"]).json["blocks"]
+    assert "Resource: orders/7" in texts(blocks, "plain_text") and "Reason" not in str(blocks)
 
-
-@pytest.mark.parametrize("character", ["x", "&", "\u202e", "😀"], ids=ascii)
-def test_a_long_command_is_shortened_with_a_notice(tenant, slack, receiver, character):
-    command = {"script": character * 4000 + " && drop"}
+    command = {"script": "confidential"}
     approval = request_approval(tenant, command=command)
-
-    blocks = slack.wait_accepted(approval).json["blocks"]
-
-    everything = texts(blocks, "plain_text") + texts(blocks, "mrkdwn")
-    assert len(blocks) <= MAX_BLOCKS and all(0 < len(text) <= MAX_TEXT_CHARACTERS for text in everything)
-    assert re.search("(?i)shortened", "\n".join(everything))
-    assert not re.search(r"&(?!amp;|lt;|gt;)", "\n".join(everything))
+    assert b"confidential" not in slack.wait_accepted(approval).body
     assert receiver.wait_accepted(approval).json["data"]["command"] == command
+
+
+def test_a_long_list_of_resources_is_shortened_with_a_notice(tenant, slack):
+    scopes = [f"orders/{number:0100}" for number in range(40)]
+    lease = tenant.admin.acquire(*scopes, break_glass={"reason": "outage"})
+    sections = texts(slack.wait_accepted(lease["id"]).json["blocks"], "plain_text")
+    assert all(len(text) <= MAX_TEXT_CHARACTERS for text in sections) and "shortened" in str(sections)
 
 
 def test_a_webhook_without_a_secret_is_not_signed(cluster, tenant, slack):
     assert "webhook-signature" not in slack.wait_accepted(freeze(cluster, tenant.name)).headers
 
 
-def test_the_title_of_a_summary_is_a_detail_of_each_format(tenant, slack, receivers):
+def test_the_title_of_a_summary_is_a_detail_of_the_json_format(tenant, slack, receivers):
     approval = request_approval(tenant, summary={"title": MARKUP, "tables": [], "seal": "s"})
 
-    assert f"Change: {ESCAPED}" in texts(slack.wait_accepted(approval).json["blocks"], "plain_text")
+    assert b"urgent" not in slack.wait_accepted(approval).body
     assert receivers["all"].wait_accepted(approval).json["data"]["title"] == MARKUP
     assert "title" not in receivers["brief"].wait_accepted(approval).json["data"]
     assert "title" not in receivers["all"].wait_accepted(request_approval(tenant)).json["data"]

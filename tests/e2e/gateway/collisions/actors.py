@@ -89,6 +89,11 @@ class Actors:
         return home
 
 
+def free_discards(upstream: str) -> dict[str, object]:
+    """Return the rule that leaves a forced push to the check for lost updates, instead of an approver."""
+    return {"scope": f"{upstream}/**", "when": ["discard"], "approval": "none"}
+
+
 def agent_runs(script: str) -> Callable[[Actors], str]:
     return lambda testbed: testbed.agent.run(script)
 

@@ -6,7 +6,7 @@ import pytest
 
 from ..presets.git_servers import ENV, GIT, HOST, OWNER, HttpBackend, basic
 from ..real.support import run_client
-from .actors import Actors
+from .actors import Actors, free_discards
 from .rows import Case
 from .runner import named_command, succeeded
 
@@ -29,6 +29,7 @@ class Repository(Actors):
         object_format: str = "sha1",
     ) -> None:
         super().__init__(request, case)
+        self.tenant.set_rules(free_discards("code"))
         self.server = HttpBackend(self.directory / "server")
         request.getfixturevalue("cleanup").enter_context(closing(self.server))
         self.name = f"{OWNER}/app.git"

@@ -17,6 +17,7 @@ from ..presets.github_network import Tunnel, issue_certificate
 from ..presets.github_state import FIRST_COMMIT, HOST
 from ..presets.github_stripe_support import Start
 from ..real.support import program
+from .actors import free_discards
 from .parties import Parties
 from .runner import finish
 
@@ -73,6 +74,7 @@ def github_site(
     ca_file, tls = github_certificate
     with closing(GitHub(tls)) as github, closing(Tunnel(HOST, github.server.port)) as tunnel:
         populate(github)
+        request.getfixturevalue("tenant").set_rules(free_discards("github"))
         config = f"""
             [upstreams.github]
             preset = "github"

@@ -1,10 +1,23 @@
-"""`ringfence exec --join` makes separately wrapped commands one run."""
+"""Separately wrapped commands share a run: in sequence by default, and at the same time with `--join`."""
 
+import signal
 from functools import partial
 
 import pytest
 
-from ..presets.exec_support import CURL, FILE, SITE, Session, api_config, operations, output, put, runs
+from ..presets.exec_support import (
+    CURL,
+    FILE,
+    SITE,
+    Session,
+    api_config,
+    operations,
+    output,
+    put,
+    runs,
+    usage,
+    wait_for_message,
+)
 from ..transparent.support import FILES
 
 JOIN = ("--join", "task")
@@ -22,6 +35,67 @@ def start(launch, gateway):
     return partial(launch, gateway)
 
 
+@pytest.fixture
+def unnamed(start):
+    return partial(start, is_named=False)
+
+
+def test_the_commands_of_a_working_tree_share_a_run(start, unnamed, tenant, upstream, tmp_path):
+    (tmp_path / "home/.git").mkdir(parents=True)
+    output(unnamed(READ))
+    output(start(put(body="other")))
+    stale = unnamed(put(body="stale"), home=tmp_path / "home/src")
+    assert "stale_version" in output(stale, 22)
+    [shared] = (run["id"] for run in runs(tenant) if run["name"] == "home")
+    assert f"joined {shared}" in stale.stderr and "--name" in stale.stderr
+
+    output(unnamed(READ))
+    output(unnamed(put(body="fresh")))
+    assert [request.body for request in upstream.writes] == [b"other", b"fresh"]
+
+
+def test_a_budget_spans_the_commands_of_one_name(start, tenant, upstream, tmp_path):
+    tenant.set_rules({"scope": "ops/files/**", "approval_after": 2})
+
+    def delete(name):
+        command = [*CURL, "--fail", "--request", "DELETE", f"{SITE}/ops/files/{name}"]
+        return start(command, "--name", "cleanup", home=tmp_path / name)
+
+    for name in "ab":
+        output(delete(name))
+    wait_for_message(delete("c"), "is waiting for approval")
+    assert len(upstream.writes) == 2
+
+
+def test_another_directory_or_allow_list_has_its_own_run(unnamed, tenant, tmp_path):
+    a, b = (("--allow", f"ops/files/{name}") for name in "ab")
+    for options in [(), (*a, *b), (*b, *a), a]:
+        output(unnamed(["true"], *options))
+    output(unnamed(["true"], home=tmp_path / "elsewhere"))
+    assert sorted(len(run["allow"] or []) for run in runs(tenant)) == [0, 0, 1, 2]
+
+
+def test_a_busy_run_is_not_shared_until_its_command_is_killed(launch, gateway, unnamed, tenant, tmp_path):
+    first = Session(launch, tmp_path, gateway, is_named=False)
+    [shared] = runs(tenant)
+    assert first.curl(FILE).status == 200
+    second = unnamed(put(body="parallel"))
+    output(second)
+    assert "gets its own" in second.stderr and sorted(map(usage, runs(tenant))) == ["active", "ended"]
+    assert first.put().status == 412
+
+    first.process.stop(signal.SIGKILL)
+    output(unnamed(put(OTHER_FILE)))
+    assert operations(tenant)[-1]["run"] == shared["id"]
+
+
+def test_a_killed_commands_lease_still_excludes_the_next(launch, gateway, unnamed, tmp_path):
+    scope = ("--scope", "ops/files/a")
+    first = Session(launch, tmp_path, gateway, *scope, "--lock-delay", "1m", is_named=False)
+    first.process.stop(signal.SIGKILL)
+    assert output(unnamed(["echo", "ran"], *scope), 3) == ""
+
+
 def test_a_read_in_one_command_protects_the_write_of_the_next(start, tenant, upstream):
     output(start(READ, *JOIN))
     output(start(put(body="other")))
@@ -29,8 +103,8 @@ def test_a_read_in_one_command_protects_the_write_of_the_next(start, tenant, ups
     output(start(READ, env={"RINGFENCE_JOIN": "task"}))
     output(start(put(body="fresh"), *JOIN))
     assert [request.body for request in upstream.writes] == [b"other", b"fresh"]
-    assert sorted((run["name"], run["state"]) for run in runs(tenant)) == [
-        ("curl", "ended"),
+    assert sorted((run["name"], usage(run)) for run in runs(tenant)) == [
+        ("agent-2", "idle"),
         ("task", "active"),
     ]
 

@@ -37,6 +37,16 @@ def test_a_fetched_commit_is_not_dropped_and_the_advice_includes_it(ann, bob, re
     assert repository.files("agent/shared") == BASE | {"draft", "more", "theirs"}
 
 
+def test_without_a_policy_only_a_discard_is_held(ann, bob, repository, set_rules):
+    set_rules()
+    bob.passes(f"git change draft; {PUSH}; git amend theirs; {FORCE}")
+    ann.is_held(f"git change mine; {FORCE}")
+    assert "theirs" in repository.files("agent/shared")
+
+    set_rules({"scope": "code/**", "when": ["discard"], "approval": "none"})
+    ann.passes(FORCE)
+
+
 @pytest.mark.matrix
 def test_pruning_from_a_single_branch_clone_is_held(developer, bob, repository):
     refspec = "'refs/heads/agent/*:refs/heads/agent/*'"

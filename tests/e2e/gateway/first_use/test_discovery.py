@@ -85,3 +85,12 @@ def test_confinement_does_not_choose_between_nested_clusters(running, cleanup):
     )
     assert "--cluster-dir" in running.refused(before="cd src;")
     running.run("cd src/deep; ringfence exec --confine --cluster-dir ../../ringfence-data -- true")
+
+
+def test_a_command_with_a_clean_environment_gets_no_discovered_token(running):
+    clean = 'env -i PATH="$PATH" ringfence'
+    running.run(f"{clean} approval list")
+    for wrapper in ("exec", "lease exec --scope found/a"):
+        refused = running.attempt(f"ringfence {wrapper} -- {clean} approval list")
+        assert refused.returncode == 2 and "only its run's credential" in refused.stderr, refused.stderr
+    running.run("ringfence exec -- ringfence lease list")

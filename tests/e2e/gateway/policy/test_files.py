@@ -94,12 +94,24 @@ def test_an_admin_is_warned_about_the_upstreams_of_running_gateways(
     assert "lowercase" in cluster.cli("policy", "put", file, "--if-match", 0, token=tenant.admin.token).stderr
 
 
-def test_a_rule_is_unreachable_only_behind_a_more_general_one(policy, binaries):
-    file = policy("a/*/c, when: [force, delete]", "a/b/c, when: [force]", "a/b/c", "a/*/c", "a/x/c")
-    assert re.findall(r"rules\[(\d)\] is unreachable", binaries.cli("policy", "check", file).stderr) == [
-        "1",
-        "4",
-    ]
+def test_an_unreachable_rule_is_rejected(policy, binaries, cluster, tenant):
+    rules = ["a/*/c, when: [force, delete]", "a/b/c", "a/*/c"]
+    binaries.cli("policy", "check", policy(*rules))
+    file = policy(*rules, "a/x/c, deny: true")
+    put = cluster.cli("policy", "put", file, "--if-match", 0, token=tenant.admin.token, check=False)
+    for result in (binaries.cli("policy", "check", file, check=False), put):
+        assert result.returncode == 1 and "rules[3] is unreachable" in result.stderr
+
+    response = tenant.try_set_rules({"scope": "a/**"}, {"scope": "a/b", "deny": True})
+    assert (response.status_code, response.json()["field"]) == (400, "rules[1]")
+
+
+def test_a_shadowed_starter_rule_is_left_out_and_named(binaries, tmp_path):
+    (file := tmp_path / "policy.yaml").write_text("rules:\n  - {scope: code/*/*/refs/tags/**}\n")
+    notes = binaries.cli("gateway", "init", "--preset", "git", "--policy", file).stderr
+    assert "left out the starter rule for code/*/*/refs/tags/**" in notes
+    rules = json.loads(binaries.cli("policy", "check", file, "--output", "json").stdout)["rules"]
+    assert [rule["scope"] for rule in rules] == ["code/*/*/refs/tags/**", "code/**"]
 
 
 @pytest.mark.parametrize(

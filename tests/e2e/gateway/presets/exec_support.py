@@ -92,6 +92,12 @@ def runs(tenant: Tenant) -> list[Any]:
     return tenant.orchestrator.items("/v1/runs")
 
 
+def usage(run: Any) -> str:
+    """Return "idle" for a shared run between two commands, and otherwise its state."""
+    is_idle = run["state"] == "active" and run["labels"].get("exec_command") == "none"
+    return "idle" if is_idle else str(run["state"])
+
+
 def is_alive(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"

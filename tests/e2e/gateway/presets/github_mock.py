@@ -157,6 +157,13 @@ def get_pull(call: Call) -> Reply:
     return Reply(200, call.repository.pull(call.number))
 
 
+@route("GET", f"{REPO}/pulls/{{pull_number}}/files")
+def list_pull_files(call: Call) -> Reply:
+    page, size = int(call.query["page"]), int(call.query["per_page"])
+    files = call.repository.find(call.number).changed_files[(page - 1) * size : page * size]
+    return Reply(200, [openapi.complete("diff-entry", **file) for file in files])
+
+
 @route("PATCH", f"{REPO}/pulls/{{pull_number}}")
 def edit_pull(call: Call) -> Reply:
     call.repository.find(call.number).update(call.body)

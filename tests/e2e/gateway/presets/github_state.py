@@ -37,6 +37,7 @@ class Issue:
     base: str = "main"
     draft: bool = False
     reviews: list[str] = field(default_factory=list)
+    changed_files: list[dict[str, str]] = field(default_factory=list)
 
     def update(self, fields: dict[str, Any]) -> None:
         vars(self).update({name: value for name, value in fields.items() if name in vars(self)})

@@ -41,6 +41,7 @@ from .exec_support import (
     pending_approval,
     put,
     runs,
+    usage,
     wait_for_message,
 )
 
@@ -72,13 +73,13 @@ def rejection(process, url=FILE):
     ).groups()
 
 
-def test_a_command_writes_as_a_new_run_that_ends_with_it(launch, gateway, tenant, upstream):
-    process = launch(gateway, put(body="hello"))
+def test_a_command_writes_as_a_new_run_of_its_directory(launch, gateway, tenant, upstream):
+    process = launch(gateway, put(body="hello"), is_named=False)
     assert (json.loads(output(process)), process.stderr) == ({"number": 1}, "")
     [request], [run], [operation] = upstream.requests, runs(tenant), operations(tenant)
     assert (request.path, request.body) == ("/ops/files/a", b"hello")
     assert request.headers["authorization"] == f"Bearer {SECRET}"
-    assert (run["name"], run["allow"], run["state"]) == ("curl", None, "ended")
+    assert (run["name"], run["allow"], usage(run)) == ("home", None, "idle")
     assert (operation["run"], operation["state"]) == (run["id"], "succeeded")
 
 
@@ -96,10 +97,10 @@ def test_the_allow_list_has_the_allowed_and_the_leased_scopes(session, gateway, 
 
 
 @pytest.mark.parametrize("program", ["déploy (new).sh", "d" * 200], ids=["unusual", "long"])
-def test_any_program_name_gives_a_run_name(launch, gateway, tenant, tmp_path, program):
+def test_any_program_name_gives_a_run_name(launch, tenant, tmp_path, program):
     (script := tmp_path / program).write_text("#!/bin/sh\necho ran\n")
     script.chmod(0o755)
-    assert output(launch(gateway, [script])) == "ran\n"
+    assert output(launch(None, [script], "--scope", "ops/a", is_named=False)) == "ran\n"
     [run] = runs(tenant)
     assert run["name"].startswith("d")
 
@@ -133,7 +134,7 @@ def test_a_held_scope_keeps_the_command_from_starting(launch, gateway, tenant):
     Run(tenant).api.acquire("ops/files/a")
     process = launch(gateway, ["echo", "ran"], "--scope", "ops/files/a")
     assert output(process, 3) == "" and "ops/files/a" in process.stderr
-    assert sorted(run["state"] for run in runs(tenant)) == ["active", "ended"]
+    assert sorted(map(usage, runs(tenant))) == ["active", "idle"]
 
 
 def test_commands_with_one_run_credential_are_one_writer(launch, gateway, tenant, upstream):
@@ -147,7 +148,7 @@ def test_commands_with_one_run_credential_are_one_writer(launch, gateway, tenant
     output(joined([*CURL, FILE]))
     output(joined(put(body="fresh")))
     assert [request.body for request in upstream.writes] == [b"other", b"fresh"]
-    assert {each["id"] == run.id: each["state"] for each in runs(tenant)} == {True: "active", False: "ended"}
+    assert {each["id"] == run.id: usage(each) for each in runs(tenant)} == {True: "active", False: "idle"}
 
 
 def test_a_nested_exec_joins_the_outer_run(session, gateway, tenant, binaries):
@@ -176,7 +177,7 @@ def test_the_command_can_use_the_cli_as_its_run(session, gateway, tenant, binari
 def test_the_exit_code_and_the_output_are_the_command_s(launch, gateway, tenant, script, code):
     process = launch(gateway, ["sh", "-c", f"echo out; echo err >&2; {script}"])
     assert (output(process, code), process.stderr) == ("out\n", "err\n")
-    assert [run["state"] for run in runs(tenant)] == ["ended"]
+    assert [usage(run) for run in runs(tenant)] == ["idle"]
 
 
 def test_arguments_and_standard_input_reach_the_command(launch, gateway, binaries):
@@ -191,7 +192,7 @@ def test_a_command_can_still_write_while_it_handles_a_signal(launch, gateway, te
     process = launch(gateway, ["sh", "-c", script, "sh", *put()])
     wait_for_message(process, "ready")
     assert (process.stop(number), len(upstream.writes)) == (7, 1), process.stderr
-    assert [run["state"] for run in runs(tenant)] == ["ended"]
+    assert [usage(run) for run in runs(tenant)] == ["idle"]
 
 
 @pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)
@@ -209,8 +210,8 @@ def test_no_file_process_or_listener_outlives_exec(session, gateway, scratch, en
     assert command.run(*CURL, FILE).returncode == 7
 
 
-def test_the_credential_of_a_finished_command_is_useless(session, gateway, tenant):
-    command = session(gateway)
+def test_the_credential_of_a_commands_own_run_ends_with_it(session, gateway, tenant):
+    _, command = (session(gateway, "--name", "busy") for _ in range(2))
     credential = Api(tenant.cluster.urls, command.env["RINGFENCE_TOKEN"])
     assert gateway.request(credential, "GET", "/api/ops/files/a").status_code == 200
     assert command.finish() == 0
@@ -252,7 +253,7 @@ def test_a_missing_gateway_is_a_usage_error(launch, tenant):
 def test_an_unreachable_gateway_is_named(launch, tenant):
     address = f"127.0.0.1:{reserve_port()}"
     fails(launch(None, ["echo", "ran"], "--gateway", f"http://{address}"), 5, "gateway", address)
-    assert all(run["state"] == "ended" for run in runs(tenant))
+    assert all(usage(run) == "idle" for run in runs(tenant))
 
 
 @pytest.mark.parametrize("server", ["node", "other", "no URL"])
@@ -261,7 +262,7 @@ def test_an_address_that_is_not_a_gateway_is_named(launch, tenant, upstream, ser
     url = {"node": tenant.cluster.urls[0], "other": upstream.url, "no URL": "gateway.test:7300:1"}[server]
     process = launch(None, ["echo", "ran"], "--gateway", url)
     assert process.wait() != 0 and process.stdout == "" and url in process.stderr, process.stderr
-    assert all(run["state"] == "ended" for run in runs(tenant))
+    assert all(usage(run) == "idle" for run in runs(tenant))
 
 
 def test_the_option_overrides_the_gateway_variable(launch, gateway):
@@ -284,7 +285,7 @@ def test_a_command_that_cannot_start_is_named(launch, gateway, tenant, tmp_path)
     (script := tmp_path / "deploy.sh").write_text("#!/bin/sh\necho ran\n")
     fails(launch(gateway, ["no-such-program"]), 127, "no-such-program")
     fails(launch(gateway, [script]), 126, "deploy.sh")
-    assert [run["state"] for run in runs(tenant)] == ["ended"] * 2
+    assert [usage(run) for run in runs(tenant)] == ["idle"] * 2
 
 
 @pytest.mark.parametrize("option", ["--allow", "--name"])
@@ -371,9 +372,8 @@ def test_the_sample_store_rejects_a_stale_write(local, binaries):
     note = "https://notes.test/plan"
     output(local("exec", "--", *put(note, "first")))
     # Without the outer run's variables, the inner `exec` is a run of its own.
-    script = (
-        f"""curl -sSf {note} && env -i PATH="$PATH" "$0" exec -- curl -sSf -X PUT -d second {note} && "$@" """
-    )
+    inner = 'env -i PATH="$PATH" "$0" exec --cluster-dir ringfence-data'
+    script = f'curl -sSf {note} && {inner} -- curl -sSf -X PUT -d second {note} && "$@"'
     stale = local("exec", "--", "sh", "-c", script, binaries.ringfence, *put(note, "stale"))
     assert output(stale, 22).startswith("first") and rejection(stale, note)[0] == "stale_version"
     assert output(local("exec", "--", *CURL, note)) == "second"
@@ -454,10 +454,10 @@ def test_a_write_is_held_until_it_is_approved(launch, gateway, tenant, upstream)
     link, approval = wait_for_message(process, WAITING)[1], pending_approval(tenant)
     assert approval["id"] in link and link.startswith(tenant.cluster.urls[0])
     assert HTTP.get(link).headers["content-type"].startswith("text/html")
-    holds_for("the write is held", lambda: process.running and not upstream.requests, 0.3)
+    holds_for("the write is held", lambda: process.running and not upstream.writes, 0.3)
     approve(tenant, approval)
-    assert json.loads(output(process)) == {"number": 1}
-    assert [request.body for request in upstream.requests] == [b"hello"]
+    assert json.loads(output(process)) == {"number": len(upstream.requests)}
+    assert [request.body for request in upstream.writes] == [b"hello"]
     assert len(process.stderr.splitlines()) == len(operations(tenant)) == 1
 
 
@@ -468,7 +468,7 @@ def test_a_denied_write_fails_with_the_reason(launch, gateway, tenant, upstream)
     assert "wrong file" in output(process, 22)
     code, detail = rejection(process)
     assert code == "approval_denied" and "wrong file" in detail
-    assert (upstream.requests, len(operations(tenant))) == ([], 1)
+    assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
 def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstream):
@@ -476,7 +476,7 @@ def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstre
     process = launch(gateway, put())
     output(process, 22)
     assert rejection(process)[0] == "approval_expired"
-    assert (upstream.requests, len(operations(tenant))) == ([], 1)
+    assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
 @pytest.mark.parametrize("action", ["freeze", "revoke"])
@@ -489,7 +489,7 @@ def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstrea
     else:
         tenant.admin.call("POST", f"/v1/runs/{runs(tenant)[0]['id']}/revoke", {"reason": "incident 7"})
     assert process.wait() == 22
-    assert rejection(process) and upstream.requests == []
+    assert rejection(process) and upstream.writes == []
 
 
 def test_a_held_write_delays_no_other_request(session, gateway, tenant, background):
@@ -515,7 +515,7 @@ def test_a_large_held_body_arrives_intact(session, gateway, tenant, upstream, ba
     held = background.submit(command.curl, *headers, "--upload-file", file, FILE)
     approve(tenant, pending_approval(tenant))
     assert held.result().status == 200
-    assert [request.body == body for request in upstream.requests] == [True]
+    assert [request.body == body for request in upstream.writes] == [True]
     wait_until("the copy is removed", lambda: all(each.stat().st_size < MIB for each in temporary.rglob("*")))
 
 
@@ -529,25 +529,25 @@ def test_a_client_that_gives_up_and_retries_needs_one_approval(
         approval = pending_approval(tenant)
         client.kill()
     # The disconnect must reach the proxy before the approval does, and nothing shows when it has.
-    holds_for("the write is held", lambda: not upstream.requests, 0.5)
+    holds_for("the write is held", lambda: not upstream.writes, 0.5)
     if retry == "before the approval":
         response = background.submit(command.put)
         holds_for("the retry is held", lambda: not response.done(), 1)
         approve(tenant, approval)
     else:
         approve(tenant, approval)
-        holds_for("an abandoned write is not sent", lambda: not upstream.requests, 2)
+        holds_for("an abandoned write is not sent", lambda: not upstream.writes, 2)
         response = background.submit(command.put)
     assert response.result().status == 200
-    assert len(upstream.requests) == len(operations(tenant)) == 1
+    assert len(upstream.writes) == len(operations(tenant)) == 1
 
 
-def test_the_end_of_the_run_withdraws_its_request_for_approval(launch, gateway, tenant, upstream):
+def test_the_end_of_the_command_withdraws_its_request_for_approval(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES)
     process = launch(gateway, put())
     wait_for_message(process, WAITING)
     assert process.stop(signal.SIGINT) == 130
-    assert (tenant.approver.items("/v1/approvals", state="pending"), upstream.requests) == ([], [])
+    assert (tenant.approver.items("/v1/approvals", state="pending"), upstream.writes) == ([], [])
 
 
 @pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)

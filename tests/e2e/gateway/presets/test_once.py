@@ -503,7 +503,7 @@ def test_a_policy_applies_to_the_command_and_to_its_write_separately(launch, gat
     process = launch(gateway, put(), "--scope", "ops/files/a=deploy,put", "--once", "k")
     for action in ("deploy", "put"):
         approval = pending_approval(tenant)
-        assert (approval["action"], upstream.requests) == (action, [])
+        assert (approval["action"], upstream.writes) == (action, [])
         approve(tenant, approval)
     output(process)
     assert len(upstream.writes) == 1

@@ -60,6 +60,20 @@ def test_a_changed_pull_request_needs_a_new_approval(widgets, start, tenant, api
     assert widgets.merged == [2]
 
 
+@pytest.mark.parametrize("api", MERGES)
+def test_a_rule_on_a_file_applies_to_the_merge_that_changes_it(widgets, start, tenant, api):
+    tenant.set_rules({"scope": "github/acme/*/contents/CODEOWNERS", "deny": True})
+    others = [{"filename": f"src/{number}.py", "status": "modified"} for number in range(100)]
+    renamed = {"filename": "OWNERS", "previous_filename": "CODEOWNERS", "status": "renamed"}
+    widgets.find(2).changed_files = [*others, renamed]
+    denied = start(MERGES[api])
+    assert denied.wait() != 0 and "CODEOWNERS" in denied.stderr and widgets.merged == []
+
+    widgets.find(2).changed_files = others
+    output(start(MERGES[api]))
+    assert widgets.merged == [2]
+
+
 @pytest.mark.parametrize("kind", in_ci(["file", "issue", "rest-issue"], "file"))
 def test_an_edit_shows_its_diff(widgets, start, tenant, kind):
     tenant.set_rules({"scope": "github/**"} | HELD)

@@ -48,8 +48,8 @@ def testbed(
     scope = f"job/{uuid.uuid4().hex}"
     wrap = {
         "bare": "",
-        "exec": "ringfence exec --",
-        "confined": f"ringfence exec {' '.join(confine_options())} --read={RECORDER} --",
+        "exec": f"ringfence exec --name {scope} --",
+        "confined": f"ringfence exec --name {scope} {' '.join(confine_options())} --read={RECORDER} --",
         "lease exec": f"ringfence lease exec --scope {scope} --ttl 60s --",
     }[wrapper]
     path = f"{binaries.ringfence.parent}:{TOOLS}/bin:{os.environ['PATH']}"

@@ -34,9 +34,16 @@ def gateway(make_gateway, upstream, tenant):
 
 
 @pytest.fixture
+def occupied(launch, gateway, tmp_path):
+    """The options of a command that finds its shared run busy, and so gets one that ends with it."""
+    Session(launch, tmp_path, gateway, "--name", "occupied")
+    return "--name", "occupied"
+
+
+@pytest.fixture
 def hold(launch, gateway):
-    def start(command):
-        process = launch(gateway, command)
+    def start(command, *options):
+        process = launch(gateway, command, *options)
         wait_for_message(process, "is waiting for approval")
         return process
 
@@ -47,8 +54,17 @@ def pending(tenant):
     return tenant.approver.items("/v1/approvals", state="pending")
 
 
-def test_a_keyed_request_is_withdrawn_with_its_command_and_its_retry_asks_again(hold, tenant, upstream):
-    hold(KEYED).stop()
+def test_a_keyed_request_stays_open_for_the_next_command_of_its_run(hold, tenant, upstream):
+    hold(KEYED, "--name", "agent").stop()
+    approval = pending_approval(tenant)
+    retry = hold(KEYED, "--name", "agent")
+    approve(tenant, approval)
+    output(retry)
+    assert len(upstream.writes) == 1
+
+
+def test_a_keyed_request_is_withdrawn_with_its_run_and_its_retry_asks_again(hold, occupied, tenant, upstream):
+    hold(KEYED, *occupied).stop()
     assert (pending(tenant), upstream.writes) == ([], [])
     retry = hold(KEYED)
     approve(tenant, pending_approval(tenant))
@@ -65,8 +81,10 @@ def test_a_denied_key_does_not_ask_again(hold, launch, gateway, tenant, upstream
 
 
 @pytest.mark.parametrize("leaver", [0, 1])
-def test_a_command_that_exits_does_not_fail_another_that_waits_with_its_key(hold, tenant, upstream, leaver):
-    processes = [hold(KEYED), hold(KEYED)]
+def test_a_command_that_exits_does_not_fail_another_that_waits_with_its_key(
+    hold, occupied, tenant, upstream, leaver
+):
+    processes = [hold(KEYED, *occupied), hold(KEYED, *occupied)]
     processes.pop(leaver).stop()
     approve(tenant, pending_approval(tenant))
     output(processes[0])
@@ -92,11 +110,17 @@ def test_a_held_write_survives_a_restart_of_the_gateway(
 
 
 @pytest.mark.parametrize(("command", "kill"), [(put(), os.kill), (KEYED, os.killpg)])
-def test_killing_exec_ends_its_run_and_withdraws_its_request(hold, tenant, upstream, command, kill):
-    kill(hold(command).pid, signal.SIGKILL)
-    wait_until("the run has ended", lambda: runs(tenant)[0]["state"] == "ended", 30)
+def test_killing_exec_ends_its_run_and_withdraws_its_request(hold, occupied, tenant, upstream, command, kill):
+    kill(hold(command, *occupied).pid, signal.SIGKILL)
+    wait_until("the run has ended", lambda: runs(tenant)[-1]["state"] == "ended", 30)
     wait_until("the request is withdrawn", lambda: not pending(tenant), 30)
     assert upstream.writes == []
+
+
+def test_killing_exec_withdraws_its_request_and_leaves_a_shared_run(hold, tenant):
+    hold(put()).stop(signal.SIGKILL)
+    wait_until("the request is withdrawn", lambda: not pending(tenant), 30)
+    assert [run["state"] for run in runs(tenant)] == ["active"]
 
 
 @pytest.mark.parametrize("run", ["joined", "inherited"])

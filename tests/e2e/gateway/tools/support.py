@@ -21,7 +21,7 @@ from .mock_server import HttpServer, Step, Store
 UNKNOWN = "outcome_unknown"
 # A kind of server is a transport (stdio, json or sse) and an era (legacy, modern or both).
 STDIO = "stdio legacy"
-PER_RUN = "mcp.per_run = true"
+SHARED = "mcp.per_run = false"
 HOLD = Step(hold=True)
 
 

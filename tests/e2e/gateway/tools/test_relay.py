@@ -7,13 +7,14 @@ import pytest
 from harness import holds_for, wait_until
 from harness.selection import first_in_ci
 
+from ..presets.exec_support import usage
 from .hosts import OK, code, sdk_host, text
 from .mock_server import Step
 from .support import HOLD, TOOLS, returns, tool, tool_table
 
 
 @pytest.mark.parametrize("modern", first_in_ci(True, False))
-def test_a_host_gets_only_the_upstream_tools_and_a_run_of_its_own(make_site, binaries, cluster, modern):
+def test_a_host_gets_only_the_upstream_tools_and_the_run_of_its_name(make_site, binaries, cluster, modern):
     site = make_site()
     orchestrator = site.tenant.orchestrator
     command = [str(binaries.ringfence), "mcp", "--gateway", site.gateway.url, "--name", "editor"]
@@ -28,7 +29,7 @@ def test_a_host_gets_only_the_upstream_tools_and_a_run_of_its_own(make_site, bin
         assert (1, 2, "half") in progress and code(host.call("unlisted", path="a")) == -32602
         path = f"/v1/runs/{site.operations()[0]['run']}"
         assert [orchestrator.call("GET", path)[key] for key in ("name", "state")] == ["editor", "active"]
-    wait_until("the run has ended", lambda: orchestrator.call("GET", path)["state"] != "active", 10)
+    wait_until("the run is free", lambda: usage(orchestrator.call("GET", path)) == "idle", 10)
 
 
 @pytest.mark.parametrize("number", first_in_ci(signal.SIGTERM, signal.SIGINT, None))
@@ -43,7 +44,7 @@ def test_the_relay_ends_only_a_run_that_it_created(make_site, make_relay, is_own
     assert (run["state"] == "active") != is_own
 
 
-def test_a_host_that_starts_a_process_for_each_call_keeps_its_run_in_a_file(
+def test_a_host_that_starts_a_process_for_each_call_keeps_its_run_by_a_file_or_a_name(
     make_site, make_relay, tmp_path, capfd
 ):
     site, file = make_site(), tmp_path / "run"
@@ -58,8 +59,11 @@ def test_a_host_that_starts_a_process_for_each_call_keeps_its_run_in_a_file(
     assert call("--run-file", file, tool="read", path="b") == OK
     assert (len(site.server.calls), file.stat().st_mode & 0o777) == (2, 0o600)
     assert "--run-file" not in capfd.readouterr().err
-    assert call(path="b") == OK and "add --run-file" in capfd.readouterr().err
+    assert call(path="b") == OK and "--run-file" in capfd.readouterr().err
     assert call("--run-file", file, path="b") == "stale_version"
+
+    assert call("--name", "editor", tool="read", path="c") == call(path="c") == OK
+    assert call("--name", "editor", path="c") == "stale_version"
 
 
 def test_a_stored_run_is_replaced_only_if_it_has_ended_normally(make_site, cluster, tmp_path):

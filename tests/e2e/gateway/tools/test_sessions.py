@@ -10,7 +10,7 @@ from harness.selection import first_in_ci
 
 from .hosts import OK, code, text
 from .mock_server import Step
-from .support import PER_RUN, STDIO, UNKNOWN, is_alive, tool_table
+from .support import STDIO, UNKNOWN, is_alive, tool_table
 
 
 def is_lost(response):
@@ -27,7 +27,7 @@ def assert_told_once(site, host, name="write"):
 
 @pytest.mark.parametrize("name", first_in_ci("write", "read"))
 def test_the_next_call_does_not_run_and_other_runs_are_unaffected(make_site, name):
-    site = make_site(STDIO, PER_RUN)
+    site = make_site(STDIO)
     host, other = site.raw(), site.raw()
     assert code(host.call("read", path="a")) == code(other.call("read", path="a")) == OK
     os.kill(site.server.sessions[0], signal.SIGKILL)
@@ -38,13 +38,13 @@ def test_the_next_call_does_not_run_and_other_runs_are_unaffected(make_site, nam
 
 @pytest.mark.parametrize("cause", first_in_ci("reload", "restart", "other replica", "exit in a call"))
 def test_a_run_is_told_that_its_child_is_gone(make_site, cause):
-    site = make_site(STDIO, PER_RUN, replicas=2 if cause == "other replica" else 1)
+    site = make_site(STDIO, replicas=2 if cause == "other replica" else 1)
     host, idle = site.raw(), site.raw()
     assert code(host.call("write", path="a")) == OK and idle.tools()
     if cause == "restart":
         site.restart()
     elif cause == "reload":
-        changed = site.server.table(f'{PER_RUN}\nmcp.env.MODE = "new"')
+        changed = site.server.table('mcp.env.MODE = "new"')
         site.gateway.configure(changed + tool_table("notes", "unlisted", "notes/u"))
         wait_until("the tool is offered", lambda: "unlisted" in idle.tools())
     elif cause == "exit in a call":
@@ -57,7 +57,7 @@ def test_a_run_is_told_that_its_child_is_gone(make_site, cause):
 @pytest.mark.matrix
 @pytest.mark.parametrize("step", [Step(), Step(fault="exit")], ids=["succeeded", "unknown"])
 def test_the_retry_of_a_write_from_before_the_loss_gets_that_writes_outcome(make_site, step):
-    site = make_site(STDIO, PER_RUN)
+    site = make_site(STDIO)
     host = site.raw()
     site.server.script(step)
     first = host.call("write", path="a", slot="first")
@@ -68,7 +68,7 @@ def test_the_retry_of_a_write_from_before_the_loss_gets_that_writes_outcome(make
 
 
 def test_a_run_that_returns_to_a_replica_does_not_silently_get_its_earlier_child(make_site):
-    site = make_site(STDIO, PER_RUN, replicas=2)
+    site = make_site(STDIO, replicas=2)
     host = site.raw()
     assert code(host.call("write", path="a")) == OK
     assert_told_once(site, site.raw(1, run=site.runs[0]))
@@ -88,16 +88,16 @@ def test_a_run_is_warned_that_the_shared_child_has_restarted_with_its_gateway(ma
 
 
 def test_a_runs_child_outlasts_a_reload(make_site):
-    site = make_site(STDIO, PER_RUN)
+    site = make_site(STDIO)
     host = site.raw()
     assert code(host.call("write", path="a")) == OK
-    site.gateway.configure(site.server.table(PER_RUN) + tool_table("notes", "unlisted", "notes/u"))
+    site.gateway.configure(site.server.table() + tool_table("notes", "unlisted", "notes/u"))
     wait_until("the tool is offered", lambda: "unlisted" in host.tools())
     assert code(host.call("unlisted", path="a")) == OK and len(set(site.server.sessions)) == 1
 
 
 def test_a_run_over_the_limit_is_rejected_until_another_ends(make_site):
-    site = make_site(STDIO, f"{PER_RUN}\nmcp.max_sessions = 2")
+    site = make_site(STDIO, "mcp.max_sessions = 2")
     (first, second, third), server = (site.raw() for _ in range(3)), site.server
     assert code(first.call("write", path="a")) == code(second.call("write", path="b")) == OK
     rejected = third.call("write", path="c", slot="s")
@@ -110,6 +110,6 @@ def test_a_run_over_the_limit_is_rejected_until_another_ends(make_site):
 
 
 def test_no_child_of_a_run_outlives_the_gateway(make_site, make_mock):
-    site = make_site(make_mock(stubborn=True), PER_RUN)
+    site = make_site(make_mock(stubborn=True))
     assert code(site.raw().call("write", path="a")) == OK and site.gateway.process.stop() == 0
     wait_until("the children have ended", lambda: not any(map(is_alive, site.server.pids)))

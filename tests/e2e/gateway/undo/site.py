@@ -166,7 +166,7 @@ class Site:
         return report
 
     def apply(self, run: str, *options: object, code: int = 0) -> Report:
-        report = Report(self.start_undo(run, "--apply", *options))
+        report = Report(self.start_undo(run, "--apply", "--partial", *options))
         assert report.code == code
         assert report.summary["objects"] == len(report.planned)
         assert code or all(map(report.is_back, report.planned))

@@ -76,6 +76,18 @@ def test_revoking_the_lease_stops_the_command(script, tenant, execute):
     assert wrapper.wait() == EXIT_LEASE_LOST
 
 
+def test_the_next_holder_starts_after_a_revoked_command_has_stopped(tenant, execute, binaries, spawn):
+    _, pids = execute(tenant.env, SCRIPTS["ignores-sigterm"])
+    [lease] = tenant.leases()
+    states = ["sh", "-c", 'for pid; do grep -s ^State "/proc/$pid/status"; done; echo ran', "sh", *pids]
+    options = ["--scope", SCOPE, "--wait", "1m"]
+    env = tenant.cluster.cli_env(tenant.orchestrator.token)
+    waiter = spawn(binaries.ringfence, "lease", "exec", *options, "--", *states, env=env)
+    wait_until("the next command waits", lambda: "waiting" in waiter.stderr)
+    tenant.revoke(lease)
+    assert (waiter.wait(), waiter.stdout) == (0, "ran\n")
+
+
 @pytest.mark.parametrize("credential", ["run", "orchestrator"])
 @pytest.mark.parametrize("verb", ["revoke", "end"])
 def test_ending_the_run_stops_the_command(verb, credential, cluster, tenant, execute):
@@ -136,6 +148,14 @@ def test_the_command_keeps_its_environment(tenant):
     env = {"EMPTY": "", "PADDED": " ~/file "}
     result = tenant.cli("lease", "exec", "--scope", SCOPE, "--", "printenv", *env, **env)
     assert result.stdout.splitlines() == list(env.values())
+
+
+def test_the_command_of_a_named_run_gets_no_token_and_no_directory(tenant):
+    run = tenant.orchestrator.call("POST", "/v1/runs", {"name": "nightly"})["id"]
+    env = {"RINGFENCE_TOKEN": tenant.orchestrator.token, "RINGFENCE_DIR": "/profile"}
+    result = tenant.cli("lease", "exec", "--run", run, "--scope", SCOPE, "--", "env", **env)
+    names = {line.partition("=")[0] for line in result.stdout.splitlines()}
+    assert "RINGFENCE_FENCE" in names and not names & env.keys(), result.stderr
 
 
 def test_the_help_states_when_the_command_may_survive(binaries):

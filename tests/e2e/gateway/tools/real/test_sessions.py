@@ -4,7 +4,7 @@ import pytest
 
 from harness.selection import first_in_ci
 
-from ..support import PER_RUN, tool_table
+from ..support import tool_table
 from .hosts import Endpoint
 from .servers import command_setting, everything, serve_everything
 
@@ -20,7 +20,7 @@ def test_two_agents_have_separate_state_as_without_the_gateway(
     make_gateway, connect, agent, spawn, transport
 ):
     server = Endpoint(serve_everything(spawn)) if transport == "http" else Endpoint(command=everything())
-    source = f'mcp.url = "{server.url}"' if server.url else f"{command_setting(everything())}\n{PER_RUN}"
+    source = f'mcp.url = "{server.url}"' if server.url else command_setting(everything())
     gateway = make_gateway(f"[upstreams.demo]\n{source}\n" + tool_table("demo", TOGGLE, "demo/all"))
     direct = toggles(connect(server), connect(server))
     fenced = toggles(agent(gateway, "demo"), agent(gateway, "demo", transport="stdio"))
