@@ -28,8 +28,8 @@ def launch(
 ) -> Callable[..., Process]:
     """Start `ringfence exec OPTIONS -- COMMAND` in `home`, with none of the developer's settings.
 
-    Each call is a new agent with its own `--name`, and so a new run, unless `is_named` is false or its options or
-    variables choose a run. The marker `confined` adds `--confine`.
+    Each call is a new agent with its own `--name`, and so a new run, unless `is_named` is false or its
+    options or variables choose a run. The marker `confined` adds `--confine`.
     """
     numbers = itertools.count(1)
 

@@ -1,7 +1,7 @@
 //! The rules that deny or hold the actions of a command's lease.
 //!
 //! A command can perform such an action where neither a guard nor the gateway sees it. So the command itself becomes an
-//! operation for each, and the cluster decides on that. The grant shows which actions have such a rule.
+//! operation for each scope, and the cluster decides on that. The grant shows which actions have such a rule.
 use super::once::{self, CONFLICT, NOT_ALLOWED, Once};
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Client, LeaseView};
@@ -21,7 +21,7 @@ pub(super) struct Approvals(Vec<Operation>);
 
 fn is_for(operation: &Operation, scope: &Scope, action: &Action) -> bool {
     operation.resource.as_str() == scope.resource()
-        && operation.action == *action
+        && (operation.action == *action || operation.further_actions.contains(action))
         && (!scope.is_subtree() || operation.covers.contains(scope))
 }
 
@@ -48,7 +48,7 @@ impl Approvals {
         lease: &LeaseView,
         once: Option<&Operation>,
         gateway: Option<&Gateway>,
-    ) -> Result<Vec<(Scope, Action)>, Failure> {
+    ) -> Result<Vec<(Scope, Vec<Action>)>, Failure> {
         let authority = lease.check().map_err(|lost| Failure::Lost { lease: lease.id(), lost })?;
         let claims = unverified::<GrantPayload>(&authority.grant).and_then(|claims| claims.expanded().ok());
         let claims =
@@ -59,8 +59,8 @@ impl Approvals {
             if entry.a.list().is_some() {
                 let is_new =
                     |action: &&Action| !self.0.iter().chain(once).any(|it| is_for(it, &entry.s, action));
-                missing
-                    .extend(entry.apr.iter().filter(is_new).map(|action| (entry.s.clone(), action.clone())));
+                let actions: Vec<_> = entry.apr.iter().filter(is_new).cloned().collect();
+                missing.extend((!actions.is_empty()).then(|| (entry.s.clone(), actions)));
             } else if !has_checked_writes(entry, gateway) {
                 return Err(missing_actions(entry));
             }
@@ -75,15 +75,16 @@ impl Approvals {
     pub(super) async fn request(
         &mut self,
         client: &Client,
-        actions: Vec<(Scope, Action)>,
+        actions: Vec<(Scope, Vec<Action>)>,
         command: &[OsString],
         console: &str,
     ) -> Result<Option<ExitCode>, Failure> {
         let known = self.0.len();
-        for (scope, action) in actions {
+        for (scope, actions) in actions {
             let key = format!("exec-{:032x}", rand::random::<u128>());
-            let claim =
-                Once::new(IdempotencyKey::from_text(&key).expect("a short key"), &scope, action, Vec::new());
+            let key = IdempotencyKey::from_text(&key).expect("a short key");
+            let first = actions.iter().find(|action| once::is_create(action)).unwrap_or(&actions[0]);
+            let claim = Once::new(key, &scope, (first.clone(), &actions), Vec::new());
             self.0.push(claim.claim(client, &claim.describe(command)?).await?);
         }
 

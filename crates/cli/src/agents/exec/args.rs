@@ -304,7 +304,8 @@ impl ExecArgs {
         let once = match (once, scopes.first()) {
             (None, _) => None,
             (Some(key), Some((entry, Some(action)))) => {
-                Some(Once::new(key, &entry.scope, action.clone(), files))
+                let actions = (action.clone(), entry.actions.list().unwrap_or_default());
+                Some(Once::new(key, &entry.scope, actions, files))
             }
             (Some(_), _) => {
                 return usage("--once needs a --scope with an action, such as --scope release/prod=deploy");

@@ -2,6 +2,7 @@
 use super::supervision::{Ended, Termination};
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Client, Error, OperationFilter};
+use ringfence_core::limits::MAX_FURTHER_ACTIONS;
 use ringfence_protocol::{
     Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Scope,
     api::{CancelReason, CompleteOperation, DoubtOperation, Ending, Json, Operation, OperationResult},
@@ -29,7 +30,13 @@ pub(super) struct Once {
     /// The scope, if it is a subtree, to whose every resource the rules must apply.
     pub(super) covers: Vec<Scope>,
     pub(super) action: Action,
+    pub(super) further_actions: Vec<Action>,
     pub(super) files: Vec<PathBuf>,
+}
+
+/// Whether an action can only be an operation's own, and not a further one.
+pub(super) fn is_create(action: &Action) -> bool {
+    action.as_str().eq_ignore_ascii_case("create")
 }
 
 fn text(word: &OsStr) -> Result<&str, Failure> {
@@ -86,12 +93,20 @@ pub(super) fn outcome(operation: &Operation) -> Option<ExitCode> {
 }
 
 impl Once {
-    pub(super) fn new(key: IdempotencyKey, scope: &Scope, action: Action, files: Vec<PathBuf>) -> Self {
-        let resource = scope.resource().parse().expect("a scope starts with a resource");
+    /// The operation also stands for as many of the `other` actions as it can. A second one on the same resource would
+    /// need another approval, and a rule with `one_at_a_time` would reject it.
+    pub(super) fn new(
+        key: IdempotencyKey,
+        scope: &Scope,
+        (action, other): (Action, &[Action]),
+        files: Vec<PathBuf>,
+    ) -> Self {
+        let can_be_further = |it: &&Action| **it != action && !is_create(it);
         Self {
             key,
-            resource,
+            resource: scope.resource().parse().expect("a scope starts with a resource"),
             covers: Vec::from_iter(scope.is_subtree().then(|| scope.clone())),
+            further_actions: other.iter().filter(can_be_further).take(MAX_FURTHER_ACTIONS).cloned().collect(),
             action,
             files,
         }

@@ -71,6 +71,7 @@ impl Once {
         let mut request =
             CreateOperation::new(self.resource.clone(), self.action.clone(), Some(command.clone()));
         request.covers.clone_from(&self.covers);
+        request.further_actions.clone_from(&self.further_actions);
         let mut key = self.key.clone();
         loop {
             let (operation, is_moved) = match client.api().create_operation(&request, key.clone()).await {
