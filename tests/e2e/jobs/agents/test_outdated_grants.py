@@ -30,13 +30,14 @@ def change_policy(shop, stock, row):
 
     def put(*rules):
         current = {"If-Match": HTTP.get(url, headers=headers).headers["ETag"]}
-        HTTP.put(url, headers=headers | current, json={"rules": [*RULES, *rules]}).raise_for_status()
+        response = HTTP.put(url, headers=headers | current, json={"rules": [*RULES, *rules]})
+        assert response.is_success, response.text
 
     def change(*rules):
         with shop.client.run("probe") as run, run.lease(f"product/{other}", ttl=600) as lease:
             auth, probe = ringfence.GuardAuth(lease), row.post(1)["url"].replace(row.id, other)
             grant = {"Ringfence-Grant": lease.headers()["Ringfence-Grant"]}
-            put({"scope": f"product/{other}", "actions": ["dump"], "deny": True}, *rules)
+            put({"scope": f"product/{other}", "actions": ["purge"], "deny": True}, *rules)
 
             def is_outdated():
                 position = HTTP.get(row.get("")["url"], auth=auth).headers[POSITION]
