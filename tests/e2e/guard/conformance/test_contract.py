@@ -68,7 +68,7 @@ def test_the_command_in_approval_required_can_be_approved(cluster, url, resource
     operation = run.call("POST", "/v1/operations", claim, key)
     approval = f"/v1/approvals/{operation['approval']}"
     cluster.role("approver").call("POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]})
-    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+    run.start(operation)
     assert put(url, headers | {"Ringfence-Approval": run.call("GET", approval)["statement"]}).is_success
 
 
@@ -81,8 +81,9 @@ def test_an_approval_names_its_route_if_another_has_the_same_action(cluster, url
 
 
 def test_an_unusual_spelling_of_a_key_is_rejected(cluster, service):
-    grant = {"Ringfence-Grant": cluster.run().acquire("note/07")["grant"]}
-    assert error_of(put(f"{service.url}/v1/notes/07", grant | CREATE)) == (400, "invalid_resource")
+    key = f"0{uuid.uuid4().int % 10**9}"
+    grant = {"Ringfence-Grant": cluster.run().acquire(f"note/{key}")["grant"]}
+    assert error_of(put(f"{service.url}/v1/notes/{key}", grant | CREATE)) == (400, "invalid_resource")
 
 
 def test_discovery_describes_each_route(service):

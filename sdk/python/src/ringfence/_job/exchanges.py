@@ -16,8 +16,8 @@ from .._keys.route import Route, parts_of
 from .._lease.lease import RETRY_S
 from .._lease.step_context import refuse, refuse_unnamed, unnamed
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
-from .._request.redirects import trace_of
 from .._request.header_budget import fit_headers
+from .._request.redirects import trace_of
 from .._request.responses import (
     deciding_response,
     evidence_in,

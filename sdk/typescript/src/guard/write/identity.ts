@@ -29,10 +29,11 @@ export function identify(attempt: Attempt, commandKey?: Buffer): void {
   attempt.lacksKey = false;
   const command = concealed(attempt, identity.current(isShared ? routeName : undefined));
   const full = { command, fingerprint: fingerprintOf(attempt, command) };
-  if (approval && approval.fingerprint !== full.fingerprint && !attempt.lacksKey) {
-    if (fingerprintsOf(attempt, isShared ? routeName : undefined).includes(approval.fingerprint)) {
-      full.fingerprint = approval.fingerprint;
-    } else if (isShared && fingerprintsOf(attempt).includes(approval.fingerprint)) {
+  const approved = approval?.fingerprint;
+  if (approved && approved !== full.fingerprint && !attempt.lacksKey) {
+    if (fingerprintsOf(attempt, isShared ? routeName : undefined).includes(approved)) {
+      full.fingerprint = approved;
+    } else if (isShared && fingerprintsOf(attempt).includes(approved)) {
       attempt.failure ??= new Rejection("approval_mismatch", LACKS_ROUTE);
     }
   }
