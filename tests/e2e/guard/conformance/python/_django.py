@@ -55,7 +55,6 @@ class LoadNote(MiddlewareMixin):
 def act(id: str, fault: str | None) -> None:
     handle = _notes.Handle(
         lambda sql: connection.cursor().execute(sql),
-        transaction.commit,
         transaction.rollback,
         transaction.atomic,
     )

@@ -90,7 +90,6 @@ class Handle:
     """A handler's access to its transaction, in the terms of its stack."""
 
     sql: Callable[[str], object]
-    commit: Callable[[], object]
     rollback: Callable[[], object]
     nested: Callable[[], AbstractContextManager[Any]]
 
@@ -102,7 +101,7 @@ def edit(db: Handle, id: str, fault: str | None) -> None:
     if fault == "reject":
         raise Rejection("invariant_violated", "the handler rejects this note")
     if fault == "commit":
-        db.commit()
+        db.sql("COMMIT")
     if fault in ("raise", "commit", "respond"):
         raise RuntimeError("the handler fails")
     if fault == "rollback":
@@ -123,15 +122,13 @@ def edit(db: Handle, id: str, fault: str | None) -> None:
 
 
 def psycopg_handle(db: psycopg.Connection[Any]) -> Handle:
-    return Handle(db.execute, db.commit, db.rollback, db.transaction)
+    return Handle(db.execute, db.rollback, db.transaction)
 
 
 def session_handle(session: Any) -> Handle:
     from sqlalchemy import text
 
-    return Handle(
-        lambda sql: session.execute(text(sql)), session.commit, session.rollback, session.begin_nested
-    )
+    return Handle(lambda sql: session.execute(text(sql)), session.rollback, session.begin_nested)
 
 
 def url_for(driver: str) -> str:
