@@ -1945,7 +1945,8 @@ DECLARE
 BEGIN
     RETURN ARRAY(
         WITH tables AS MATERIALIZED (
-            SELECT number, family, is_parent, count(*) FILTER (WHERE is_parent) OVER (PARTITION BY family) AS parents
+            SELECT number, family, is_parent, count(*) FILTER (WHERE is_parent) OVER (PARTITION BY family) AS parents,
+                min(number) FILTER (WHERE is_parent) OVER (PARTITION BY family) AS parent_number
             FROM ringfence.protected_tables WHERE number > 0),
         by_table AS (
             SELECT resource, table_number AS number, sum(added_rows) AS added_rows, bool_or(added_rows > 0) AS has_added,
@@ -1955,7 +1956,7 @@ BEGIN
                 AND (needs_grant OR operation = 'RULES' OR (resource = subject AND operation <> 'UNCHANGED'))
             GROUP BY resource, table_number),
         noted AS (
-            SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE is_parent), min(number)) AS table_number,
+            SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE decides), min(parent_number)) AS table_number,
                 coalesce(sum(added_rows) FILTER (WHERE decides), 0) AS added, bool_or(decides AND has_added) AS has_added,
                 bool_and(parents = 1) OR ringfence.is_parentless(resource) AS has_one_row, bool_and(is_ignored) AS is_ignored,
                 array_remove(ARRAY[CASE WHEN bool_or(added_rows > 0) THEN 'create' END, CASE WHEN bool_or(added_rows < 0) THEN 'delete' END], NULL)

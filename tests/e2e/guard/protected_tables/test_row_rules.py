@@ -136,6 +136,9 @@ def test_an_earlier_exception_for_edits_frees_the_parts(inventory):
     deletions, edits = hold("delete"), hold("edit", apr=False)
     result = inventory.run(bulk(inventory, deletions, edits), REMOVE_PART)
     assert result["summary"]["title"] == "Edit device/2 (removing parts)"
+    assert [(row["table"], row["change"]) for row in result["summary"]["rows"]] == [
+        ("public.devices", "updated")
+    ]
     assert inventory.run(bulk(inventory, edits, deletions), DELETE)["outcome"] == HELD
     assert inventory.run(bulk(inventory, edits, deletions), REMOVE_PART)["outcome"] == OK
 
