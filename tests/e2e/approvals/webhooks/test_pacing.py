@@ -110,7 +110,7 @@ def test_a_410_pauses_the_webhook_and_fails_doctor_but_drops_nothing(cluster, pa
 
 def test_slack_gets_one_message_a_second(make_cluster, pager):
     cluster = make_cluster(1, config={"webhooks": [pager.start().config(format="slack")]})
-    reasons = events(cluster, 3)
-    assert all(pager.wait_accepted(reason) for reason in reasons)
+    events(cluster, 3)
+    assert all(pager.wait_accepted(f"tenant-{index}") for index in range(3))
     assert min(gaps(pager.deliveries)) >= 1 - TOLERANCE_S
     assert count(cluster, "failing") == 0

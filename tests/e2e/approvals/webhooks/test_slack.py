@@ -53,14 +53,15 @@ def test_a_message_has_no_reason_and_no_command(tenant, slack, receiver):
 
 
 def test_a_long_list_of_resources_is_shortened_with_a_notice(tenant, slack):
-    scopes = [f"orders/{number:0100}" for number in range(40)]
-    lease = tenant.admin.acquire(*scopes, break_glass={"reason": "outage"})
+    write_set = [{"scope": f"orders/{number:0100}", "mode": "exclusive"} for number in range(40)]
+    lease = tenant.admin.acquire("orders/0", write_set=write_set, break_glass={"reason": "outage"})
     sections = texts(slack.wait_accepted(lease["id"]).json["blocks"], "plain_text")
     assert all(len(text) <= MAX_TEXT_CHARACTERS for text in sections) and "shortened" in str(sections)
 
 
 def test_a_webhook_without_a_secret_is_not_signed(cluster, tenant, slack):
-    assert "webhook-signature" not in slack.wait_accepted(freeze(cluster, tenant.name)).headers
+    freeze(cluster, tenant.name)
+    assert "webhook-signature" not in slack.wait_accepted(tenant.name).headers
 
 
 def test_the_title_of_a_summary_is_a_detail_of_the_json_format(tenant, slack, receivers):

@@ -29,7 +29,8 @@ class Repository(Actors):
         object_format: str = "sha1",
     ) -> None:
         super().__init__(request, case)
-        self.tenant.set_rules(free_discards("code"))
+        if not self.tenant.admin.call("GET", "/v1/policies")["rules"]:
+            self.tenant.set_rules(free_discards("code"))
         self.server = HttpBackend(self.directory / "server")
         request.getfixturevalue("cleanup").enter_context(closing(self.server))
         self.name = f"{OWNER}/app.git"

@@ -11,6 +11,7 @@ from harness import wait_until
 from harness.api import HTTP
 from harness.selection import in_ci
 
+from ..collisions.actors import free_discards
 from ..real.gitea import create_token
 from ..real.support import run_client
 from ..real.test_gitea import gitea  # noqa: F401
@@ -254,7 +255,9 @@ def test_push_and_clone_of_50_mb(compare):
 
 
 @pytest.mark.matrix
-def test_several_refs_tags_forced_updates_and_deletions(compare):
+def test_several_refs_tags_forced_updates_and_deletions(compare, tenant):
+    tenant.set_rules(free_discards("code"))
+
     def scenario(side):
         first = side.init()
         side.git("push", "origin", "main")

@@ -12,6 +12,7 @@ import pytest
 
 from harness.selection import in_ci
 
+from ..collisions.actors import free_discards
 from ..real.support import program
 from . import github_openapi as openapi
 from .github_mock import REPO, TOKEN, GitHub, is_discovery, is_node_lookup
@@ -281,6 +282,7 @@ def test_file_paths_may_have_slashes(compare, direct, fenced, tenant, command):
     """,
 )
 def test_refs_may_have_slashes(compare, fenced, tenant, command):
+    tenant.set_rules(free_discards("github"))
     compare(command, "--allow", WIDGETS, "--allow", f"{WIDGETS}/refs/heads/agent/**")
     assert fenced.github.widgets.refs == {"heads/main": FIRST_COMMIT, "heads/agent/fix/one": NEXT_COMMIT}
     assert [(resource.removeprefix(WIDGETS), action) for resource, action, _ in operations(tenant)] == [

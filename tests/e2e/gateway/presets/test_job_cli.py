@@ -95,10 +95,10 @@ def test_cancel_keeps_an_expired_job_from_being_assigned_again(cli):
 
 def test_cancel_ends_nothing_unless_it_finds_exactly_one_job(cli, tenant):
     job = cli("assign", "ship", "--scope", "orders/7")
-    cli("assign", "ship", "--scope", "orders/8", caller=orchestrator(tenant, "other"))
+    other = orchestrator(tenant, "other")
+    assert "belongs to" in cli("assign", "ship", "--scope", "orders/8", caller=other, code=4)
 
-    assert "use its ID" in cli("cancel", "ship", code=2)
     assert "no job is named" in cli("cancel", "shi", code=1)
     assert "not_found" in cli("cancel", Run(tenant).id, code=1)
     assert "forbidden" in cli("cancel", job, caller=tenant.auditor, code=4)
-    assert [run["state"] for run in tenant.admin.items("/v1/runs")] == ["active"] * 3
+    assert [run["state"] for run in tenant.admin.items("/v1/runs")] == ["active"] * 2

@@ -8,6 +8,7 @@ import pytest
 from harness.gateway import Reply
 from harness.selection import in_ci
 
+from ..collisions.actors import free_discards
 from ..collisions.github_site import REPOSITORY, shell
 from ..presets.github_state import API, FIRST_COMMIT
 from .support import install_starter, needs_person
@@ -60,12 +61,15 @@ ORDINARY = {
     "rest-update-main": (api("PUT", "pulls/3/update-branch"), "main"),
     "rest-merge": (api("PUT", "pulls/2/merge"), "main merge"),
     "rest-merge-elsewhere": (api("PUT", "pulls/3/merge"), "merge"),
-    "merge-async": (api("PUT", "pulls/2/merge-async"), "main merge"),
-    "merge-auto": (mutate("enablePullRequestAutoMerge", 'pullRequestId: "PR_41_2"'), "main merge"),
+    "merge-async": (api("PUT", "pulls/2/merge-async"), "main merge file"),
+    "merge-auto": (mutate("enablePullRequestAutoMerge", 'pullRequestId: "PR_41_2"'), "main merge file"),
     "merge-queue": (mutate("enqueuePullRequest", 'pullRequestId: "PR_41_2"'), "main merge"),
-    "merge-branch": (mutate("mergeBranch", 'repositoryId: "R_41", base: "main", head: "fix"'), "main merge"),
-    "rest-merge-branch": (api("POST", "merges -f base=main -f head=fix"), "main merge"),
-    "repo-sync": ("gh repo sync Acme/Widgets -b main", "main merge"),
+    "merge-branch": (
+        mutate("mergeBranch", 'repositoryId: "R_41", base: "main", head: "fix"'),
+        "main merge file",
+    ),
+    "rest-merge-branch": (api("POST", "merges -f base=main -f head=fix"), "main merge file"),
+    "repo-sync": ("gh repo sync Acme/Widgets -b main", "main merge file"),
     "file": (api("PUT", FILE), "main file"),
     "file-on-branch": (api("PUT", f"{FILE} -f branch=agent/fix"), "file"),
     "file-delete": (api("DELETE", FILE), "main file"),
@@ -196,7 +200,9 @@ def test_a_command_meets_exactly_its_rules(site, tenant, tmp_path, name):
         assert not site.writes(), f"it passed the rule {rule}"
         assert denied.returncode != 0 and RULES[rule]["scope"] in denied.stderr, denied.stderr
 
-    tenant.set_rules(*(rule | {"deny": True} for key, rule in RULES.items() if key not in met))
+    tenant.set_rules(
+        *(rule | {"deny": True} for key, rule in RULES.items() if key not in met), free_discards("github")
+    )
     allowed = shell(agent, script)
     assert site.writes() and "forbidden" not in allowed.stderr, allowed.stderr
 

@@ -6,6 +6,7 @@ import pytest
 
 from harness.selection import in_ci
 
+from ..collisions.actors import free_discards
 from ..collisions.git_testbed import CLONE, Repository
 from ..collisions.github_site import PULL, shell
 from ..presets.github_stripe_support import approve, output, pending_approval
@@ -91,7 +92,9 @@ def test_a_push_meets_exactly_its_rules(repository, tenant, name):
         errors = repository.agent.attempt(push).stderr
         assert re.search(rf"remote rejected.*forbidden.*{re.escape(RULES[rule]['scope'])}", errors), errors
         assert repository.inspect("show-ref") == refs
-    tenant.set_rules(*(rule | {"deny": True} for key, rule in RULES.items() if key not in met))
+    tenant.set_rules(
+        *(rule | {"deny": True} for key, rule in RULES.items() if key not in met), free_discards("code")
+    )
     repository.agent.run(push)
     assert repository.inspect("show-ref") != refs
 

@@ -110,6 +110,10 @@ class Site:
             {store.settings}\n"""
             for store in stores
         )
+        has_branches = any(isinstance(store, Branches) for store in stores)
+        if has_branches and not tenant.admin.call("GET", "/v1/policies")["rules"]:
+            # The bad run must be able to drop commits. Without `approval`, an undo still needs its own.
+            tenant.set_rules({"scope": "code/**", "when": ["discard"]})
         self.gateway = Gateway(directory / "gateway", tenant.cluster, config, SECRETS, tenant.name)
         cleanup.callback(self.gateway.kill)
         self.gateway.start()
