@@ -6,6 +6,7 @@ import { Server as HttpServer, type IncomingMessage, type ServerResponse } from 
 import { Server as HttpsServer } from "node:https";
 import type { Duplex } from "node:stream";
 import type { Pool } from "pg";
+import { configureBluebird } from "../database/bluebird.js";
 import { type Mark, patchDrivers, withMark } from "../database/marks.js";
 import { patchPrisma } from "../database/prisma.js";
 import type { RequestHead, UndeclaredRoutes } from "./undeclared.js";
@@ -91,6 +92,7 @@ export function markRequests(guard: UndeclaredRoutes, pool: Pool): () => void {
 function patchLibraries(pool: Pool): void {
   patchDrivers(pool);
   patchPrisma();
+  configureBluebird();
 }
 
 /** A library such as `ws` takes an upgrade from the server itself, so no framework sees it. */

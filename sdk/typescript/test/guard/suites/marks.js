@@ -4,6 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { test } from "node:test";
+import Bluebird from "bluebird";
 import express4 from "express4";
 import pg from "pg";
 import { until } from "../../support/wait.js";
@@ -125,6 +126,24 @@ export default function marks() {
     next = "person";
     // The person's edit conflicts with the agent's request.
     assert.equal((await edit("agent")).outcome, "503 busy: a!");
+  });
+
+  test("Bluebird runs each callback with the mark of its own request", async (t) => {
+    const pool = await notesPool();
+    let resume;
+    const together = new Bluebird((resolve) => (resume = resolve));
+    let arrivals = 0;
+    function append() {
+      // The second request schedules the callbacks of both.
+      if (++arrivals === 2) setImmediate(resume);
+      return together.then(() => pool.query(APPEND, [id]));
+    }
+    const setup = (_routes, _handler, app) => addRoute(EXPRESS, app, "get", "/touch", append);
+    const { id, send, text } = await serveNotes(t, { setup });
+
+    const [agent, person] = await Promise.all([send("GET", "/touch", BOT), send("GET", "/touch")]);
+    assert.match(agent.json.text, OUTSIDE);
+    assert.deepEqual([person.json.text, await text(id)], ["saved", "a!"]);
   });
 
   test("a preview and `prepare` cannot write past the checks", async (t) => {
