@@ -414,7 +414,7 @@ BEGIN
         verdict := ringfence.refusal('approval_required');
         problem := 'which needs its own approval; change it in a separate write, or ' || CASE WHEN ringfence.is_covered(attempt, of_resource)
             THEN 'upgrade the cluster and renew the lease, because `covers` needs a grant that marks denials'
-            ELSE 'ask the service''s owner to add it to the route''s `covers`' END;
+            ELSE 'ask the service''s owner to add it to the route''s `covers`, or to give the route `summary`' END;
     -- As in `judge`, the first query spares most writes the second.
     ELSIF EXISTS (SELECT FROM ringfence.operations
         WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))

@@ -654,7 +654,7 @@ BEGIN
         verdict := ringfence.refusal('approval_required');
         problem := 'which needs its own approval; change it in a separate write, or ' || CASE WHEN ringfence.is_covered(attempt, of_resource)
             THEN 'upgrade the cluster and renew the lease, because `covers` needs a grant that marks denials'
-            ELSE 'ask the service''s owner to add it to the route''s `covers`' END;
+            ELSE 'ask the service''s owner to add it to the route''s `covers`, or to give the route `summary`' END;
     ELSIF EXISTS (SELECT FROM ringfence.operations
         WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
     THEN
@@ -2385,7 +2385,8 @@ END $$;
 
 CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
-        ~ '^token$|(password|passwd|passphrase|secret|(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$'
+        ~ ('^token$|(password([12]|again|confirm|confirmation|repeat)?|passwd|passphrase|secret|'
+            '(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$')
 $$;
 
 CREATE FUNCTION ringfence.reject_secret_key(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$

@@ -193,7 +193,10 @@ class ViewSets:
         self._logged: set[tuple[type, str]] = set()
         self._urls = [url for each in routers for url in _urls(getattr(each, "urls", each), set(), using)]
         if not self._urls:
-            raise ConfigurationError("`guard_router` found no view set; call it after `router.register`")
+            raise ConfigurationError(
+                "`guard_router` found no view set; call it after `router.register`, "
+                "and decorate the methods of any other view with `guarded`"
+            )
 
         view_sets = {url.view_set for url in self._urls}
         actions = {(url.view_set, action) for url in self._urls for _, action in url.undeclared_writes()}
