@@ -33,8 +33,8 @@ that the redone change succeeds. A command that writes several objects can still
 conflict.
 
 The upstreams have their default settings, and all of an agent's commands belong to one run. The policy
-lets a write [discard commits](policies.md#owners-of-commits), which by default would wait for approval, so the
-tables show only the check for lost updates."""
+lets a write [discard commits](policies.md#owners-of-commits), which by default would wait for approval, so
+the tables show only the check for lost updates."""
 COLUMNS = {
     "Direct": Case.DIRECT,
     "Another run": Case.RUN,

@@ -175,6 +175,7 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 | WriteCause::NotAsApproved
                 | WriteCause::NeverRead(_)
                 | WriteCause::OwnChange(_)
+                | WriteCause::OtherResponse(_)
                 | WriteCause::SameBody
                 | WriteCause::Identical(_) => {}
             }

@@ -393,6 +393,10 @@ fn of_write(refusal: &WriteRefusal) -> String {
                 change.tools.join("` and `")
             )
         }
+        WriteCause::OtherResponse(change) => format!(
+            "{}; {REREAD}. If its content changes by itself, set `stale_check = false` on the route of this write",
+            of_unseen(change)
+        ),
         WriteCause::NeverRead(change) => format!(
             "{}; read it and redo the change. If you mean to overwrite it unread, run `ringfence run accept {resource}`",
             of_unseen(change)

@@ -170,8 +170,14 @@ fn has_fault(counts: &Counts) -> bool {
 }
 
 #[test]
-fn tasks_finish_without_a_lost_edit_that_the_earlier_check_missed() {
-    for team in [OWN_RUNS, BLIND_RETRIES, SECOND_READS, ONE_RUN] {
+fn tasks_with_their_own_runs_finish_without_a_lost_edit() {
+    let counts = run(&OWN_RUNS, level::supported());
+    assert!(!has_fault(&counts), "{counts:?}");
+}
+
+#[test]
+fn blind_retries_second_reads_and_parallel_tasks_finish_without_the_losses_of_level_16() {
+    for team in [BLIND_RETRIES, SECOND_READS, ONE_RUN] {
         let [before, now] = [level::QUEUE, level::supported()].map(|level| run(&team, level));
         assert!(!has_fault(&now), "{}: {now:?}", team.name);
 

@@ -20,17 +20,14 @@ use crate::{
 use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{
     Problem,
-    gateway::{InspectedObject, ObjectState, WrittenObjects},
+    gateway::{InspectedObject, ObjectState, ReadKind, WrittenObjects},
     json::value_from_slice,
 };
 use serde_json::Value;
 use tracing::debug;
 
-const TAG_FIELD: &str = "(the ETag)";
-const BODY_FIELD: &str = "(the body)";
-
-pub(crate) const VOLATILE_BODY: &str =
-    "If that response changes by itself, set `stale_check = false` on the route of this write";
+const TAG_FIELD: &str = "ETag";
+const BODY_FIELD: &str = "the body";
 
 /// Returns the value that a write gives to a placeholder of a read route with the same resource.
 fn value_for(call: &Call<'_>, read: &Route, name: &str) -> Option<String> {
@@ -120,13 +117,14 @@ fn fields_of(read: &Route, response: &Buffered) -> Option<Fields> {
     Some(fields)
 }
 
-/// Whether a state comes from the body of a response, and not from its tag.
-pub(crate) fn has_body_digests(found: &Found) -> bool {
-    found.fields.as_ref().is_some_and(|fields| !fields.digests.contains_key(TAG_FIELD))
+/// Whether a response describes the whole object. The tag of a part does.
+fn is_whole(response: &Buffered) -> bool {
+    response.status == StatusCode::OK
+        || (response.status == StatusCode::PARTIAL_CONTENT && etag::tag_of(response).is_some())
 }
 
 fn found_in(call: &Call<'_>, read: &Route, response: &Buffered) -> Found {
-    let fields = (response.status == StatusCode::OK).then(|| fields_of(read, response)).flatten();
+    let fields = is_whole(response).then(|| fields_of(read, response)).flatten();
     let state = match &fields {
         _ if uses_tags(call) => etag::state_of(etag::tag_of(response)),
         Some(fields) => fields.state(),
@@ -169,9 +167,13 @@ pub(super) async fn observe(reader: Reader<'_>, response: &Buffered) -> Result<O
     };
 
     let is_plain = call.query().is_empty() || target.contains('?');
-    let is_whole = !matches!(response.status, StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
-    if is_missing(response.status) || (is_plain && is_whole && !is_encoded(&response.headers)) {
+    if is_missing(response.status) || (is_plain && is_whole(response) && !is_encoded(&response.headers)) {
         return Ok(found_in(call, call.route, response).object.state);
+    }
+
+    // A download in ranges would otherwise cost a whole read for each.
+    if etag::read_kind(call, response) != ReadKind::Read {
+        return Ok(ObjectState::Unknown);
     }
 
     debug!("reads the state separately: the response is compressed, partial or selected by a query");

@@ -173,7 +173,8 @@ pub(crate) fn edit_facts(call: &Call<'_>) -> EditFacts {
     };
     EditFacts {
         body: content::digest_of_put(call),
-        is_readable: call.upstream.reads_of(route).any(Route::checks_stale_reads),
+        // A guard decides by itself which reads a write needs.
+        is_readable: !call.upstream.guarded && call.upstream.reads_of(route).any(Route::checks_stale_reads),
         is_action: content::read_route(call).is_some_and(|(read, _)| is_below(read) && !route.is_of_preset),
         may_append: call.method == Method::POST
             && route.stale_check.is_none()

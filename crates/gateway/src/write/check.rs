@@ -1,7 +1,7 @@
 //! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
 use super::{Write, recording::Recording};
 use crate::{
-    check::{FirstCopy, Found, Landing, Model, Reader, content, etag, model_of, routes},
+    check::{FirstCopy, Found, Landing, Model, Reader, etag, model_of, routes},
     config::UnseenChanges,
     request::Call,
     response::{Buffered, errors},
@@ -133,10 +133,6 @@ impl Check {
             problem.detail = format!("{doubt}; {}", problem.detail);
         }
 
-        let has_compared_body = self.progress().before.as_ref().is_some_and(content::has_body_digests);
-        if self.rules.edit.is_partial_view && has_compared_body {
-            problem.detail = format!("{}. {}", problem.detail, content::VOLATILE_BODY);
-        }
         if self.model.deletes_many(call) {
             problem.detail += ". To delete many objects unread, use `ringfence run accept SCOPE`";
         }

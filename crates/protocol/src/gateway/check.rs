@@ -219,7 +219,7 @@ pub struct CheckRules {
 pub struct EditFacts {
     /// The digest of the body, if the request is a PUT of content.
     pub body: Option<u64>,
-    /// Whether a route reads the object.
+    /// Whether a route reads the object, and no guard checks the write's reads.
     pub is_readable: bool,
     /// Whether the request goes to a URL below that of the object.
     pub is_action: bool,

@@ -45,6 +45,8 @@ pub enum WriteCause {
     OwnChange(Change),
     /// The write has the body of one that was rejected before the run had seen the change.
     SameBody,
+    /// Like `Unseen`, if the only evidence is another response to a read, which may change by itself.
+    OtherResponse(Box<UnseenChange>),
 }
 
 impl WriteCause {
@@ -61,6 +63,7 @@ impl WriteCause {
             | Self::NotAsApproved
             | Self::NeverRead(_)
             | Self::OwnChange(_)
+            | Self::OtherResponse(_)
             | Self::SameBody => ErrorCode::StaleVersion,
             Self::Unread => ErrorCode::PreconditionRequired,
             Self::LeaseLost(..) => ErrorCode::LeaseEnded,
@@ -119,6 +122,7 @@ impl WriteRefusal {
             | WriteCause::NotAsApproved
             | WriteCause::NeverRead(_)
             | WriteCause::OwnChange(_)
+            | WriteCause::OtherResponse(_)
             | WriteCause::SameBody
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)

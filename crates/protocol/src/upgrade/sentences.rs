@@ -324,6 +324,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
         | WriteCause::Unseen(_)
         | WriteCause::NeverRead(_)
         | WriteCause::OwnChange(_)
+        | WriteCause::OtherResponse(_)
         | WriteCause::SameBody => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }

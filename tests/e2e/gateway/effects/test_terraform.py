@@ -27,7 +27,7 @@ def test_a_forbidden_apply_creates_nothing(start, checkout, tenant):
     [
         "tofu destroy -auto-approve",
         "tofu state rm $(tofu state list)",
-        "tofu taint -lock=false $(tofu state list)",
+        "tofu taint $(tofu state list)",
         "tofu state pull | sed s/first/second/g | tofu state push -force -",
     ],
 )

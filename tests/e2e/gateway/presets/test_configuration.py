@@ -207,7 +207,7 @@ def test_a_name_with_a_dot_is_quoted(init, check, options):
 
 
 PLAIN = upstream_table(URL, SETTLES)
-EXPLICIT = f'[upstreams.api]\nurl = "{URL}"\n'
+EXPLICIT = f'[upstreams.api]\nmode = "explicit"\nurl = "{URL}"\n'
 ERRORS = {
     "action": (stanza("s3", 'actions = ["read", "write"]'), ("write", "put", "delete_bucket")),
     "explicit": (stanza("s3", 'mode = "explicit"'), ("preset", "mode")),

@@ -26,10 +26,11 @@ def send(make_gateway, upstream, tenant):
         preset = "s3"
         url = "{upstream.url}"
         auth = {{ type = "aws_sigv4", region = "{REGION}", service = "s3", {files} }}"""
-    gateway, run = make_gateway(config, {"id": ACCESS_KEY_ID, "secret": SECRET_KEY}), Run(tenant)
+    gateway = make_gateway(config, {"id": ACCESS_KEY_ID, "secret": SECRET_KEY})
     upstream.default = Reply(200)
+    # Several operations read and write the same setting, which in one run would look like parallel tasks.
     return lambda method, target, body=b"", headers=None: gateway.request(
-        run.api, method, f"/files{target}", body, "", headers
+        Run(tenant).api, method, f"/files{target}", body, "", headers
     )
 
 

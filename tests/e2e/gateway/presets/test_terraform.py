@@ -293,14 +293,12 @@ def test_force_unlock_with_another_id_fails_and_leaves_the_lock(begin, start, te
 
 
 @pytest.mark.matrix
-def test_an_apply_without_the_lock_cannot_save_over_a_newer_state(begin, start, store):
-    # If there is no state yet, OpenTofu reads again just before it saves, so its read is never stale.
-    succeeded(start("earlier", APPLY))
-    first = begin("first", command=f"{APPLY} -lock=false")
-    succeeded(start("second", APPLY))
-    first.finish()
-    assert "Failed to save state" in failure(first.process)
-    assert "stale_version" in first.process.stderr and store.owners == ["earlier", "second"]
+def test_an_apply_without_the_lock_cannot_save_until_its_state_is_pushed_with_one(start, store):
+    process = start("first", f"{APPLY} -lock=false")
+    assert "Failed to save state" in failure(process)
+    assert "lock_address" in process.stderr and store.owners == []
+    succeeded(start("first", "tofu state push errored.tfstate"))
+    assert store.owners == ["first"]
 
 
 ONCE = ("--scope", "states/prod=apply,lock,save", "--once", "apply-a1b2c3")

@@ -53,6 +53,7 @@ ERRORS = {
     "credential header": (table() + put('headers = ["authorization"]'), "cannot be forwarded"),
     "header name": (table() + put('ignore_headers = ["x y"]'), "not a header name"),
     "dropped header": (table() + route("PUT", "/a", resource="/{header:x-name}"), "x-name"),
+    "no mode": (table().replace('mode = "transparent"', "") + PUT, "`mode` is missing"),
     "two lists": (table() + put('also = [{ resource = "a/{/a/*}/{/b/*}" }]'), "only one pointer"),
     "body test": (table() + put('status.body = [{ outcome = "failed" }]'), "`status.body`"),
     "public url": (table('public_url = "https://a.test"') + PUT, "needs its `listen`"),
@@ -107,10 +108,6 @@ DOUBTS = {
 
 @pytest.mark.parametrize(("config", "name", "advice", "corrected"), DOUBTS.values(), ids=DOUBTS)
 def test_a_doubtful_route_causes_a_warning_until_it_is_corrected(check, config, name, advice, corrected):
-    assert "unseen_changes" in check(corrected).stderr
-    config, corrected = (
-        each.replace("\nurl =", '\nunseen_changes = "reject"\nurl =') for each in (config, corrected)
-    )
     [warning] = check(config).stderr.splitlines()
     assert warning.startswith("warning: upstreams.api") and name in warning and advice in warning
     assert check(corrected).stderr == ""

@@ -78,8 +78,22 @@ class Writer(Run):
             # Only a fetch of its commits would count as a read of a branch.
             self.api.call("POST", f"/v1/runs/{self.id}/accept", {"scope": f"{store.prefix}/{name}"})
         elif self.site.unseen_changes == "reject":
-            assert self.attempt("GET", store.path(name), store=store).status_code in (200, 404)
-        return lambda *request: self.send(*request, store=store)
+            self._read(store, name)
+
+        def send(*request: Any) -> httpx.Response:
+            response = self.attempt(*request, store=store)
+            if response.is_success:
+                return response
+
+            # A read that shows another writer's change counts only after a rejection.
+            assert "stale_version" in response.text, response.text
+            self._read(store, name)
+            return self.send(*request, store=store)
+
+        return send
+
+    def _read(self, store: Store, name: str) -> None:
+        assert self.attempt("GET", store.path(name), store=store).status_code in (200, 404)
 
     def set(self, **values: str | None) -> None:
         for name, value in values.items():

@@ -56,6 +56,7 @@ impl State {
             | WriteCause::NotAsApproved
             | WriteCause::NeverRead(_)
             | WriteCause::OwnChange(_)
+            | WriteCause::OtherResponse(_)
             | WriteCause::SameBody
             | WriteCause::LeaseLost(..) => None,
         }

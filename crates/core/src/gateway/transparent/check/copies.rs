@@ -13,6 +13,7 @@ use crate::state::{
     },
     jobs::records::CallState,
 };
+use alloc::format;
 use ringfence_protocol::{
     ResourceId, RunId,
     gateway::{Extent, ObjectState, WriteKind},
@@ -80,9 +81,21 @@ impl State {
             return false;
         }
 
+        // A part may have no route that reads it alone.
+        let prefix = format!("{resource}/");
+        let mut parts = self.gateway.bases().of(run).into_iter().flat_map(|bases| bases.with_prefix(&prefix));
+        if old.covers_parts && parts.any(|(_, part)| part.is_rejected && part.read_version.is_none()) {
+            return false;
+        }
+
         let changes = self.changes_since(owner, resource, Extent::Nested, old.version);
-        changes.iter().any(|record| record.change.run != run)
-            || (differs(&old.state, &new.state) && !changes.iter().any(|it| is_missing_from(old, it)))
+        let mut others = changes.iter().filter(|record| record.change.run != run).peekable();
+        if others.peek().is_some() {
+            // Runs that have only written may overwrite each other in any case.
+            return !old.is_blind()
+                || others.any(|record| record.is_informed || record.reach == Reach::Fields);
+        }
+        differs(&old.state, &new.state) && !changes.iter().any(|record| is_missing_from(old, record))
     }
 
     /// Returns the copies after a read. `new` is the basis that the response alone would set.
@@ -177,8 +190,13 @@ impl State {
 
     /// Returns the position of an object for which this write's body was rejected before the run had seen the change.
     pub(super) fn find_stale_body(&self, write: &Candidate<'_>) -> Option<u16> {
-        let body = write.rules.edit.body.filter(|_| !self.has_conversations(write.owner.1))?;
-        let is_stale = |basis| self.copies_of(write.owner.1, basis).stale_bodies().contains(&body);
+        // A job that has pinned a read has drafted its change again, or the check of that pin would have failed.
+        let (run, body) = (write.owner.1, write.rules.edit.body?);
+        if self.has_conversations(run) || !self.job_bases(run, &write.objects, write.rules).is_empty() {
+            return None;
+        }
+
+        let is_stale = |basis| self.copies_of(run, basis).stale_bodies().contains(&body);
         write.bases.iter().find(|(_, basis)| is_stale(basis)).map(|(position, _)| *position)
     }
 }

@@ -70,7 +70,14 @@ impl<'a> Candidate<'a> {
 
 /// Returns the positions of the objects whose inspection could change the verdict, or all with `inspects_all`.
 fn objects_to_inspect(write: &Candidate<'_>, findings: &[Finding<'_>], inspects_all: bool) -> BTreeSet<u16> {
-    // An inspection can dismiss a conflict.
+    // A partial view cannot dismiss the change of another run.
+    let is_final =
+        |finding: &Finding<'_>| finding.rule == Rule::UnseenChange && finding.conflict.is_after_read;
+    if write.rules.edit.is_partial_view && findings.iter().any(is_final) {
+        return BTreeSet::new();
+    }
+
+    // Any other inspection can dismiss a conflict.
     let mut wanted: BTreeSet<u16> = findings.iter().map(|finding| finding.position).collect();
 
     // It can also reveal an outside change.
@@ -130,6 +137,11 @@ impl State {
             }
             let resource = change.resource.clone();
             let cause = match findings[0].rule {
+                Rule::UnseenChange
+                    if rules.edit.is_partial_view && change.origin == ChangeOrigin::Outside =>
+                {
+                    WriteCause::OtherResponse(Box::new(change))
+                }
                 Rule::UnseenChange => WriteCause::Unseen(Box::new(change)),
                 Rule::OwnChange(change) => WriteCause::OwnChange(change),
                 Rule::UnreadEdit => WriteCause::NeverRead(Box::new(change)),
