@@ -18,7 +18,8 @@ END $$;
 -- Every guard has this list, and sdk/vectors/credentials.json keeps them equal.
 CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
-        ~ '^token$|(password|passwd|passphrase|secret|(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$'
+        ~ ('^token$|(password([12]|again|confirm|confirmation|repeat)?|passwd|passphrase|secret|'
+            '(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$')
 $$;
 
 -- Fails if a column of a template is named as a credential, alone or together with its table, as `api_keys.key` is.

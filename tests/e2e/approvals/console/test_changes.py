@@ -206,7 +206,7 @@ def test_the_timeline_shows_the_read_and_the_change_behind_each_conflict(open_co
     assert [result(put(each)) for each in (rival, agent)] == [200, STALE]
     read(agent)
     notes["plan"] = "edited by hand\n"
-    assert result(put(agent)) == 200
+    assert result(put(agent, "redone\n")) == 200
 
     page = open_console(TIMELINE, "auditor")
     own_read, overwrite = "editor.*Read notes/team/plan", "Overwrote a change .* from outside ringfence"
