@@ -28,6 +28,12 @@ import { endReason } from "./records.js";
 const PAGE_SIZE = 10;
 const INTERVAL_MS = 10_000;
 
+/**
+ * A run that commands share stays active between them, and can be undone then.
+ * @param {Run | null} run
+ */
+const canWrite = (run) => run?.state === "active" && run.labels?.exec_command !== "none";
+
 /** @param {{labels: Run["labels"]}} props */
 export const Labels = ({ labels }) => html`<div class="labels">
   ${Object.entries(labels ?? {}).map(([name, value]) => html`<span><${Text} value="${name}=${value}" /></span>`)}
@@ -116,7 +122,7 @@ export function RunPage({ id }) {
         : html`<div class="card"><${EmptyState} icon="search" title="This run is not available">
           It belongs to another tenant, or it ended and is no longer retained. The journal outlasts it.
         <//></div>`}<//>
-    ${run !== undefined && html`<${RunChanges} id=${id} isActive=${run?.state === "active"} />`}
+    ${run !== undefined && html`<${RunChanges} id=${id} isActive=${canWrite(run)} />`}
     ${
       run &&
       html`<${RunObjects} title="Leases" path="/v1/leases" run=${id} columns=${LEASE_COLUMNS}

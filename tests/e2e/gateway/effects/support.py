@@ -15,7 +15,8 @@ VOIDED = "has changed since this write was shown"
 def install_starter_policy(tenant: Tenant, preset: str, directory: Path) -> None:
     file = directory / "starter.yaml"
     tenant.cluster.cli("gateway", "init", "--preset", preset, "--policy", file)
-    installed = tenant.cluster.cli("policy", "put", file, "--if-match", 0, token=tenant.admin.token)
+    version = tenant.admin.send("GET", "/v1/policies").headers["etag"]
+    installed = tenant.cluster.cli("policy", "put", file, "--if-match", version, token=tenant.admin.token)
     assert "warning" not in installed.stderr, installed.stderr
 
 
