@@ -205,10 +205,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         if lease.run.job and is_write(request) and attempt:
             exchange.rejections = attempt._rejections
         exchange.lease = lease
-        exchange.count_in(self._writes, lease.run.writes)
         # A tool call has the positions of its conversation.
         if not OBSERVER.get():
             exchange.reads = WriteReads(reads_of(lease.run), request, self._rereader, has_kept_body)
+        exchange.count_in(self._writes, lease.run.writes)
         return exchange
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:

@@ -4,8 +4,9 @@
  * JavaScript has no identity for a task, so a read renews a resource only for a line of work that the program has
  * marked: a step, or a `guardFetch` with `rereads`.
  */
+import { InvalidRequest } from "../common/errors.js";
 import { type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
-import { isSuccess, problemOf, resourcesToRead } from "./evidence.js";
+import { isSuccess, markUnsent, problemOf, resourcesToRead } from "./evidence.js";
 import { fitHeaders } from "./header-budget.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
 import { isWrite, type Prepared } from "./prepare.js";
@@ -23,7 +24,7 @@ import { type Rereader, RunWriter } from "./writers.js";
 
 const OWN_CONDITIONS = [READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version"];
 const REREADS =
-  "to retry, read and write through `guardFetch(lease, { rereads })`, with the IDs from `resourcesToRead`";
+  "to retry, read and write through a new `guardFetch(lease, { rereads })` for each task, with the IDs from `resourcesToRead`";
 const SHARED =
   "the run has read this resource twice before a write, or has used it concurrently, so its own writes conflict " +
   `too; ${REREADS}, and give a loop that polls one such function for all its requests`;
@@ -99,6 +100,7 @@ export class WriteReads {
   #write?: PendingWrite;
   #copy?: CopyWrite;
   #began = 0;
+  #reservedUrl?: string;
   #hasRunWriter = false;
 
   constructor(
@@ -114,11 +116,14 @@ export class WriteReads {
     const [{ origin, pathname }, { headers, method }] = [parseUrl(address), init];
     const [{ remembered, copies, writers, actions }, { rereader, step }] = [this.reads, this.caller];
     const url = urlOf(origin, pathname);
+    const isChecked = !OWN_CONDITIONS.some((name) => headers.has(name));
+    if (rereader && isChecked && remembered.mayReplace(url, method))
+      this.#reserve(rereader, url, `${method} ${pathname}`);
     this.#began = copies.tick();
     if (isWrite(address, init)) this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies);
     for (const each of [actions, this.#reader.actions]) each.noteWrite(url);
 
-    if (!OWN_CONDITIONS.some((name) => headers.has(name))) {
+    if (isChecked) {
       const copy = rereader ? undefined : this.#copy;
       this.#hasRunWriter = !copy?.isShared && writers.beginWrite(rereader);
       this.#write = remembered.begin(origin, pathname, this.#reader, method, digest, copy);
@@ -129,8 +134,20 @@ export class WriteReads {
     fitHeaders(headers);
   }
 
+  /** The writes of one task do not conflict, so two at once would overwrite each other. */
+  #reserve({ writing }: Rereader, url: string, label: string): void {
+    if (writing.has(url)) {
+      const message =
+        `${label} was not sent, because a function with \`rereads\` is one task, and it is already writing that URL; ` +
+        "call `guardFetch` once for each task";
+      throw markUnsent(new InvalidRequest("invalid_field", message));
+    }
+    writing.add((this.#reservedUrl = url));
+  }
+
   /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
   end(response?: Response): void {
+    if (this.#reservedUrl) this.caller.rereader?.writing.delete(this.#reservedUrl);
     this.#copy?.end(response?.headers.get("Ringfence-Resource") ?? undefined);
     const isDefinite = response && response.status !== 408 && response.status < 499;
     if (this.#hasRunWriter && isDefinite) this.reads.writers.endWrite();

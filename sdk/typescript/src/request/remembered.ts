@@ -211,6 +211,11 @@ export class RememberedReads {
     }
   }
 
+  /** Returns whether a write can be built on a copy of its URL. Any other POST is a create or an action. */
+  mayReplace(url: string, method: string): boolean {
+    return method !== "POST" || this.#resources.has(url);
+  }
+
   begin(
     origin: string,
     path: string,

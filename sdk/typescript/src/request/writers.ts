@@ -10,6 +10,8 @@ import { Reader } from "./remembered.js";
 export class Rereader extends Reader {
   readonly ownWriter = this.writer;
   hasRead = false;
+  /** The URLs of its writes that have not ended. */
+  readonly writing = new Set<string>();
   /** The number of writes with the run's ID that it has made, or that had ended before it began. */
   knownWrites = 0;
 }

@@ -3,6 +3,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import { describe, it } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { guardFetch } from "ringfence";
 import { RunCopies, StepCopies } from "../../dist/request/copies.js";
 import { expandPositions } from "../support/positions.js";
@@ -81,6 +82,19 @@ describe("the tasks of a run", () => {
     ["a replayed sequence", "GET @a, POST /edit @b, GET @c, REPLAY, PUT @d, PUT @e", []],
   ])
     it(`finds the new writers of ${name}`, () => assert.deepEqual(newWriters(script), expected));
+
+  it("rejects two writes of one URL at once through a function with `rereads`", async () => {
+    const send = guardFetch(newLease(), { fetch: () => setImmediate(new Response()), rereads: [] });
+    const write = (method, path) => send(`http://shop.test${path}`, { method, body: "text" });
+    await assert.rejects(Promise.all([write("PUT", "/doc/1"), write("PUT", "/doc/1")]), /once for each task/);
+    await Promise.all([
+      write("PUT", "/doc/2"),
+      write("PUT", "/doc/3"),
+      write("POST", "/docs"),
+      write("POST", "/docs"),
+    ]);
+    assert.ok((await write("PUT", "/doc/2")).ok);
+  });
 
   it("tells a program that polls to use `rereads`", async () => {
     const fetch = async (_, { method, headers }) => {

@@ -219,6 +219,22 @@ def test_such_calls_need_rereads_if_two_tasks_may_have_a_copy(lease, row, reread
     assert ("rereads=[]" in retry.text) == (rereads is None)
 
 
+def test_an_auth_with_rereads_writes_a_url_once_at_a_time(lease):
+    async def respond(request):
+        await asyncio.sleep(0)
+        return httpx.Response(200)
+
+    async def write_at_once(*batches):
+        auth, transport = ringfence.GuardAuth(lease, rereads=[]), httpx.MockTransport(respond)
+        async with httpx.AsyncClient(auth=auth, transport=transport, base_url="http://shop.test") as client:
+            for batch in batches:
+                await asyncio.gather(*(client.request(*each.split()) for each in batch))
+
+    asyncio.run(write_at_once(["PUT /doc/1", "PUT /doc/2", "POST /docs", "POST /docs"], ["PUT /doc/1"]))
+    with pytest.raises(ringfence.InvalidRequest, match="give each task its own"):
+        asyncio.run(write_at_once(["PUT /doc/1", "PUT /doc/1"]))
+
+
 @pytest.mark.matrix
 def test_rereads_count_for_all_writes_of_their_auth(lease, row):
     shared, retry = ringfence.GuardAuth(lease), ringfence.GuardAuth(lease, rereads=[f"product/{row.id}"])

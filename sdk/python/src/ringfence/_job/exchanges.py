@@ -392,6 +392,7 @@ class StepExchange(_RecordedExchange):
         return key_header(self._entry.key)[KEY]
 
     def __exit__(self, *_: object) -> None:
+        self._note_flight(lambda: False)
         if self._send and (trace := trace_of(self._request)) and trace.is_unsent:
             self._send.is_rejected, self._step.finding = True, self._entry.finding("rejected")
         self._stop()

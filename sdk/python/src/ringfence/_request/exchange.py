@@ -133,14 +133,20 @@ class Exchange:
         if is_prepared:
             self._observe(request)
 
+    def _note_flight(self, is_in_progress: Callable[[], bool]) -> None:
+        if self.reads:
+            self.reads.flight.is_in_progress = is_in_progress
+
     def __enter__(self) -> None:
-        pass
+        self._note_flight(lambda: True)
 
     def __exit__(self, *_: object) -> None:
+        self._note_flight(lambda: False)
         if not self._outcome:
             self._report(Outcome.UNKNOWN)
 
     def settle(self, response: Any) -> None:
+        self._note_flight(lambda: False)
         # The response to a GET that follows a redirect says nothing about the write.
         if response.request.method == self._method:
             is_rejected = _is_rejection(response)
@@ -186,8 +192,10 @@ class Exchange:
         self._was_sent = True
 
         self._overtake()
+        has_ended = watch_send()
+        self._note_flight(lambda: not has_ended())
         if self._write:
-            self._write.is_lost, self._write.is_pending = watch_send(), False
+            self._write.is_lost, self._write.is_pending = has_ended, False
         return None
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from .._lease.run import RunState
 from .._lease.step_context import current_step
+from ..errors import InvalidRequest
 from .bodies import body_digest
 from .header_budget import fit_headers
 from .position_header import PositionHeader, shorten_joined
@@ -47,6 +48,11 @@ class StepReads:
     renewed: Renewals = field(default_factory=dict)
     read_urls: list[str] = field(default_factory=list)
     """The URLs that it has read after a write below them."""
+
+
+@dataclass
+class Flight:
+    is_in_progress: Callable[[], bool] = lambda: False
 
 
 def rereader_of(rereads: Iterable[str]) -> Reader:
@@ -88,6 +94,7 @@ class RunReads:
         self.lock = threading.RLock()
         self.remembered = RememberedReads()
         self.relay = Relay()
+        self._writes: WeakKeyDictionary[Reader, dict[str, Flight]] = WeakKeyDictionary()
         self._readers: WeakKeyDictionary[object, Reader] = WeakKeyDictionary()
         self._conflicts: dict[str, bool] = {}
         """The resources that a 412 has named since the last success, each with whether it was read since."""
@@ -139,6 +146,21 @@ class RunReads:
         self.relay.reader.use_up(write.target)
         self._conflicts.clear()
 
+    def reserve(self, rereader: Reader, method: str, origin: str, path: str, flight: Flight) -> None:
+        """The writes of one task do not conflict, so two at once would overwrite each other."""
+        url = url_of(origin, path)
+        # Any other POST is a create or an action.
+        if method == "POST" and not self.remembered.resource_at(url):
+            return
+
+        writes = {at: each for at, each in self._writes.get(rereader, {}).items() if each.is_in_progress()}
+        if url in writes:
+            raise InvalidRequest(
+                f"{method} {path} was not sent, because a `GuardAuth` with `rereads` is one task, and it is "
+                "already writing that URL; give each task its own"
+            )
+        self._writes[rereader] = writes | {url: flight}
+
     def gives_positions(self, request: Any) -> bool:
         """Return whether a write gets positions, for which its body must be repeatable."""
         return self.remembered.knows(location_of(request.url)[0]) and not _has_own_condition(request)
@@ -155,6 +177,7 @@ class WriteReads:
         self._reads, self._rereader, self._began = reads, rereader, tick()
         self._origin, path = location_of(request.url)
         self._write: PendingWrite | None = None
+        self.flight = Flight()
         is_compared = request.method == "PUT" and has_kept_body
         digest = f"{urlsplit(str(request.url)).query} {body_digest(request)}" if is_compared else ""
 
@@ -164,6 +187,8 @@ class WriteReads:
             if _has_own_condition(request):
                 self._reader.actions.note_write(url_of(self._origin, path))
             else:
+                if rereader:
+                    reads.reserve(rereader, request.method, self._origin, path, self.flight)
                 target, step = f"{request.method} {self._origin}{path}", reads.step()
                 own = reads.remembered.resource_at(url_of(self._origin, path))
                 self._write = reads.remembered.begin(
