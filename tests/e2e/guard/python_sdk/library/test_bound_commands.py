@@ -184,7 +184,7 @@ def test_a_header_that_a_dependency_reads_enters_the_command(guard, db, name):
     app = FastAPI()
 
     def account(request: Request):
-        return request.headers["x-account"], request.headers["x-api-key"]
+        return request.headers.get("x-account"), request.headers["x-api-key"]
 
     @app.post("/{id}")
     @on_fastapi.guarded(guard, "item/{id}", "put", versioned=False)
@@ -199,3 +199,14 @@ def test_a_header_that_a_dependency_reads_enters_the_command(guard, db, name):
     on_fastapi.install(app)
     client, headers = TestClient(app), headers_for(name, {})
     assert [post("a", "1"), post("a", "2"), post("b", "1")] == ["created", "replayed", "fingerprint_conflict"]
+
+    # Only a record from 0.1.9 can lack a header that was sent.
+    headers = headers_for(name, {})
+    assert result(client.post(f"/{name}", headers=headers | {"X-API-Key": "1"})) == "created"
+    assert post("a", "1") == "fingerprint_conflict"
+    db.execute(
+        """UPDATE ringfence.operations SET headers = replace(headers::text, 'ringfence-reads', 'x')::jsonb
+        WHERE key = %s""",
+        [headers["Idempotency-Key"]],
+    )
+    assert post("a", "1") == "replayed"

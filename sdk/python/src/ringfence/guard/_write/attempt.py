@@ -239,6 +239,7 @@ class Attempt:
             "fingerprint": self.fingerprint,
             "route": self.route_digest,
             "is_paired": bool(self.route.command),
+            "has_reads": bool(self.request.declared.read_headers),
             "resource": self.resource,
             "action": self.route.action,
             "business_key": self.business_key,

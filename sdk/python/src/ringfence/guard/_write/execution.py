@@ -118,7 +118,9 @@ async def finish(
 def _stored(document: Json, response: Response | None) -> tuple[object, ...]:
     if not response or len(response.body) > _MAX_STORED_BODY_BYTES or is_confidential(response):
         return None, None, None
-    headers = stored_headers(response, document.get("route"), document.get("is_paired", False))
+    headers = stored_headers(
+        response, document.get("route"), document.get("is_paired", False), document.get("has_reads", False)
+    )
     return response.status, headers, response.body
 
 

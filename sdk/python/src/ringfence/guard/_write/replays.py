@@ -13,8 +13,10 @@ from .._common.spellings import fold
 ROUTE_HEADER = "ringfence-route"
 # Marks a record whose fingerprint cannot be that of an unpaired form (see `upgrade`).
 PAIRED_HEADER = "ringfence-paired"
-# The TypeScript guard stores the last one.
-PRIVATE_HEADERS = (ROUTE_HEADER, PAIRED_HEADER, "ringfence-command")
+# Marks a record whose command has every header that its dependencies read.
+READS_HEADER = "ringfence-reads"
+# The other guards store the last one.
+PRIVATE_HEADERS = (ROUTE_HEADER, PAIRED_HEADER, READS_HEADER, "ringfence-command")
 _PREFIX = re.compile("|api|v[0-9]+")
 # Other headers, such as cookies, apply only to the first request.
 _STORED_HEADERS = {
@@ -66,10 +68,14 @@ def is_confidential(response: Response) -> bool:
     return "no-store" in map(str.strip, directives) or has_credential(response.body)
 
 
-def stored_headers(response: Response, route: str | None, is_paired: bool = False) -> list[tuple[str, str]]:
+def stored_headers(
+    response: Response, route: str | None, is_paired: bool = False, has_reads: bool = False
+) -> list[tuple[str, str]]:
     kept = [pair for pair in response.headers.items() if pair[0] in _STORED_HEADERS]
     if is_paired:
         kept.append((PAIRED_HEADER, "true"))
+    if has_reads:
+        kept.append((READS_HEADER, "true"))
     return [*kept, (ROUTE_HEADER, route)] if route else kept
 
 

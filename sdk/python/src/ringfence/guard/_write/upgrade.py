@@ -11,7 +11,7 @@ from .._common.messages import Request
 from .._common.rejection import Json
 from .._route.command import Command, Secret, combine, digest, map_text, reveal
 from .._route.route import Route
-from .replays import PAIRED_HEADER, ROUTE_HEADER
+from .replays import PAIRED_HEADER, READS_HEADER, ROUTE_HEADER
 
 # Before 0.2.0, FastAPI's declared headers with these names were secrets.
 _DIGESTED_HEADERS = re.compile(r"auth|cookie|key|password|secret|signature|token")
@@ -37,7 +37,7 @@ class EarlierForms:
     def in_record(self, headers: Any, has_route_digest: bool) -> list[Any]:
         """Return the forms that a record with these response headers can have."""
         forms = self._with_credentials_or_token()
-        if names := self.request.declared.read_headers:
+        if (names := self.request.declared.read_headers) and READS_HEADER not in dict(headers or ()):
             # Before 0.2.0, a command lacked the headers that a dependency reads without declaring them.
             headers_then = {k: v for k, v in self.command.inputs["headers"].items() if k not in names}
             forms += self._all_with(self.command.inputs | {"headers": headers_then})
