@@ -48,7 +48,7 @@ export interface FetchOptions {
   /**
    * Makes the function one try of one task. Pass the IDs from `resourcesToRead` for all earlier tries, at first none.
    * Once the function has read such a resource at its own URL, its writes are checked against that read. They also
-   * conflict with the run's concurrent writes. Default: the function can be shared, and no read resolves its conflicts.
+   * conflict with the run's concurrent writes. Default: tasks can share the function.
    */
   rereads?: Iterable<string>;
 }
@@ -73,12 +73,13 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * change of policy, the lease is renewed at once and the write is resent.
  *
  * The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since the run first
- * read from that service. To decide again, read and write through a new function with `rereads`. Its reads do not count
- * for a PUT with the rejected body. To send that body again, set `If-Match` to the new read's ETag. A write with its own
- * `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
+ * read from that service. Read each resource from `resourcesToRead` at its own URL, and decide again. Those reads count
+ * only for the retry that follows them in the same async function, and not for a PUT with the rejected body. To send that
+ * body again, set `If-Match` to the new read's ETag. A write with its own `Ringfence-Read-Position`, `If-Match` or
+ * `If-None-Match` gets no remembered position.
  *
  * The run's own writes conflict too once several tasks may have a copy of a resource: after a write has followed two reads
- * of it, or has overlapped a read or a write. So a loop that polls between its saves needs `rereads`.
+ * of it, or has overlapped a read or a write. A loop that polls between its saves avoids that with `rereads`.
  *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
@@ -135,9 +136,10 @@ export function guardFetch(
     if (read || READS.includes(method)) {
       const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);
       const [first, began] = [isRequest(input) ? input.url : String(input), reads.copies.tick()];
+      const reader = reads.beginRead(caller);
       return fetchEachHop(fetch, input, { ...init, headers }, (url, response, isLast) => {
         observers.getStore()?.onResponse(method, isLast ? first : url, response, false);
-        reads.noteRead(url, response, caller, began);
+        reads.noteRead(url, response, reader, began);
       });
     }
     init = withHeaders(init);

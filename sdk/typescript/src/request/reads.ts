@@ -1,13 +1,14 @@
 /**
  * Connects the requests of `guardFetch` to the remembered reads of their run.
  *
- * JavaScript has no identity for a task, so a read renews a resource only for a line of work that the program has
- * marked: a step, or a `guardFetch` with `rereads`.
+ * A read renews a resource only for its own line of work: a step, a `guardFetch` with `rereads`, or else the code that
+ * follows it in its async context.
  */
 import { InvalidRequest } from "../common/errors.js";
 import { type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
 import { isSuccess, markUnsent, problemOf, resourcesToRead } from "./evidence.js";
 import { fitHeaders } from "./header-budget.js";
+import { markRead, markWrite } from "./lines.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
 import { isWrite, type Prepared } from "./prepare.js";
 import {
@@ -24,10 +25,11 @@ import { type Rereader, RunWriter } from "./writers.js";
 
 const OWN_CONDITIONS = [READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version"];
 const REREADS =
-  "to retry, read and write through a new `guardFetch(lease, { rereads })` for each task, with the IDs from `resourcesToRead`";
+  "if a helper or another task makes that read, give each task its own `guardFetch(lease, { rereads })`, with the IDs " +
+  "from `resourcesToRead`";
 const SHARED =
-  "the run has read this resource twice before a write, or has used it concurrently, so its own writes conflict " +
-  `too; ${REREADS}, and give a loop that polls one such function for all its requests`;
+  "the run has read this resource twice before a write, or has used it concurrently, so its own writes conflict too; " +
+  "a loop that polls avoids that with its own `guardFetch(lease, { rereads: [] })`";
 const OLD_BODY =
   "this body was first sent before that read, so the read does not count for it; build the body from the new read, " +
   "or if you have decided on the same one, send that read's ETag in `If-Match`";
@@ -49,6 +51,8 @@ export interface StepReads {
 export interface Caller {
   rereader?: Rereader;
   step?: StepReads;
+  /** Collects what a read without either has shown. */
+  shown?: DirectReads;
 }
 
 /** A program's stub for `fetch` can return a read without headers. */
@@ -72,14 +76,20 @@ export class RunReads {
     return new Reader(this.writers.writer, this.actions);
   }
 
+  /** Call this before the read's first `await`. */
+  beginRead(caller: Caller): Caller {
+    return caller.rereader || caller.step ? caller : { shown: markRead(this) };
+  }
+
   /** `began` is the moment of the request, from `copies.tick`. */
-  noteRead(address: string, response: Response, { rereader, step }: Caller, began: number): void {
+  noteRead(address: string, response: Response, { rereader, step, shown }: Caller, began: number): void {
     const read = positionsIn(response);
     if (read.isEmpty || !URL.canParse(address)) return;
     const [{ origin, pathname }, direct] = [parseUrl(address), directReads(read)];
     const url = urlOf(origin, pathname);
     this.remembered.noteRead(origin, pathname, read);
 
+    for (const each of direct) shown?.set(...each);
     if (rereader) rereader.hasRead = true;
     else if (direct.size === 0) this.copies.noteRead(url, "", undefined, began, step?.copies);
     else for (const each of direct) this.copies.noteRead(url, ...each, began, step?.copies);
@@ -107,7 +117,7 @@ export class WriteReads {
     private readonly reads: RunReads,
     private readonly caller: Caller,
   ) {
-    this.#reader = caller.rereader ?? caller.step?.reader ?? reads.newReader();
+    this.#reader = caller.rereader ?? caller.step?.reader ?? markWrite(reads, reads.newReader());
   }
 
   /** Sets the header before the first send. Every later copy keeps it. */

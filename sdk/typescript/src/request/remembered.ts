@@ -118,6 +118,14 @@ export class Reader {
     for (const name of resources) put(named, name, undefined, 2 * MAX_DIRECT_READS);
   }
 
+  get hasConflicts(): boolean {
+    return this.#retries.size > 0;
+  }
+
+  copyConflicts(other: Reader): void {
+    for (const [target, named] of other.#retries) this.#retries.set(target, new Map(named));
+  }
+
   /** Takes the reads that are expected, and returns them. */
   renew(reads: DirectReads): DirectReads {
     const taken: DirectReads = new Map();

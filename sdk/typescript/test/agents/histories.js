@@ -4,7 +4,8 @@ import { createHash, randomUUID } from "node:crypto";
 import { Client, guardFetch, resourcesToRead } from "ringfence";
 
 const MAX_TRIES = 40;
-const [url, store, firstSeed, endSeed] = process.argv.slice(2);
+const [url, store, firstSeed, endSeed] = process.argv.slice(-4);
+const isPlain = process.argv.includes("--plain");
 const counts = { finished: 0, rejected: 0, lost: 0, stuck: 0 };
 const json = (method, text, etag) => ({
   method,
@@ -27,7 +28,7 @@ async function runHistory(seed, id, lease) {
   }
   const shared = guardFetch(lease, { fetch: inTurns });
 
-  /** A task makes its first try with `send`, and each retry as the guide does. */
+  /** A task makes its first try with `send`, and with `--plain` its retries too. Otherwise they have `rereads`. */
   function newTask(send) {
     const rereads = [];
     let needsEtag = false;
@@ -40,7 +41,7 @@ async function runHistory(seed, id, lease) {
         counts.rejected++;
         rereads.push(...(await resourcesToRead(response)));
         needsEtag = (await response.text()).includes("If-Match");
-        send = guardFetch(lease, { fetch: inTurns, rereads });
+        if (!isPlain || send !== shared) send = guardFetch(lease, { fetch: inTurns, rereads });
         return false;
       },
       async finish(word, isSaved) {

@@ -83,6 +83,45 @@ describe("the tasks of a run", () => {
   ])
     it(`finds the new writers of ${name}`, () => assert.deepEqual(newWriters(script), expected));
 
+  /** Returns a function for a note that accepts a write only with the position of its present text. */
+  function note() {
+    const words = [];
+    const present = () => expandPositions(`doc/1=A${words.length + 1}`);
+    const fetch = async (_, { method, headers, body }) => {
+      await setImmediate();
+      if (!method) return Response.json(words, { headers: { [POSITION]: present() } });
+      if (headers.get(POSITION).includes(present())) {
+        words.splice(0, Infinity, ...JSON.parse(Buffer.from(body)));
+        return new Response();
+      }
+      const problem = { error: "stale_version", resources: ["doc/1"] };
+      return Response.json(problem, { status: 412, headers: { "Content-Type": "application/problem+json" } });
+    };
+    const [send, url] = [guardFetch(newLease(), { fetch }), "http://shop.test/doc/1"];
+    const read = async () => (await send(url)).json();
+    const save = async (copy) => (await send(url, { method: "PUT", body: JSON.stringify(copy) })).ok;
+    async function append(word, copy) {
+      for (let tries = 0; !(await save([...(copy ?? (await read())), word])); tries++, copy = undefined)
+        assert.ok(tries < 4, `${word} is stuck`);
+    }
+    return { words, read, save, append };
+  }
+
+  it("lets four tasks finish through one function", async () => {
+    const { words, append } = note();
+    await Promise.all([..."abcd"].map((word) => append(word)));
+    assert.deepEqual(words.sort(), [..."abcd"]);
+  });
+
+  it("gives a task's new read to no task that was started beside it", async () => {
+    const { words, read, save } = note();
+    const old = await read();
+    words.push("person");
+    const rereading = save([...old, "a"]).then(read);
+    const late = rereading.then(() => save([...old, "b"]));
+    assert.deepEqual([await late, words], [false, ["person"]]);
+  });
+
   it("rejects two writes of one URL at once through a function with `rereads`", async () => {
     const send = guardFetch(newLease(), { fetch: () => setImmediate(new Response()), rereads: [] });
     const write = (method, path) => send(`http://shop.test${path}`, { method, body: "text" });

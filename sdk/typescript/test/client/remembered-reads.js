@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
 import { guardFetch, resourcesToRead } from "ringfence";
@@ -106,9 +107,10 @@ describe("the remembered reads of a run", () => {
     const { lease, fetch, sent } = service(read("doc/1=A1"), conflict(), read("doc/1=A2"), read("doc/1=A3"));
     const shared = guardFetch(lease, { fetch });
     await shared(DOC);
+    const inOtherTask = AsyncResource.bind((work) => work());
     const rereads = await resourcesToRead(await shared(DOC, { method: "PUT" }));
     const retry = guardFetch(lease, { fetch, rereads });
-    for (const send of [shared, retry]) await send(DOC);
+    for (const send of [shared, retry]) await inOtherTask(() => send(DOC));
     for (const send of [shared, retry]) await send(DOC, { method: "PUT", body: "new" });
 
     const positions = sent.map((each) => header(each).direct.get("doc/1"));

@@ -22,6 +22,7 @@ from .shop import Order
 HISTORIES = {
     "python": [sys.executable, REPOSITORY / "tests/e2e/jobs/agents/histories.py"],
     "typescript": ["node", REPOSITORY / "sdk/typescript/test/agents/histories.js"],
+    "plain typescript": ["node", REPOSITORY / "sdk/typescript/test/agents/histories.js", "--plain"],
 }
 
 
