@@ -61,6 +61,16 @@ def test_programs_run_or_fail_at_a_removed_call(run, tree, module):
         # These agents call the service of another guide, which gets its upgrade step so that they can run.
         page = tree / "docs/guides/guard-python.md"
         page.write_text(page.read_text().replace(", commits=True", ""))
+    if module in ("python", "typescript"):
+        # The gateway that these programs call gets its upgrade step.
+        file, section = tree / MODULES[module][0], "[upstreams.billing]\n"
+        file.write_text(file.read_text().replace(section, f'{section}mode = "explicit"\n'))
+    if module in ("python", "typescript"):
+        # The gateway's file belongs to the test, and gets its upgrade step.
+        test = tree / GUIDES / f"test_{module}.py"
+        test.write_text(
+            test.read_text().replace('approval = "writes"', 'approval = "writes"\nmode = "explicit"')
+        )
     run(MODULES[module], [removal for removal in REMOVALS if removal.module == module])
 
 
