@@ -85,6 +85,11 @@ def test_a_scope_with_a_rule_must_name_its_actions(tenant):
     assert (result.returncode, result.stdout) == (2, "") and "release/prod=ACTION" in result.stderr
 
 
+def test_a_shared_scope_does_not_avoid_the_rule_of_an_action(tenant):
+    tenant.put_rules(DENIED)
+    assert execute(tenant, "release/prod:shared=deploy") == (2, "")
+
+
 def test_other_actions_scopes_and_modes_run_at_once(tenant):
     tenant.put_rules(
         GATED | {"scope": "release/staging", "approval": "none"}, GATED | {"scope": "release/**"}

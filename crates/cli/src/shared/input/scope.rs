@@ -24,6 +24,10 @@ pub(crate) fn entry(text: &str) -> Result<WriteSetEntry, String> {
     }
     let actions = match actions {
         None => Actions::ANY,
+        // Such a lease permits no write, so the rules for these actions would not apply to it.
+        Some(_) if mode == Some(Mode::Shared) => {
+            return Err("a `shared` scope is only read; remove the actions, or `:shared`".to_owned());
+        }
         Some(list) => {
             let parse = |action: &str| {
                 action.trim().parse::<Action>().map_err(|error| format!("action `{action}`: {error}"))
