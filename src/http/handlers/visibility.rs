@@ -6,6 +6,7 @@ use ringfence_core::{Permission, State, Subject};
 use ringfence_protocol::{
     Principal, RunId,
     api::{Approval, Json, Operation},
+    credentials::contains_credential,
     gateway::{MARKER, OperationKind, RequestView},
 };
 
@@ -39,6 +40,13 @@ fn reads_command(
 pub(crate) fn redact_operation(state: &State, reader: &Subject, access: Access, operation: &mut Operation) {
     withhold_diff(reader, operation.command.as_mut());
     let (kind, owner) = (operation.kind(), Some(&operation.created_by));
+    if kind == OperationKind::Gateway
+        && reader.is_reviewer()
+        && let Some(result) = &mut operation.result
+    {
+        result.body.take_if(|body| has_credential(body));
+    }
+
     let runs = [operation.run, operation.executor.map(|executor| executor.run)];
     if reads_command(state, reader, kind, owner, &runs)
         || (access == Access::Claimed && reader.may_inspect(owner))
@@ -79,6 +87,13 @@ fn withhold_diff(reader: &Subject, command: Option<&mut Json>) {
     {
         RequestView::withhold_diff(command);
     }
+}
+
+/// An upstream can repeat a credential that the request's view hides. The gateway stores the response for a retry.
+fn has_credential(response: &Json) -> bool {
+    let response = response.value();
+    let body = response["text"].as_str().and_then(|text| serde_json::from_str(text).ok());
+    body.is_some_and(|body| contains_credential(&body))
 }
 
 /// A gateway's operation stays recognizable by its marker.

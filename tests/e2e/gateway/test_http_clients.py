@@ -35,6 +35,16 @@ def stream(agent):
     return HTTP.stream("GET", agent.gateway.url + TICKET, headers=agent.run.api.headers)
 
 
+def test_reviewers_do_not_see_a_response_with_a_credential(make_agent, upstream):
+    agent = make_agent()
+    for key, body in [("plain", {"name": "value-1"}), ("echo", {"user": {"password": "value-2"}})]:
+        upstream.script(Reply(201, body))
+        response = agent.create(key)
+        assert response.json() == agent.create(key).json() == body
+        stored = agent.operation(response)["result"]
+        assert (stored["status"], "value-" in json.dumps(stored)) == (201, key == "plain")
+
+
 def test_the_current_secret_replaces_a_basic_run_credential(make_agent, upstream):
     agent = make_agent(auth='{ type = "basic", username = "bot", secret_file = "secret" }')
 
