@@ -115,7 +115,8 @@ def test_crash_under_load_is_not_mistaken_for_a_rollback(make_cluster):
 
 @pytest.mark.parametrize("store", ["sqlite", "postgres"])
 def test_guard_rejects_a_second_lease_with_the_same_fence(make_cluster, make_service, request, store):
-    cluster = make_cluster(1)
+    # From level 17 on, a sole voter advances its fences at each start, so it issues none twice.
+    cluster = make_cluster(1, config={"cluster.max_feature_level": 16})
     if store == "sqlite":
         service = make_service("groups", cluster)
         scope, path, body = "group/ops", "/v1/groups/ops/members", {"members": ["ada"]}
