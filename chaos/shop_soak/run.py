@@ -156,7 +156,8 @@ def _requests(ringfence: Ringfence | None) -> list[Request]:
         return datetime.fromisoformat(text).timestamp()
 
     def convert(approval: Any) -> Request:
-        command = approval["command"]
+        # The command of a route that shares its action names that route, and has the rest in `body`.
+        command = approval["command"].get("body", approval["command"])
         return Request(
             approval["id"],
             command["reference"],
