@@ -11,7 +11,6 @@ from harness.selection import first_in_ci, in_ci
 from ..presets.exec_support import approve, output
 from ..presets.test_kubernetes import ENCODED, JSON_PATCH, MERGE_PATCH, PASSWORD
 from ..presets.test_kubernetes import ca_file as ca_file
-from ..presets.test_kubernetes import gateway as gateway
 from ..presets.test_kubernetes import home as home
 from ..presets.test_kubernetes import make_namespace as make_namespace
 from ..presets.test_kubernetes import namespace as namespace
@@ -75,6 +74,12 @@ COMMANDS = {
 }
 GATED = {"scope": "k8s/**", "approval": "per_operation"}
 INSTALL, UPGRADE = "helm -n $NS install demo ./chart", "helm -n $NS upgrade demo ./chart --set mode=second"
+
+
+@pytest.fixture
+def gateway(start_gateway):
+    """Otherwise the check for lost updates would reject a changed object before its approval is compared."""
+    return start_gateway('unseen_changes = "warn"')
 
 
 @pytest.fixture

@@ -164,7 +164,7 @@ def test_an_approval_covers_each_save_of_its_lock_and_no_other(gateway, tenant, 
     assert send("LOCK") == 423
     approve_next()
     assert (send("LOCK"), send("LOCK"), save(1), save(2)) == (200, 200, None, None)
-    assert save(3, "") == "approval_pending"
+    assert save(3, "") == "precondition_required"
     assert save(4, sender=other) is not None
     assert send("UNLOCK") == 200
     assert save(5) is not None
