@@ -48,11 +48,11 @@ def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
     owner, sibling = (Api(cluster.urls, each["token"]) for each in runs)
     allowance = {"run": runs[0]["id"], "scopes": [resource], "actions": ["deploy"], "count": 1}
     cluster.role("approver").call("POST", "/v1/approvals", allowance | {"valid_for_ms": 600_000})
-    grants = {holder: holder.acquire(resource, "optimistic")["grant"] for holder in (sibling, owner)}
+    grants = {holder.token: holder.acquire(resource, "optimistic")["grant"] for holder in (sibling, owner)}
     headers = statement_headers(owner, create_operation(owner, name, expected_version="1"), name)
     headers["If-Match"] = '"1"'
     for holder, expected in ((sibling, (409, "approval_mismatch")), (owner, (200, None))):
-        assert error_of(releases.put(name, grants[holder], headers)) == expected
+        assert error_of(releases.put(name, grants[holder.token], headers)) == expected
 
 
 def test_wide_lease_needs_approval_only_for_the_gated_resource(cluster, releases, run, name):
