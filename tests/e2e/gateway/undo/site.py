@@ -176,7 +176,9 @@ class Site:
         return process
 
     def start_undo(self, run: str, *options: object) -> Process:
-        return self.cli("run", "undo", run, "--output", "json", *options)
+        """Start an undo, which may be a partial one."""
+        partial = ["--partial"] if "--apply" in options else []
+        return self.cli("run", "undo", run, "--output", "json", *options, *partial)
 
     def plan(self, run: str, *options: object) -> Report:
         report = Report(self.start_undo(run, *options))
@@ -184,7 +186,7 @@ class Site:
         return report
 
     def apply(self, run: str, *options: object, code: int = 0) -> Report:
-        report = Report(self.start_undo(run, "--apply", "--partial", *options))
+        report = Report(self.start_undo(run, "--apply", *options))
         assert report.code == code
         assert report.summary["objects"] == len(report.planned)
         assert code or all(map(report.is_back, report.planned))

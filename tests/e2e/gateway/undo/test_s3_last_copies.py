@@ -120,11 +120,11 @@ def test_a_partial_undo_has_a_warning(site, store):
 def test_without_a_terminal_only_a_whole_undo_is_applied(site, store):
     store.set(data="old", manifest="old")
     run = site.ran(data="bad", manifest="bad")
-    refused = site.start_undo(run, "--apply", f"--scope={store.prefix}/data")
+    refused = site.cli("run", "undo", run, "--apply", f"--scope={store.prefix}/data")
     assert refused.wait() == 3 and "--partial" in refused.stdout + refused.stderr
     assert store.values("data", "manifest") == ["bad", "bad"]
 
-    assert Report(site.start_undo(run, "--apply")).code == 0
+    assert site.cli("run", "undo", run, "--apply").wait() == 0
     assert store.values("data", "manifest") == ["old", "old"]
 
 
