@@ -65,11 +65,11 @@ def test_programs_run_or_fail_at_a_removed_call(run, tree, module):
         # The gateway that these programs call gets its upgrade step.
         file, section = tree / MODULES[module][0], "[upstreams.billing]\n"
         file.write_text(file.read_text().replace(section, f'{section}mode = "explicit"\n'))
-    if module in ("python", "typescript"):
-        # The gateway's file belongs to the test, and gets its upgrade step.
-        test = tree / GUIDES / f"test_{module}.py"
-        test.write_text(
-            test.read_text().replace('approval = "writes"', 'approval = "writes"\nmode = "explicit"')
+    if module == "planning":
+        # The failed program's runs can end by themselves while the test's cleanup revokes them.
+        file = tree / GUIDES / "cluster.py"
+        file.write_text(
+            file.read_text().replace('admin.call("POST", f"/v1/runs/', 'admin.send("POST", f"/v1/runs/')
         )
     run(MODULES[module], [removal for removal in REMOVALS if removal.module == module])
 
