@@ -86,8 +86,7 @@ def late_write(discount: Discount) -> None:
 
 
 def _decide(discount: Discount, verb: str) -> bool:
-    """Require an approval and decide on it. Return whether the worker then succeeds."""
-    discount.testbed.add_rule(scope=discount.product.resource, approval="per_operation")
+    """Decide on the worker's request for approval. Return whether it then succeeds."""
     worker = discount.start()
     [request] = wait_until("an approver is asked", lambda: discount.testbed.approvals(discount.product))
     assert discount.product.prices == []
@@ -121,7 +120,6 @@ def revocation(discount: Discount) -> None:
 
 def undo(discount: Discount) -> None:
     testbed, product = discount.testbed, discount.product
-    testbed.add_rule(scope=product.resource, approval="none")
     none(discount)
     if discount.target.has_guard:
         testbed.wait_for_receipt(product)
@@ -147,3 +145,5 @@ EVENTS = {
     "Revocation": revocation,
     "Undo": undo,
 }
+# The `approval` of the rule that an event needs for its product.
+APPROVALS = {"Approval": "per_operation", "Denial": "per_operation", "Undo": "none"}

@@ -28,7 +28,8 @@ class Relay(MockUpstream):
         key = request.method, re.split(r"\D", request.path)[-1]
         fault, needs_version = self._faults.get(key, (None, False))
         is_lookup = "ringfence-lookup" in request.headers
-        if not fault or is_lookup or (needs_version and "if-match" not in request.headers):
+        has_condition = "if-match" in request.headers or "ringfence-read-position" in request.headers
+        if not fault or is_lookup or (needs_version and not has_condition):
             return self._deliver(request)
 
         del self._faults[key]

@@ -9,7 +9,8 @@ from itertools import product
 import pytest
 
 from .discount import Discount
-from .events import EVENTS
+from .events import APPROVALS, EVENTS
+from .products import Product
 from .table import read_table
 from .testbed import Testbed
 
@@ -57,9 +58,9 @@ def cells() -> Iterator[object]:
             yield pytest.param(Cell(target, writer, event, expected), id=name, marks=marks)
 
 
-def observe(testbed: Testbed, cell: Cell) -> str:
+def observe(testbed: Testbed, cell: Cell, row: Product) -> str:
     """Run a cell, and return the text that the table should have for it."""
-    with closing(Discount(testbed, cell.writer, cell.target, testbed.products.add())) as discount:
+    with closing(Discount(testbed, cell.writer, cell.target, row)) as discount:
         try:
             if cell.expected == "No":
                 assert not discount.start().wait()
@@ -81,8 +82,14 @@ def results(testbed: Testbed, request: pytest.FixtureRequest) -> Iterator[dict[C
     selected = [test.callspec.params["cell"] for test in tests]
     scenarios = dict.fromkeys(cell.scenario for cell in selected if isinstance(cell, Cell))
 
+    # The rules come first, because each new one outdates the grant in a write that another cell holds back.
+    rows = {cell: testbed.products.add() for cell in scenarios}
+    for cell, row in rows.items():
+        if cell.event in APPROVALS:
+            testbed.add_rule(scope=row.resource, approval=APPROVALS[cell.event])
+
     pool = ThreadPoolExecutor(CONCURRENT_CELLS)
-    yield {cell: pool.submit(observe, testbed, cell) for cell in scenarios}
+    yield {cell: pool.submit(observe, testbed, cell, row) for cell, row in rows.items()}
     pool.shutdown(cancel_futures=True)
 
 

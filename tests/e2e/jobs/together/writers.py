@@ -48,7 +48,7 @@ def next_part(result: str) -> ToolCallPart | TextPart:
     """Stand in for a model that does what the last result asks for."""
     if price := re.search(r"It costs (\d+)", result):
         return ToolCallPart("set_price", {"cents": lowered(int(price[1]))})
-    if re.search(r"(?i)\bread \S+ again|read what it depends on|^$", result):
+    if re.search(r"(?i)\bread \S+ again|read what it depends on|read each one|^$", result):
         return ToolCallPart("get_price", {})
     if call := re.search(r"(?s)same arguments.*\* set_price (\{.*\})", result):
         return ToolCallPart("set_price", json.loads(call[1]))
