@@ -38,7 +38,8 @@ pub(super) fn build(
     if !call.route.is_faithful {
         set(&mut headers, "accept-encoding", "identity");
     }
-    if call.upstream.guarded && call.route.is_read() {
+    // A guard sends its `ETag` only with a position, so the read before a write asks for one too.
+    if call.upstream.guarded && (call.route.is_read() || matches!(method, Method::GET | Method::HEAD)) {
         set(&mut headers, WANT_READ_POSITION_HEADER, "true");
     }
     headers.entry("user-agent").or_insert(HeaderValue::from_static(call.upstream.description().user_agent));
