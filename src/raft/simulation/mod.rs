@@ -216,8 +216,11 @@ fn the_same_seed_gives_the_same_run() {
 fn injected_bugs_are_found() {
     use ringfence_protocol::planted::{Bug, VARIABLE};
     let hunts = [
-        // Lost entries can first show in openraft, in a renewal, or in the order of fencing tokens.
-        (Bug::AckBeforeFsync, &["is lost", "not whole", "log reversion", "NotFound(Lease)", "between"][..]),
+        // Lost entries can first show in openraft, in a renewal, in the order of fencing tokens, or in the journal.
+        (
+            Bug::AckBeforeFsync,
+            &["is lost", "not whole", "log reversion", "NotFound(Lease)", "between", "journal ends"][..],
+        ),
         (Bug::FenceFromRows, &["fence"]),
         (Bug::ExpiryByWallClock, &["ended early", "is lost", "is not renewed"]),
         (Bug::UnconfirmedReads, &["does not see"]),
