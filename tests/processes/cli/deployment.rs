@@ -52,6 +52,18 @@ impl<'a> Deployer<'a> {
         operation
     }
 
+    /// Claims the deployment, approves it and begins it. Returns the approval statement.
+    fn begin_approved(&self, seen: Option<&str>) -> String {
+        let claimed = self.claim_of(seen);
+        assert!(claimed.status.success(), "{}", stderr(&claimed));
+        let operation: Value = serde_json::from_slice(&claimed.stdout).unwrap();
+        let [id, approval, shown] =
+            ["id", "approval", "fingerprint"].map(|name| operation[name].as_str().unwrap());
+        self.local.json(&["approval", "approve", approval, "--fingerprint", shown]);
+        self.local.json(&["op", "start", id]);
+        self.local.json(&["approval", "show", approval])["statement"].as_str().unwrap().to_owned()
+    }
+
     fn deploy(&self, precondition: (&str, &str)) -> Response {
         self.send(&[precondition])
     }
@@ -167,27 +179,14 @@ async fn approval_cannot_be_reused_after_a_failed_precondition() {
     let local = Local::start();
     let service = releases(&local).await;
     ask_of_deployments(&local, "approval: per_operation");
-    let approved = |deployer: &Deployer<'_>, seen: Option<&str>| {
-        let claimed = deployer.claim_of(seen);
-        assert!(claimed.status.success(), "{}", stderr(&claimed));
-        let operation: Value = serde_json::from_slice(&claimed.stdout).unwrap();
-        let (approval, shown) = (&operation["approval"], &operation["fingerprint"]);
-        let arguments = ["approve", approval.as_str().unwrap(), "--fingerprint", shown.as_str().unwrap()];
-        local.json(&[&["approval"][..], &arguments].concat());
-        local.json(&["op", "start", operation["id"].as_str().unwrap()]);
-        local.json(&["approval", "show", approval.as_str().unwrap()])["statement"]
-            .as_str()
-            .unwrap()
-            .to_owned()
-    };
     let first = Deployer::new(&local, &service, "dep-1", "1");
-    let yes = approved(&first, None);
+    let yes = first.begin_approved(None);
     assert_eq!(first.deploy_with(("if-none-match", "*"), &yes).said(), "200");
 
     // Two deployments are approved for version 1, and one is applied first.
     let (second, third) =
         (Deployer::new(&local, &service, "dep-2", "2"), Deployer::new(&local, &service, "dep-3", "3"));
-    let (for_second, for_third) = (approved(&second, Some("\"1\"")), approved(&third, Some("\"1\"")));
+    let (for_second, for_third) = (second.begin_approved(Some("\"1\"")), third.begin_approved(Some("\"1\"")));
     assert_eq!(second.deploy_with(("if-match", "\"1\""), &for_second).said(), "200");
     let late = third.deploy_with(("if-match", "\"1\""), &for_third);
     assert_eq!(late.said(), "412 stale_version");
@@ -197,7 +196,7 @@ async fn approval_cannot_be_reused_after_a_failed_precondition() {
     let reused = third.deploy_with(("if-match", "\"2\""), &for_third);
     assert_eq!(reused.said(), "409 approval_mismatch");
     let fresh = Deployer::new(&local, &service, "dep-4", "3");
-    let for_fresh = approved(&fresh, Some("\"2\""));
+    let for_fresh = fresh.begin_approved(Some("\"2\""));
     assert_eq!(fresh.deploy_with(("if-match", "\"2\""), &for_fresh).said(), "200");
 }
 
@@ -205,9 +204,8 @@ async fn approval_cannot_be_reused_after_a_failed_precondition() {
 async fn unplanned_write_invalidates_approvals_for_the_replaced_version() {
     let local = Local::start();
     let service = releases(&local).await;
-    // This grant predates the approval policy.
-    let in_a_hurry = Deployer::new(&local, &service, "by-hand-1", "1");
-    assert_eq!(in_a_hurry.deploy(("if-none-match", "*")).said(), "200");
+    let first = Deployer::new(&local, &service, "dep-1", "1");
+    assert_eq!(first.deploy(("if-none-match", "*")).said(), "200");
     ask_of_deployments(&local, "approval: per_operation");
     let planned = Deployer::new(&local, &service, "dep-2", "2");
     let claim = |seen: &str| {
@@ -218,8 +216,9 @@ async fn unplanned_write_invalidates_approvals_for_the_replaced_version() {
     let operation = claim("1");
     let approval = operation["approval"].as_str().unwrap();
 
-    let hotfix = Deployer { key: "by-hand-2", body: artifact("7").to_string(), ..in_a_hurry };
-    assert_eq!(hotfix.deploy(("if-match", "\"1\"")).header("etag"), "\"2\"");
+    let hotfix = Deployer::new(&local, &service, "hotfix", "7");
+    let statement = hotfix.begin_approved(None);
+    assert_eq!(hotfix.deploy_with(("if-match", "\"1\""), &statement).header("etag"), "\"2\"");
     let state = || local.json(&["approval", "show", approval])["state"].clone();
     wait_for("the service has told", || state() == "superseded");
     let shown = operation["fingerprint"].as_str().unwrap();
