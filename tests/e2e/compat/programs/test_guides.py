@@ -65,6 +65,11 @@ def test_programs_run_or_fail_at_a_removed_call(run, tree, module):
         # The gateway that these programs call gets its upgrade step.
         file, section = tree / MODULES[module][0], "[upstreams.billing]\n"
         file.write_text(file.read_text().replace(section, f'{section}mode = "explicit"\n'))
+    if module == "walkthrough":
+        # The program prints its approval's command, which now names the route.
+        page, body = tree / "docs/guides/walkthrough.md", '{"destinations":["pager"],"severity":"high"}'
+        command = f'command: {{"body":{body},"route":"PUT notification-policies"}}'
+        page.write_text(page.read_text().replace(f"command: {body}", command))
     if module == "planning":
         # The failed program's runs can end by themselves while the test's cleanup revokes them.
         file = tree / GUIDES / "cluster.py"
