@@ -304,7 +304,7 @@ fn approval_covers_the_normalized_command_returned_by_preview() {
     let asked = [grant, ("if-none-match", "*"), ("ringfence-preview", "true")];
     let preview = service.ask("PUT", "/v1/groups/days/members", &asked, body);
     let command = &preview.body["command"];
-    assert_eq!(command["members"][0], "ann", "{preview:?}");
+    assert_eq!(command["body"]["members"][0], "ann", "{preview:?}");
     let created = replace("days", &command.to_string());
     assert_eq!(created.said(), "200", "{created:?}");
 }
