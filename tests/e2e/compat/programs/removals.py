@@ -51,6 +51,14 @@ REMOVALS = [
     ),
     # This one imports the same `setup.ts`, but its test reporter does not print the error.
     Removal("guard_typescript", "test_local_grants_need_no_cluster", "'test failed'", "`redirect`"),
+    # The service rejects the agent's first write. These tests do not print its error.
+    *(
+        Removal("rust_guard", test, error, "pool_options()")
+        for test, error in [
+            ("test_a_write_from_before_an_edit_is_rejected", "== 0"),
+            ("test_the_agent_reads_again_after_a_persons_edit", "waiting until the agent writes"),
+        ]
+    ),
     Removal("superseded", "test_script[jobs.py]", "has no attribute 'run_jobs'", "`run_jobs`"),
     Removal("superseded", "test_script[jobs.ts]", "runJobs is not a function", "`runJobs`"),
 ]
