@@ -170,7 +170,8 @@ class Attempt:
         """
         command, forms = self._command, []
         with_route: Json = self._inputs | {"route": route}
-        for inputs in (with_route, with_route | {"nulls": []}):
+        without_nulls: Json = with_route | {"nulls": []}
+        for inputs in (with_route, without_nulls):
             full = command.with_inputs(inputs)
             forms += [command.concealed(inputs, self._hide), reveal(full), full]
         return forms
