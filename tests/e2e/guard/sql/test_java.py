@@ -143,8 +143,7 @@ def test_malformed_requests_write_nothing(releases, run, name):
 
 
 def test_approval_admits_only_its_command(releases, cluster, run, name):
-    _, headers = approve(cluster, run, name)
-    grant = run.acquire(f"release/{name}")["grant"]
+    _, grant, headers = approve(cluster, run, name)
     assert error_of(releases.put(name, grant, CREATE)) == (409, "approval_required")
     assert error_of(releases.put(name, grant, headers, {"artifact": "1.0.0"})) == (409, "approval_mismatch")
     assert releases.put(name, grant, headers).status_code == 200
@@ -158,8 +157,7 @@ def test_a_pattern_denies_only_the_resources_that_it_matches(releases, cluster, 
 
 
 def test_withdrawn_approval_is_rejected(releases, cluster, run, name):
-    operation, headers = approve(cluster, run, name)
-    grant = run.acquire(f"release/{name}")["grant"]
+    operation, grant, headers = approve(cluster, run, name)
     cluster.role("admin").call("POST", f"{operation}/cancel", {})
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
 
