@@ -158,7 +158,7 @@ def test_a_pattern_denies_only_the_resources_that_it_matches(releases, cluster, 
 
 def test_withdrawn_approval_is_rejected(releases, cluster, run, name):
     operation, grant, headers = approve(cluster, run, name)
-    cluster.role("admin").call("POST", f"{operation}/cancel", {})
+    run.call("POST", f"{operation}/complete", {"state": "failed"})
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
 
 
