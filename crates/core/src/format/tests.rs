@@ -21,9 +21,12 @@ fn assert_stored_as<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(
     assert_eq!(&postcard::from_bytes::<T>(&bytes).unwrap(), value);
 }
 
-/// Returns policies whose second rule sets `statement`.
-fn policies(statement: &str, days: Option<u16>) -> Policies {
-    let rules = serde_json::json!([{"scope": "a/**"}, {"scope": "b/**", "statement": statement}]);
+/// Returns policies whose second rule has this `statement`.
+fn policies(statement: Option<&str>, days: Option<u16>) -> Policies {
+    let mut rules = serde_json::json!([{"scope": "a/**"}, {"scope": "b/**"}]);
+    if let Some(statement) = statement {
+        rules[1]["statement"] = statement.into();
+    }
     serde_json::from_value(serde_json::json!({"rules": rules, "operation_retention_days": days})).unwrap()
 }
 
@@ -31,14 +34,14 @@ fn policies(statement: &str, days: Option<u16>) -> Policies {
 fn policies_use_the_oldest_variant_that_expresses_them() {
     let put = |policies| OperationRequest::PutPolicies { expected: 4, policies: Box::new(policies) };
     // The tests of the layouts in `ringfence-protocol` compare these bytes with those of 0.1.0.
-    let released = policies("at_approval", None);
+    let released = policies(None, None);
     assert_stored_as(&put(released.clone()), &(6_u32, 4_u64, &released));
-    assert_stored_as(&put(policies("at_start", None)), &(10_u32, 4_u64, &released, vec![1_usize]));
+    assert_stored_as(&put(policies(Some("at_start"), None)), &(10_u32, 4_u64, &released, vec![1_usize]));
     assert_stored_as(
-        &put(policies("at_start", Some(300))),
+        &put(policies(Some("at_start"), Some(300))),
         &(11_u32, 4_u64, &released, vec![1_usize], 300_u16),
     );
-    assert_stored_as(&put(policies("at_approval", Some(1))), &(11_u32, 4_u64, &released, 0_u8, 1_u16));
+    assert_stored_as(&put(policies(None, Some(1))), &(11_u32, 4_u64, &released, 0_u8, 1_u16));
 }
 
 #[test]
@@ -80,8 +83,8 @@ fn policy_options_are_stored_in_side_tables() {
         state.operations.tables_mut().records.policies.insert(tenant.clone(), record);
         state
     };
-    let plain = state_with(policies("at_approval", None)).to_bytes();
-    let extended = state_with(policies("at_start", Some(30)));
+    let plain = state_with(policies(None, None)).to_bytes();
+    let extended = state_with(policies(Some("at_start"), Some(30)));
     let side_tables = [2, 2, 5, 1, 1, b't', 1, 1, 12, 4, 1, 1, b't', 30];
     assert_eq!(plain[0], 15);
     assert_eq!(extended.to_bytes(), [&[16], &plain[1..], &side_tables].concat());

@@ -5,10 +5,7 @@ use ringfence_protocol::{
     api::{ApprovalRule, CreateOperation, JoinRun, Policies, RuleCondition},
     gateway::{WriteReach, WriteTarget},
 };
-use ringfence_testkit::{
-    gateway::{world, world_at},
-    world::World,
-};
+use ringfence_testkit::{gateway::world_at, world::World};
 use serde_json::{Value, from_value, json};
 
 /// Returns the agent's run, and whether the command has it.
@@ -34,7 +31,7 @@ fn start(world: &mut World, host: Actor, id: &str) -> (RunId, bool) {
 
 #[test]
 fn a_command_keeps_the_run_until_it_ends_or_falls_silent() {
-    let (mut world, _) = world();
+    let (mut world, _) = world_at(level::HANDOFF);
     let host = world.token("t", "orchestrator", "host");
     let (run, _) = start(&mut world, host, "a");
 
@@ -53,7 +50,7 @@ fn a_command_keeps_the_run_until_it_ends_or_falls_silent() {
 
 #[test]
 fn an_old_run_is_replaced_between_commands() {
-    let (mut world, _) = world();
+    let (mut world, _) = world_at(level::HANDOFF);
     let host = world.token("t", "orchestrator", "host");
     let (run, _) = start(&mut world, host, "a");
     let pause_ms = limits::JOINED_RUN_IDLE_MS / 2;
@@ -77,7 +74,8 @@ fn policies(rules: &Value) -> Policies {
 }
 
 fn push(rules: &Value, name: &str, conditions: &[RuleCondition]) -> Result<ApprovalRule, Refusal> {
-    let request = CreateOperation::new(name.parse().unwrap(), "push".parse().unwrap(), None);
+    let request =
+        CreateOperation::new(name.parse().unwrap(), "push".parse().unwrap(), Some((&json!({})).into()));
     let target = WriteTarget::new(request.resource.scope(), from_value(json!(["push"])).unwrap());
     let targets = vec![WriteTarget { conditions: conditions.to_vec(), ..target }];
     let reach = WriteReach { targets, ..WriteReach::default() };

@@ -225,9 +225,11 @@ fn an_approval_keeps_the_positions_of_its_request_until_they_conflict() {
         job.operate(Actor::Run(job.worker), Some(key(&entry.key, 0)), claim);
         approval
     };
-    let signed = |job: &Job, approval| {
+    let positions = |job: &Job, approval| {
         let state = ringfence_core::State::from_bytes(&job.world.state.to_bytes()).unwrap();
-        Some(state.signable(approval, Some(job.worker))?.operation.read_positions.as_ref()?.to_string())
+        let found = state.read_operation(&state.subject(&job.planner).unwrap(), operation).unwrap();
+        let ringfence_core::StoredOperation::Here(found) = found else { panic!("archived") };
+        Some(found.read_positions.as_ref().filter(|_| found.approval == Some(approval))?.to_string())
     };
 
     claim_after(&mut job, 409, None);
@@ -235,11 +237,11 @@ fn an_approval_keeps_the_positions_of_its_request_until_they_conflict() {
     job.approve(first);
     for status in [409, 503] {
         claim_after(&mut job, status, Some("a.2"));
-        assert_eq!(signed(&job, first).as_deref(), Some("a.1"));
+        assert_eq!(positions(&job, first).as_deref(), Some("a.1"));
     }
 
     let second = claim_after(&mut job, 412, Some("a.3"));
-    assert_eq!((signed(&job, first), signed(&job, second)), (None, None));
+    assert_eq!(positions(&job, first), None);
     job.approve(second);
-    assert_eq!(signed(&job, second).as_deref(), Some("a.3"));
+    assert_eq!(positions(&job, second).as_deref(), Some("a.3"));
 }

@@ -118,7 +118,10 @@ def from_verdict(verdict: Json) -> Rejection:
         detail = "the database has failed over; retry with the grant of the next renewal"
         return Rejection("busy", detail, field="grant")
     if verdict.get("policy"):
-        detail = "the policies have changed since this grant was signed; renew the lease, and retry with the new grant"
+        detail = (
+            "the policies have changed since this grant was signed; "
+            "renew the lease, and retry with the new grant"
+        )
         return Rejection("busy", detail, field="grant")
     code = verdict["error"]
     if other := verdict.get("other_cluster"):
