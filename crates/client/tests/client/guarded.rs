@@ -199,7 +199,7 @@ async fn under_join_a_read_renews_a_resource_only_for_its_own_handle() {
     };
     let stale = async {
         has_read_again.wait().await;
-        b.put(&service.url).send().await.unwrap();
+        b.put(&service.url).body("other").send().await.unwrap();
     };
     tokio::join!(renewing, stale);
     a.put(&service.url).body("new").send().await.unwrap();
