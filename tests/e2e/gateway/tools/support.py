@@ -52,6 +52,8 @@ class Mock(Store):
     """A mock server. The gateway starts one on standard I/O; one on HTTP runs in this process."""
 
     http: HttpServer | None = None
+    # Whether all runs use one child.
+    is_shared = False
 
     def __init__(self, directory: Path, kind: str, tls: ssl.SSLContext | None = None, **settings: Any):
         super().__init__(directory)
@@ -106,6 +108,7 @@ class Mock(Store):
     def table(self, options: str = "", write: str = "", read: str = "", name: str = "notes") -> str:
         """Return the upstream. `options`, `write` and `read` are TOML for it and for those two tools."""
         source = f'mcp.url = "{self.url}"' if self.http else f"mcp.command = {json.dumps(self.command)}"
+        source += f"\n{SHARED}" if self.is_shared else ""
         tools = {"read": f'kind = "read"\n{read}', "write": write, "book": ""}
         tables = [tool_table(name, tool, f"{name}/{{/path}}", extra) for tool, extra in tools.items()]
         return "".join([f"[upstreams.{name}]\n{source}\n{options}\n", *tables])

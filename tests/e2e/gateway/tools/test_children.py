@@ -18,6 +18,18 @@ from .support import HOLD, UNKNOWN, is_alive, returns, tool_table
 SECRET_FILES = 'mcp.secret_files = { TOKEN = "secret" }'
 
 
+@pytest.fixture
+def make_mock(make_mock):
+    """All runs use one child here. test_sessions.py covers the children of single runs."""
+
+    def make(*args, **settings):
+        mock = make_mock(*args, **settings)
+        mock.is_shared = True
+        return mock
+
+    return make
+
+
 def wait_until_gone(*pids):
     wait_until("the processes have ended", lambda: not any(map(is_alive, pids)), 10)
 

@@ -68,6 +68,7 @@ def test_an_approval_is_void_once_the_command_has_changed(make_site):
     site.server.command.append("--production")
     site.gateway.configure(site.server.table(options))
     site.restart()
+    assert code(site.raw(run=run).call("write", path="a")) == "precondition_required"
     response = site.raw(run=run).call("write", path="a")
     assert code(response) in ("fingerprint_conflict", "approval_pending") and site.server.calls == []
     assert code(site.raw(run=run).call("write", path="a", slot="new")) == "approval_pending"

@@ -11,7 +11,7 @@ from harness.selection import first_in_ci, in_ci
 
 from .hosts import OK, TOOL_ERROR, code, sdk_host, text
 from .mock_server import Step
-from .support import returns, tool_table
+from .support import SHARED, returns, tool_table
 
 NUMBERS = "[123456789012345678901234567890,0.10,1E+2,-0,0.123456789012345678901234567890]"
 ARGUMENTS = f'"z":{NUMBERS},"path":"a","m":{{"y":null,"b":"\\u00e9\\n\\/ é😀\u2028"}}'
@@ -76,7 +76,7 @@ def test_the_gateway_responds_to_a_servers_requests_itself(make_site):
     ("era", "greetings"), first_in_ci(("modern", (1, 1)), ("legacy", (1, 0)), ("both", (1, 0)))
 )
 def test_the_era_of_a_child_is_found_once(make_site, era, greetings):
-    site = make_site(f"stdio {era}")
+    site = make_site(f"stdio {era}", SHARED)
     for modern in (False, True):
         host = site.raw(modern=modern)
         assert host.tools() and code(host.call("write", path="a")) == OK

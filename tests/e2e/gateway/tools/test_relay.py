@@ -182,7 +182,8 @@ def test_the_relay_says_whether_a_call_was_sent_while_the_gateway_is_down(make_s
         assert code(response) == "busy" and "was not sent" in text(response)
         assert site.gateway.url in text(each.listing())
     site.gateway.start()
-    assert relay.names() and code(relay.use("write", path="b")) == OK
+    assert relay.names() and code(relay.use("write", path="b")) == "precondition_required"
+    assert code(relay.use("write", path="b")) == OK
     assert site.server.arguments == [{"path": "a"}, {"path": "b"}]
 
 

@@ -22,6 +22,8 @@ def assert_no_leak(site, *values):
 @pytest.mark.parametrize("kind", [STDIO, "sse modern"])
 def test_a_secret_appears_in_no_result_error_description_operation_or_log(make_site, make_mock, kind):
     mock = make_mock(kind, banner=LEAK)
+    # A run's own child would not be replaced for the call after its exit.
+    mock.is_shared = not mock.http
     mock.change_tool("write", description=LEAK)
     site = make_site(mock, f"auth = {BEARER}" if mock.http else SECRET_FILES, files=FILES)
     host = site.raw()

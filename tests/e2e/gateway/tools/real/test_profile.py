@@ -46,11 +46,11 @@ def profile(start, draft, notes):
 
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
 def test_a_host_gets_only_the_upstreams_tools_and_a_run_that_ends_with_it(profile, connect, notes, client):
-    host = connect(profile.entry("--name", "editor"), client)
+    host = connect(profile.entry(), client)
     assert host.tools().keys() == connect(Endpoint(command=filesystem(notes))).tools().keys()
     host.succeed("write_file", path=str(notes / "plan.txt"), content="mine\n")
     [run], [operation] = profile.runs("active"), profile.admin.items("/v1/operations")
-    assert (run["name"], operation["run"], operation["state"]) == ("editor", run["id"], "succeeded")
+    assert (run["name"], operation["run"], operation["state"]) == ("mcp", run["id"], "succeeded")
     assert (notes / "plan.txt").read_text() == "mine\n"
     host.close()
     wait_until("the run has ended", lambda: run["id"] in [each["id"] for each in profile.runs("ended")], 10)
