@@ -90,7 +90,8 @@ def test_reference_examples_are_valid(tmp_path, binaries):
 
 def test_admission_example(tmp_path, cluster):
     admin, policy = cluster.role("admin"), tmp_path / "policy.yaml"
-    policy.write_text(blocks("reference/policies.md", "yaml")[1])
+    [example] = [block for block in blocks("reference/policies.md", "yaml") if "[admit]" in block]
+    policy.write_text(example)
     version = admin.send("GET", "/v1/policies").headers["etag"].strip('"')
     cluster.cli("policy", "put", policy, "--if-match", version, token=admin.token)
     exempt, held = (

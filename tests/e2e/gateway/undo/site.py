@@ -80,15 +80,15 @@ class Writer(Run):
         elif self.site.unseen_changes == "reject":
             self._read(store, name)
 
-        def send(*request: Any) -> httpx.Response:
-            response = self.attempt(*request, store=store)
+        def send(method: str, path: str, body: Any = None, headers: Any = None) -> httpx.Response:
+            response = self.attempt(method, path, body, headers, store)
             if response.is_success:
                 return response
 
             # A read that shows another writer's change counts only after a rejection.
             assert "stale_version" in response.text, response.text
             self._read(store, name)
-            return self.send(*request, store=store)
+            return self.send(method, path, body, headers, store=store)
 
         return send
 

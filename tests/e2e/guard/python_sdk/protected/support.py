@@ -82,6 +82,6 @@ class Row:
             return write.db.execute(handler.format(id=self.id)).rowcount
 
         # Most tests are about versions. Those of positions pass `protected` themselves, or `positions`.
-        usual = {} if "protected" in options else {"protected": True, "positions": False}
+        usual: dict[str, Any] = {} if "protected" in options else {"protected": True, "positions": False}
         route = Route(resource, "edit", **usual | options)
         return self._guard.execute(db or self._db, route, self.request(headers), run)
