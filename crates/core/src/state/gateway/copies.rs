@@ -22,6 +22,8 @@ pub(crate) struct Copies {
     pub(crate) has_action: bool,
     /// The bodies that were rejected before the run had seen the change, oldest first.
     stale_bodies: Option<Arc<[u64]>>,
+    /// The last body that was rejected after the run had seen the change, or 0. It has not seen any further one.
+    informed_body: u64,
 }
 
 fn digest_of(state: &StoredState) -> u64 {
@@ -57,7 +59,21 @@ impl Copies {
         self.stale_bodies = Some(all[all.len().saturating_sub(MAX_STALE_BODIES)..].into());
     }
 
+    pub(crate) fn add_informed_body(&mut self, body: u64) {
+        if self.informed_body != body {
+            self.outdate_informed_body();
+        }
+        self.informed_body = body;
+    }
+
+    pub(crate) fn outdate_informed_body(&mut self) {
+        let body = core::mem::take(&mut self.informed_body);
+        if body != 0 {
+            self.add_stale_body(body);
+        }
+    }
+
     pub(crate) fn clear_stale_bodies(&mut self) {
-        self.stale_bodies = None;
+        (self.stale_bodies, self.informed_body) = (None, 0);
     }
 }

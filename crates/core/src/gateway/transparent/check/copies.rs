@@ -99,8 +99,23 @@ impl State {
     }
 
     /// Returns the copies after a read. `new` is the basis that the response alone would set.
-    pub(super) fn copies_after_read(&self, run: RunId, old: &Basis, new: &Basis) -> Copies {
+    pub(super) fn copies_after_read(
+        &self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        old: &Basis,
+        new: &Basis,
+    ) -> Copies {
+        let run = owner.1;
         let mut copies = self.copies_of(run, old);
+
+        // A body that was rejected since the last read was chosen without this change.
+        let is_other_state = new.state != StoredState::Unknown && !copies.has_shown(&new.state);
+        if is_other_state || !self.changes_since(owner, resource, Extent::Nested, copies.last_read).is_empty()
+        {
+            copies.outdate_informed_body();
+        }
+
         let has_action = copies.has_action;
         copies.add_read(new.version, &new.state);
 

@@ -176,7 +176,7 @@ impl State {
                 copies = Copies::default();
                 copies.add_read(version, &new.state);
             } else {
-                copies = self.copies_after_read(run, &old, &new);
+                copies = self.copies_after_read(owner, resource, &old, &new);
                 keeps_basis = bases.get(&key).is_some() && self.keeps_basis(owner, resource, &old, &new);
             }
         }

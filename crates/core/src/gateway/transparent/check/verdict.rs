@@ -301,8 +301,10 @@ impl State {
         let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
         let has_seen = captured.any(|(own, it)| self.has_seen_current(write, *own, &it.copies));
         basis.copies.add_write();
-        if let Some(body) = rules.edit.body.filter(|_| !has_seen) {
-            basis.copies.add_stale_body(body);
+        match rules.edit.body {
+            Some(body) if has_seen => basis.copies.add_informed_body(body),
+            Some(body) => basis.copies.add_stale_body(body),
+            None => {}
         }
         let rejected = Basis { is_rejected: true, follows_conflict: true, ..basis };
         self.gateway.bases_mut().put_object(write.owner, resource, rejected);
