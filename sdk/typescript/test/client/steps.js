@@ -52,7 +52,9 @@ describe("a step", { timeout: 120_000 }, () => {
   it("replays the types of its result", async () => {
     const [job, result] = [await newJob(), { at: new Date(), ids: new Set([1n]), nothing: undefined }];
     let first;
-    await job.failAfter(async (lease) => (first = await lease.step("plan", undefined, () => result, rerunnable)));
+    await job.failAfter(
+      async (lease) => (first = await lease.step("plan", undefined, () => result, rerunnable)),
+    );
     assert.deepEqual(await job.take((lease) => lease.step("plan", undefined, assert.fail)), first);
     assert.deepEqual([first.at, first.ids], [result.at, result.ids]);
   });
