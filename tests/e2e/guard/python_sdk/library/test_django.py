@@ -20,7 +20,7 @@ from ringfence.guard.django import connect, start
 
 from guard.sql.support import PREVIEW, error_of
 
-from .support import JWKS, approved, unapproved, headers_for, lookup_for
+from .support import JWKS, approved, headers_for, lookup_for, unapproved
 
 URLS = f"{__package__}.django_urls"
 
