@@ -76,7 +76,8 @@ class ClosingServer:
 
 def config_of(server, options=TRANSPARENT, rule=""):
     route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
-    head = f'[upstreams.api]\nmode = "explicit"\nurl = "{server.url}"\n'
+    mode = "" if TRANSPARENT in options else 'mode = "explicit"\n'
+    head = f'[upstreams.api]\n{mode}url = "{server.url}"\n'
     return f"{head}{options}\n[[upstreams.api.routes]]\n{route}"
 
 

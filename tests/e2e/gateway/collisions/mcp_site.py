@@ -69,6 +69,15 @@ class Site:
         for name in ("plan.txt", "other.txt"):
             (self.notes / name).write_text("first\nsecond\n")
 
+        # Otherwise a write without a read would conflict with the last edit of the previous test.
+        run = Run(self.tenant)
+        for resource in ("db/all", "notes/all"):
+            lease = run.api.acquire(resource)["id"]
+            operation = run.claim(resource=resource, action="reset", lease=lease)
+            run.start(operation)
+            run.complete(operation)
+            run.api.call("DELETE", f"/v1/leases/{lease}")
+
     def state(self) -> dict[str, Any]:
         """Return the content of each file, and the `balance` of the first account."""
         with closing(sqlite3.connect(self._database)) as connection:

@@ -144,7 +144,7 @@ class Clients:
         launch: Callable[..., Process],
         cleanup: ExitStack,
     ) -> None:
-        self.store, self.options, self.key_id = store, 'unseen_changes = "reject"', ACCESS_KEY_ID
+        self.store, self.options, self.key_id = store, "", ACCESS_KEY_ID
         self._tenant, self._make_gateway, self._launch, self._cleanup = tenant, make_gateway, launch, cleanup
         self._paths = (directory / f"client-{number}" for number in itertools.count(1))
 

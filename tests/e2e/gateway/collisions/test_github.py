@@ -112,15 +112,20 @@ ONLY_RUNS = {
     "note": "The gateway reads only issues and pull requests, so it misses outside changes of other objects.",
 }
 
+
+def put_all_labels(agents):
+    return shell(agents.agent, f"{PUT_LABELS.script} -f 'labels[]=urgent'")
+
+
 ROWS = [
     row(VIEW, THEIR_BODY, EDIT_BODY, in_ci=[Case.RUN]),
     row(gh("issue view 1 --json body"), THEIR_BODY, EDIT_BODY),
     row(VIEW, THEIR_TITLE, gh("issue edit 1 --title mine", has(1, "title", "mine"))),
-    row(VIEW, THEIR_LABEL, PUT_LABELS),
+    row(VIEW, THEIR_LABEL, PUT_LABELS, redo=put_all_labels),
     row(VIEW, THEIR_CLOSE, gh("issue reopen 1", has(1, "state", "open"))),
     row(GET, THEIR_BODY, EDIT_BODY),
     row(GET, THEIR_BODY, PATCH_BODY),
-    row(GET, THEIR_LABEL, PUT_LABELS),
+    row(GET, THEIR_LABEL, PUT_LABELS, redo=put_all_labels),
     row(gh("issue edit 1 --body draft"), THEIR_BODY, EDIT_BODY),
     row(
         gh("issue list --json number,body"),
@@ -263,8 +268,8 @@ def test_a_run_does_not_conflict_with_its_own_writes(github_site, read):
     assert (issue.body, issue.labels, issue.state) == ("draft", ["bug", "docs"], "closed")
 
 
-def test_without_the_key_an_edit_after_a_query_is_sent_with_a_warning(github_site):
-    github_site.parties.config = github_site.parties.config.replace('unseen_changes = "reject"', "")
+def test_with_warn_an_edit_after_a_query_is_sent_with_a_warning(github_site):
+    github_site.parties.config = github_site.parties.config.replace('"reject"', '"warn"')
     agents = collide(github_site, Case.RUN, VIEW, THEIR_BODY)
     finished = shell(agents.agent, EDIT_BODY.script)
     succeeded(finished)

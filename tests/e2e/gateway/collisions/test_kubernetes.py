@@ -60,6 +60,11 @@ def then(text, script, landed):
     return {"then": text, "write": agent_attempts(script), "landed": landed}
 
 
+def replaces_after_merging(manifest):
+    """The same manifest would stay rejected."""
+    return agent_attempts(f"sed s/web:v1/web:hotfix/ {manifest} | {KUBECTL} replace -f -")
+
+
 def taint(key, value):
     """Return the command that sets a taint, and the check for it."""
     return f"kubectl taint node $NS {key}={value}:NoSchedule --overwrite", has_taint(key, value)
@@ -168,10 +173,6 @@ ONLY_RUNS = {
     "note": "After a table or a list, the gateway finds only the changes of other runs. "
     "Read the one object with `-o yaml` or `describe`.",
 }
-HELM_READS = UNPROTECTED | {
-    "note": "Helm reads each object just before it writes, and the gateway cannot tell that from the agent's "
-    "own read. Give each run that changes the release a lease with `--scope`."
-}
 EDITS = Row(
     "Opens `kubectl edit`",
     **CHANGES_IMAGE,
@@ -236,8 +237,6 @@ ROWS = [
         **READS,
         **CHANGES_IMAGE,
         **then("Reads again, and applies the old manifest", f"{GET}; {APPLY}", IS_EDITED),
-        **UNPROTECTED,
-        note="The run has seen the change. The gateway cannot tell whether the agent took it into account.",
     ),
     Row(
         **READS,
@@ -255,6 +254,7 @@ ROWS = [
         **READS,
         **CHANGES_IMAGE,
         **then("`kubectl replace`", f"{KUBECTL} replace -f edited.yaml", IS_EDITED),
+        redo=replaces_after_merging("edited.yaml"),
     ),
     Row(
         **READS,
@@ -276,6 +276,7 @@ ROWS = [
         **READS_ORDER,
         **REORDERS,
         **then("`kubectl replace`", f"{KUBECTL} replace -f ordered-edited.yaml", IS_EDITED),
+        redo=replaces_after_merging("ordered-edited.yaml"),
     ),
     Row(**READS_ORDER, **REORDERS, **THEN_SET_IMAGE, **ALWAYS_SAFE),
     EDITS,
@@ -374,15 +375,18 @@ ROWS = [
         **INSTALLS,
         **UPGRADES,
         **then("`helm upgrade`", f"{UPGRADE} --set tag=v2", has_tag("v2")),
-        **HELM_READS,
     ),
     Row(
         **INSTALLS,
         **UPGRADES,
         **then("`helm rollback`", f"{HELM} rollback demo 1", has_tag("v1")),
-        **HELM_READS,
     ),
-    Row(**INSTALLS, **CHANGES_IMAGE, **then("`helm uninstall`", f"{HELM} uninstall demo", IS_GONE)),
+    Row(
+        **INSTALLS,
+        # Helm has read the object, so another run must too.
+        **rival("Changes the image", f"{GET}; {HOTFIX}", has_tag("hotfix")),
+        **then("`helm uninstall`", f"{HELM} uninstall demo", IS_GONE),
+    ),
 ]
 
 

@@ -125,17 +125,15 @@ SQLITE_ROWS = [
         WRITES_110,
         ("Reads again, and adds 5", [select(1), update("balance + 5")], balance(105, 115)),
         direct=SAFE,
-        run=SAFE,
         outside=SAFE,
+        note="The second read could be a tool's own, so it counts only after a rejection.",
     ),
     row(READS_100, WRITES_110, ("Adds 5 in SQL", [update("balance + 5")], balance(105, 115)), **COARSE),
     row(
         READS_100,
         WRITES_110,
         ("Queries another row, and writes 105", [select(2), update(105)], balance(105)),
-        run=NOT_PROTECTED,
-        outside=NOT_PROTECTED,
-        note="The gateway does not parse SQL, so any call of the same tool counts as reading again.",
+        **ONLY_RUNS,
     ),
 ]
 

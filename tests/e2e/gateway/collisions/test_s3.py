@@ -21,6 +21,7 @@ KEY, ADDED, OTHER = "site/plan", "site/added", "site/other"
 URL = f"s3://BUCKET/{KEY}"
 OBJECT = f'Bucket="BUCKET", Key="{KEY}"'
 START, THEIRS, OURS = b"start", b"the rival's edit", b"the agent's own edit"
+MERGED = b", redone"
 DOWNLOAD, UPLOAD = f"aws s3 cp {URL} {KEY}", f"aws s3 cp {KEY} {URL}"
 SYNC_DOWN, SYNC_UP = "aws s3 sync s3://BUCKET/site site", "aws s3 sync site s3://BUCKET/site"
 MOVE = f"aws s3 mv {URL} s3://BUCKET/moved"
@@ -33,6 +34,8 @@ class Site:
     def __init__(self, s3, case, capture=None):
         self.store, self.case, self.capture = s3.store, case, capture
         self.agent = s3.direct() if case.is_direct else s3.under_exec()
+        # The part of an edit that the agent adds when it redoes that after a rejection.
+        self.merged = b""
         self.rival = s3.rival_run() if case == Case.RUN else s3.store
         for key in (KEY, OTHER):
             self.store.put(key, START)
@@ -48,6 +51,11 @@ class Site:
         for command in {named_read(line) for line in reports if "stale_version" in line}:
             finished = self.agent.attempt(command)
             assert finished.returncode == 0 or self.store.get(KEY) is None, finished.stderr
+
+        # The old body would stay rejected, so the agent starts from the stored content.
+        self.merged = MERGED
+        if (current := self.store.get(KEY)) in (THEIRS, None):
+            self.agent.save(KEY, current or b"restored")
 
 
 def named_read(report):
@@ -74,14 +82,15 @@ def attempts(line):
 
 def edits_and(line, key=KEY, content=OURS):
     def write(site):
-        site.agent.save(key, content)
+        site.agent.save(key, content + site.merged)
         return site.agent.attempt(line)
 
     return write
 
 
 def has(content, *keys):
-    return lambda site: all(site.store.get(key) == content for key in keys or [KEY])
+    forms = {content, content and content + MERGED}
+    return lambda site: all(site.store.get(key) in forms for key in keys or [KEY])
 
 
 def rival_writes(*keys):
@@ -135,7 +144,7 @@ def read_policy(site):
 def write_policy(site):
     # The recording renames the bucket in the body, which would then not match its hash.
     site.agent.save(".aws/config", b"[default]\ns3 =\n  payload_signing_enabled = false\n")
-    edited = policy(site, "start", "ours")
+    edited = policy(site, "start", "ours", *["theirs"] * bool(site.merged))
     return site.agent.attempt(f"aws s3api put-bucket-policy --bucket BUCKET --policy '{edited}'")
 
 
@@ -143,7 +152,7 @@ RIVAL_DELETES = {"interfere": lambda site: site.rival.delete(KEY), "survived": h
 UNPROTECTED = {"run": NOT_PROTECTED, "outside": NOT_PROTECTED}
 ALWAYS_SAFE = {"direct": SAFE, "run": SAFE, "outside": SAFE}
 NO_BASIS = (
-    "The run has not read, listed or written the object, so the gateway has no earlier state to compare."
+    "The change came before the run's first request for the object, and not from a run that had read it."
 )
 
 
@@ -272,7 +281,7 @@ ROWS = [
         "Writes it",
         "`put_object`",
         prepare=runs(boto3(f"s3.get_object({OBJECT})")),
-        write=attempts(boto3(f"s3.put_object({OBJECT}, Body={OURS})")),
+        write=lambda site: site.agent.attempt(boto3(f"s3.put_object({OBJECT}, Body={OURS + site.merged})")),
     ),
     row(
         "boto3 `get_object`",
@@ -353,6 +362,15 @@ ROWS = [
     ),
     row(
         "Has a copy from before its run",
+        "Downloads and edits the object",
+        "Uploads with `aws s3 cp`",
+        prepare=lambda _: None,
+        interfere=rival_edits,
+        outside=NOT_PROTECTED,
+        note=NO_BASIS,
+    ),
+    row(
+        "Has a copy from before its run",
         "Adds a file",
         "`aws s3 sync --delete`",
         prepare=lambda _: None,
@@ -374,8 +392,13 @@ ROWS = [
         "Writes it",
         "Downloads it again, but uploads its old edit",
         write=edits_and(f"aws s3 cp {URL} -; {UPLOAD}"),
-        **UNPROTECTED,
-        note="The gateway knows which version a run has received, but not whether the agent used it.",
+        redo=edits_and(UPLOAD),
+    ),
+    row(
+        "Downloads an object",
+        "Writes it",
+        "Is rejected, downloads it again, and repeats the upload",
+        write=edits_and(f"{UPLOAD} || {{ aws s3 cp {URL} -; {UPLOAD}; }}"),
     ),
 ]
 

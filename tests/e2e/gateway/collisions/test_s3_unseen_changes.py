@@ -16,9 +16,8 @@ def marked(tenant, mark):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("options", ["", 'unseen_changes = "warn"'])
-def test_a_write_over_an_outside_change_is_sent_with_a_warning(s3, tenant, options):
-    s3.options = options
+def test_a_write_over_an_outside_change_is_sent_with_a_warning(s3, tenant):
+    s3.options = 'unseen_changes = "warn"'
     agent = s3.under_exec()
     s3.store.put("plan", b"start")
     agent.run(DOWNLOAD)
@@ -40,7 +39,7 @@ def test_a_read_that_another_run_made_stale_is_never_only_a_warning(s3, tenant):
     s3.rival_run().put("plan", b"theirs")
     assert "stale_version" in agent.attempt(UPLOAD).stderr
     assert s3.store.get("plan") == b"theirs"
-    agent.run(f"{DOWNLOAD}; {UPLOAD}")
+    agent.run(f"{DOWNLOAD}; echo ours >>plan; aws s3 cp plan s3://BUCKET/plan")
     assert marked(tenant, "conflict") == ["plan"]
 
 

@@ -8,7 +8,6 @@ import pytest
 
 from harness.gateway import MockUpstream, Reply
 
-from ..presets.github_stripe_support import wait_while_running
 from ..real.support import program, run_client
 from .parties import Parties
 from .rows import NOT_PROTECTED, REJECTED, SAFE, Case, Row, cases
@@ -21,7 +20,6 @@ INTRODUCTION = """
     cannot start one. That lock does not stop an outside writer.
 """
 ENV = {"CHECKPOINT_DISABLE": "1", "TF_INPUT": "0"}
-# An apply of `mine` pauses between reading and saving the state for as long as the file `hold` exists.
 MAIN = """
 terraform {
   backend "http" {}
@@ -29,11 +27,7 @@ terraform {
 
 resource "terraform_data" "old" {}
 resource "terraform_data" "theirs" {}
-resource "terraform_data" "mine" {
-  provisioner "local-exec" {
-    command = "touch begun; while [ -e hold ]; do sleep 0.05; done"
-  }
-}
+resource "terraform_data" "mine" {}
 """
 APPLY = "tofu apply -auto-approve -target=terraform_data.mine"
 PLAN = "tofu plan -target=terraform_data.mine -out=plan"
@@ -56,7 +50,7 @@ class Store:
 class Agents:
     def __init__(self, upstream, parties, template, case):
         directory, state = template
-        self.upstream, self.home = upstream, parties.home("agent")
+        self.upstream = upstream
         self.store = upstream.default = Store(state)
         self.agent, self.rival = parties.pair(case)
         for name in ("agent", RIVAL):
@@ -67,15 +61,6 @@ class Agents:
 
     def interfere(self):
         succeeded(finish(self.rival(APPLY.replace("mine", "theirs").split())))
-
-    def begin(self):
-        (self.home / "hold").touch()
-        self._apply = self.agent([*APPLY.split(), "-lock=false"])
-        wait_while_running(self._apply, "the apply has begun", (self.home / "begun").exists)
-
-    def save(self):
-        (self.home / "hold").unlink()
-        return finish(self._apply)
 
     def has(self, name):
         return any(each["name"] == name for each in self.store.state["resources"])
@@ -106,22 +91,12 @@ ALL_SAFE = {"direct": SAFE, "run": SAFE, "outside": SAFE}
 READS_AGAIN = {
     "run": NOT_PROTECTED,
     "outside": NOT_PROTECTED,
-    "note": "The command reads the state again before it saves, with the same request as `tofu state pull`.",
+    "note": "The command reads the state again under its lock before it saves, as an apply does.",
 }
 
 ROWS = [
-    row("`tofu plan`", "`tofu apply`", **scripts(PLAN, APPLY), **ALL_SAFE),
+    row("`tofu plan`", "`tofu apply`", **scripts(PLAN, APPLY), **ALL_SAFE, in_ci=[Case.RUN]),
     row("`tofu plan -out`", "Applies the saved plan", **scripts(PLAN, "tofu apply plan"), direct=REJECTED),
-    row(
-        "Starts `tofu apply -lock=false`",
-        "Saves the state",
-        prepare=Agents.begin,
-        write=Agents.save,
-        redo=lambda agents: agents.run(APPLY),
-        outside=NOT_PROTECTED,
-        note="The gateway does not read the state, so it knows only the changes that runs make.",
-        in_ci=[Case.RUN],
-    ),
     row(
         "`tofu state list`",
         "`tofu state mv`",

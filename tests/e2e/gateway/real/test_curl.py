@@ -163,8 +163,9 @@ def uploads(store):
 def retries_after_503(store):
     store.mock.script(Reply(503))
     assert store.curl("/text", "--retry", "3") == 200
+    # After a read of the object, the gateway's own comparison would get this response.
     store.mock.script(Reply(503))
-    assert store.curl("/text", "--retry", "3", "-X", "PUT", "-d", "new") == 201
+    assert store.curl("/unread", "--retry", "3", "-X", "PUT", "-d", "new") == 201
 
 
 def retries_after_an_outage(store):

@@ -14,7 +14,7 @@ from .support import FILES, SETTLES, STALE, api_config, route, upstream_table
 
 URL = "http://api.test"
 PUT = route("PUT", "/files/{id}")
-EXPLICIT = f'[upstreams.api]\nurl = "{URL}"\n'
+EXPLICIT = f'[upstreams.api]\nmode = "explicit"\nurl = "{URL}"\n'
 NEEDS_MODE = 'needs `mode = "transparent"`'
 
 
@@ -44,7 +44,7 @@ ERRORS = {
     "settle_ms": (f"{EXPLICIT}{SETTLES}\n{PUT}", f"`settle_ms` {NEEDS_MODE}"),
     "stale_check": (EXPLICIT + put("stale_check = true"), f"`stale_check` {NEEDS_MODE}"),
     "also": (EXPLICIT + put('also = [{ resource = "a/b" }]'), f"`also` {NEEDS_MODE}"),
-    "mode": (f'{EXPLICIT}mode = "automatic"\n{PUT}', "transparent"),
+    "mode": (EXPLICIT.replace("explicit", "automatic") + PUT, "transparent"),
     "every call": (table('approval = "every_call"') + PUT, "never blocks a read"),
     "repeatable create": (table() + put("creates = true", "repeatable = true"), "remove `creates` or"),
     "creating read": (table() + route("GET", "/files", "creates = true"), 'set `kind = "write"`'),
