@@ -117,7 +117,7 @@ impl Notes {
     }
 
     async fn etag(&self) -> String {
-        let read = self.send("GET /notes/1", &[], "").await;
+        let read = self.send("GET /notes/1", &[AGENT, ("want-ringfence-read-position", "true")], "").await;
         assert_eq!(read.headers()["ringfence-resource"], "note/1");
         read.headers()["etag"].to_str().unwrap().to_owned()
     }
