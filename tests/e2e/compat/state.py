@@ -28,7 +28,7 @@ def visible_state(urls: Sequence[str], tokens: Mapping[str, str]) -> Json:
     state = {"policies": Api(urls, tokens["admin"]).call("GET", "/v1/policies")}
     leases = [f"leases?state={name}&" for name in ("held", "ended")]
     for query in ("runs?", *leases, "operations?", "approvals?", "tokens?", "audit?"):
-        api = Api(urls, tokens["auditor" if query == "audit?" else "admin"])
+        api = Api(urls, tokens["auditor" if query in ("operations?", "approvals?", "audit?") else "admin"])
         name, _, filters = query.partition("?")
         items = api.items(f"/v1/{name}", limit=1000, **dict(parse_qsl(filters)))
         assert items, f"{query} has no items"

@@ -37,7 +37,7 @@ class Work:
         self.orchestrator = self.apis["orchestrator"]
 
     def saga(self, name):
-        return self.apis["admin"].call("GET", f"/v1/operations/{self.sagas[name]['id']}")
+        return self.apis["approver"].call("GET", f"/v1/operations/{self.sagas[name]['id']}")
 
     def send(self, name, verb, body):
         return self.apis[name].send("POST", f"/v1/operations/{self.sagas[name]['id']}/{verb}", body)
@@ -88,7 +88,7 @@ def test_doctor_lists_the_work_until_it_has_ended(binaries, tmp_path, cleanup):
 def test_a_saga_that_has_not_started_can_only_be_canceled(work, cluster, name):
     saga = work.saga(name)
     assert_preserved(stable(work.sagas[name]), saga)
-    shown = cluster.cli("op", "show", saga["id"], token=work.apis["admin"].token).stdout
+    shown = cluster.cli("op", "show", saga["id"], token=work.apis["approver"].token).stdout
     assert f"saga/{name}/b" in shown
     if name == "approved":
         approval = work.apis[name].call("GET", f"/v1/approvals/{saga['approval']}")
