@@ -127,8 +127,9 @@ def test_reconcile_reports_only_the_write_that_has_no_receipt(make_site, tenant)
     pending = client.put("/files/gated")
     assert result(pending) == PENDING
     tenant.approve(site.operation(pending))
-    site.upstream.script(Reply(200), Reply(422), DROP, Reply(200))
-    assert [result(client.put(path)) for path in ("/files/gated", "/files/b", "/settings")] == [200, 422, 200]
+    assert result(client.put("/files/gated")) == 200
+    site.upstream.script(Reply(422), DROP, Reply(200))
+    assert [result(client.put(path)) for path in ("/files/b", "/settings")] == [422, 200]
     records(site, client.post("/batch", {"ids": ["c", "d"]}), "operation.complete")
     assert "op_" not in cli(site, "audit", "reconcile")
 
