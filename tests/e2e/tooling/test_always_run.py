@@ -35,7 +35,7 @@ def read(path: str) -> str:
 def adapters_in_sources() -> set[str]:
     sdk = REPOSITORY / "sdk/python/src/ringfence"
     imports = {"".join(names) for file in sdk.rglob("*.py") for names in IMPORT.findall(file.read_text())}
-    modules = [*sdk.glob("*/[!_]*.py"), *REPOSITORY.glob("sdk/typescript/src/guard/superseded/patches/*.ts")]
+    modules = [*sdk.glob("*/[!_]*.py"), *REPOSITORY.glob("sdk/typescript/src/guard/*/prisma.ts")]
     package = json.loads(read("sdk/typescript/package.json"))
     return {
         *(imports - sys.stdlib_module_names),
