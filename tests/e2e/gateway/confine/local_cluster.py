@@ -10,7 +10,7 @@ from harness.gateway import MockUpstream
 from .account import Account
 
 SECRET = "first-upstream-secret"
-GATED = f"{SITE}/gated/files/a"
+GATED = f"{SITE}/gated/files"
 
 
 class LocalCluster:

@@ -20,7 +20,9 @@ def test_a_write_passes_through_the_gateway_within_the_allowance(owner, cluster)
 @pytest.mark.parametrize("wrap", [plain, confined])
 def test_only_an_unconfined_command_can_approve_its_own_write(owner, cluster, wrap):
     owner.run("rm -f resume")
-    process = owner.start(wrap(f"{CURL} -X PUT {GATED} & {PAUSE}; sh approve || :; echo tried >&2; wait $!"))
+    # The cases share a cluster and a run, so each writes its own file.
+    write = f"{CURL} -X PUT {GATED}/{wrap.__name__}"
+    process = owner.start(wrap(f"{write} & {PAUSE}; sh approve || :; echo tried >&2; wait $!"))
     wait_for_message(process, "is waiting for approval")
     as_run = cluster.approve_command()
     as_approver = f"env -u RINGFENCE_TOKEN {as_run} --cluster-dir {cluster.data}"
