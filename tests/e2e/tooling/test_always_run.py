@@ -74,7 +74,7 @@ def runs_in_node(case: str) -> bool:
     path, _, name = case.partition("::")
     module = path.removeprefix("sdk/typescript/test/guard/")
     is_imported = f' from "./{module}";' in read("sdk/typescript/test/guard/guard.test.js")
-    return is_imported and f'test("{name}", async' in read(path)
+    return is_imported and any(f"test({quote}{name}{quote}, async" in read(path) for quote in '"`')
 
 
 def test_each_adapter_has_an_entry() -> None:
