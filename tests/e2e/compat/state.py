@@ -10,6 +10,10 @@ from .workload import Json
 
 # These fields are computed from the clock for each response.
 VOLATILE = {"expires_in_ms", "expires_at", "waited_ms", "grant", "statement"}
+# The state has the cause, from which the API words this `detail` for each response.
+REWORDED = ("another copy may still land,", "the upstream may still apply it,")
+HIDDEN_CALL = {"$gateway": None}
+HIDDEN_PARTS = ("command", "result", "evidence", "summary", "effect")
 
 
 def stable(value: Any) -> Any:
@@ -42,6 +46,9 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
         # Releases before 0.1.2 stored the `to_state` of a receipt, but showed null.
         if old.get("event") == "target.receipt" and old.get("to_state") is None:
             old = {name: item for name, item in old.items() if name != "to_state"}
+        # An admin has recorded the fixtures, and did not see these parts of a gateway's call.
+        if old.get("command") == HIDDEN_CALL:
+            old = {name: item for name, item in old.items() if name not in HIDDEN_PARTS}
         for name, item in old.items():
             assert name in new, f"{at}/{name} is missing in {new}"
             assert_preserved(item, new[name], f"{at}/{name}")
@@ -49,6 +56,8 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
         assert len(old) == len(new), f"{at} had {len(old)} items and has {len(new)}; the last: {new[-1:]}"
         for index, (before, after) in enumerate(zip(old, new, strict=True)):
             assert_preserved(before, after, f"{at}/{index}")
+    elif at.endswith("/detail") and isinstance(old, str):
+        assert new in (old, old.replace(*REWORDED)), f"{at} was {old!r} and is {new!r}"
     else:
         assert old == new, f"{at} was {old!r} and is {new!r}"
 

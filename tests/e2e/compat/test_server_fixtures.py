@@ -183,8 +183,11 @@ def test_a_cluster_is_restored_from(source, stored, expected, tmp_path, release)
     admin, state = Api(stored.urls, expected["tokens"]["default"]["admin"]), expected["state"]["default"]
     assert_preserved(state["policies"], admin.call("GET", "/v1/policies"))
     assert_preserved(state["tokens"], admin.call("GET", "/v1/tokens")["items"])
-    operations = [{k: op[k] for k in ("id", "key", "fingerprint", "result")} for op in state["operations"]]
-    assert_preserved(operations, admin.call("GET", "/v1/operations")["items"])
+    operations = [
+        {k: op[k] for k in ("id", "key", "fingerprint", "command", "result")} for op in state["operations"]
+    ]
+    auditor = Api(stored.urls, expected["tokens"]["default"]["auditor"])
+    assert_preserved(operations, auditor.call("GET", "/v1/operations")["items"])
     assert stored.run().acquire("app/new")["fence"] > expected["metrics"]["ringfence_fence"]
 
 
