@@ -27,7 +27,7 @@ def rust_guards(binaries: Binaries, tenant: Tenant, directory: Path) -> Iterator
         def start(name: str, *args: str) -> Service:
             service = Service(name, directory, binaries, tenant.cluster.urls)
             cleanup.callback(service.kill)
-            return service.start("--tenant", tenant.name, *args)
+            return service.start("--tenant", tenant.name, "--token", tenant.target.token, *args)
 
         yield Guards(start("files", "--root", str(directory)), start("notification-policy"))
 

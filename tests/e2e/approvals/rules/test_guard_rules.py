@@ -6,6 +6,7 @@ import jwt
 import pytest
 
 from guard.python_sdk.support import temporary_database
+from harness import wait_until
 
 from .guards import rust_guards, sdk_guards
 from .tenant import CREATE, Run, Tenant, outcome
@@ -92,11 +93,11 @@ def test_an_approval_admits_a_write_under_a_pattern(tenant, guards, site, hold):
     assert execute(tenant, run, guards.files, Write("PUT", f"/v1/files/{site}/prod/secret", TEXT, CREATE))
 
 
-def test_an_earlier_lease_is_bound_from_its_renewal(tenant, put, site):
+def test_an_earlier_lease_must_be_renewed_and_is_then_bound(tenant, put, site):
     tenant.set_rules()
     run = Run(tenant).acquire(f"file/{site}/**")
     tenant.set_rules(DENY_SECRETS)
-    assert put(run, "dev/secret") == 200
+    wait_until("the guard rejects the earlier grant", lambda: put(run, "dev/secret") == (503, "busy"))
     renew(run)
     assert put(run, "prod/secret") == HELD
     tenant.set_rules()
@@ -115,6 +116,7 @@ def test_when_delete_holds_only_deletions(tenant, guards, site, suffix):
     assert outcome(guards.policies.write("DELETE", path, run.lease["grant"], None, current)) == HELD
     assert outcome(run.try_claim(resource=resource, action="delete")) == FORBIDDEN
     tenant.set_rules(rule | {"approval": "per_operation"})
+    renew(run)
     assert execute(tenant, run, guards.policies, Write("DELETE", path, None, current))
 
 

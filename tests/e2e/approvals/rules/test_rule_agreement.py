@@ -44,8 +44,12 @@ def random_rule(rng):
 def test_a_guard_holds_exactly_the_writes_whose_claims_are_denied(tenant, database, policies):
     rng, seen = random.Random(1), set()
     for _ in range(policies):
-        rules = [random_rule(rng) for _ in range(5)]
-        tenant.set_rules(*rules)
+        # The cluster rejects a rule that earlier ones shadow, and such a rule would decide nothing.
+        rules = []
+        for rule in [random_rule(rng) for _ in range(5)]:
+            response = tenant.try_set_rules(*rules, rule)
+            assert response.is_success or "is unreachable" in response.text, response.text
+            rules += [rule] if response.is_success else []
         run = Run(tenant).acquire("a/a/**")
         for resource, action in itertools.product(RESOURCES, ["write", "delete"]):
             claim = run.try_claim(resource=resource, action=action)

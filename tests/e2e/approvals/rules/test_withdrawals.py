@@ -1,8 +1,9 @@
 """Targets that follow the fences stream reject the statements of withdrawn approvals."""
 
 import json
+import sqlite3
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -71,6 +72,9 @@ def test_a_sqlite_target_keeps_a_withdrawal_across_a_restart(
     assert write() == (412, "stale_version")
     run.complete(operation, "failed")
     wait_until("the target has the withdrawal", lambda: write() == EXPIRED)
+    # A guard applies a withdrawal from memory until it has stored it.
+    with closing(sqlite3.connect(target.db)) as db:
+        wait_until("it is stored", lambda: db.execute("SELECT 1 FROM ringfence_withdrawals").fetchall())
     target.kill()
     target = make_target(name, follow=False)
     assert write() == EXPIRED
