@@ -53,7 +53,7 @@ class History(Actors):
         assert error_code(self._send("rival", write)) == STALE
         assert self._operation(self._record["operations"]["soon/settling"])["is_settled"]
         self._read("rival", "soon/settling")
-        self._execute("rival", write)
+        self._execute("rival", self._put("soon/settling", '{"redone": true}'))
 
     def _leave_finished(self) -> None:
         for write in [
