@@ -129,11 +129,11 @@ def test_a_failing_program_stops_writes_only_after_the_expiry(client, plugin, cl
     wait_until("the failure is logged", lambda: write(client) and "sign in again" in client.gateway.log)
 
     clock.step(LIFETIME_S)
-    upstream.reset()
+    sent = len(upstream.requests)
     for response in (client.put("/files/a"), client.get("/files/a")):
         assert result(response) == UNAVAILABLE and "retry-after" in response.headers
         assert "credential's program" in response.text and "sign in again" not in response.text
-    assert upstream.requests == [] and "canary" not in client.gateway.log
+    assert upstream.requests[sent:] == [] and "canary" not in client.gateway.log
 
     plugin.offer(1, 2 * LIFETIME_S)
     wait_for_credential(client)
@@ -157,7 +157,8 @@ def test_a_credential_that_is_rejected_for_a_write_is_replaced_and_stays_masked(
     plugin.offer(1)
     upstream.default = lambda request: Reply(401 if token_of(request) == token(0) else 200, plugin.secrets)
 
-    wait_until("the retry succeeds", lambda: client.put("/files/a").is_success)
+    # The run has not read this file, so the write is the first request to carry the credential.
+    wait_until("the retry succeeds", lambda: client.put("/files/unread").is_success)
     assert {token_of(request) for request in upstream.writes} == {token(0), token(1)}
     assert client.put("/files/b").json() == [masked(secret) for secret in plugin.secrets]
     assert len(plugin.pids) == 2 and "canary" not in client.gateway.log
