@@ -5,7 +5,7 @@
 use crate::{
     limits,
     outcome::{Refusal, operation::OperationRefusal},
-    policy::Requirements,
+    policy::{ADMIT, Requirements},
     state::{ApplyContext, State, operations::tables::key_of},
     stored::{digest::Sha256, text},
 };
@@ -16,8 +16,6 @@ use ringfence_protocol::{
     gateway::ADMISSION_PREFIX,
     upgrade::cancel_text::stored_detail,
 };
-
-pub(crate) const ADMIT: &str = "admit";
 
 fn resource(creator: &Principal) -> ResourceId {
     ResourceId::from_name(&format!("{ADMISSION_PREFIX}{}", super::name_of(creator)))

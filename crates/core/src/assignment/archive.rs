@@ -3,16 +3,16 @@
 //! A job that has ended leaves memory as consecutive records, of which the last is found by the job's name and by its
 //! assignment's ID. That record's entry decides most requests. One that needs the history is rejected with the job's
 //! location, and its node then proposes the records and repeats the request, so `apply` reads no disk.
-use super::{Strictness, job_digest};
+use super::Strictness;
 use crate::{
     command::{ClientRequest, RequestKind, assignment::AssignmentRequest},
     lessor::records::RunRecord,
     limits,
-    operation::names::Name,
+    operation::names::{Name, job_digest, key_of_job},
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{
         ApplyContext, State,
-        digest::{Digest, KeyId},
+        digest::Digest,
         empty_reply,
         jobs::{assignments::AssignmentRecord, records::JobRecord},
     },
@@ -53,11 +53,6 @@ pub struct JobLocation {
     pub numbers: Range<u64>,
     /// Whether the job has since returned to memory.
     pub is_in_memory: bool,
-}
-
-/// The prefix keeps a name from being equal to a key of an operation.
-pub(crate) fn key_of_job(job: Digest) -> KeyId {
-    KeyId::of_digest(Digest::of(&("", "job", job)))
 }
 
 impl JobSummary {

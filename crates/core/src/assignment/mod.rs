@@ -23,7 +23,7 @@ use crate::{
         validation::invalid,
     },
     lessor::{blockers::LeaseRequestRef, pools::Availability},
-    operation::names::Name,
+    operation::names::{Name, job_digest},
     outcome::{Refusal, Reply, Success},
     state::{
         ApplyContext, State,
@@ -55,11 +55,6 @@ enum Strictness {
 enum Release<'a> {
     Finish { withdraws: bool, unapplied: Option<&'a Unapplied> },
     Pause(&'a [ApprovalId]),
-}
-
-/// Identifies a job among those of all principals.
-pub(crate) fn job_digest(subject: &Subject, name: &Reason) -> Result<Digest, Refusal> {
-    Ok(Digest::of(&(subject.tenant()?, &subject.principal, name)))
 }
 
 fn reservation(id: LeaseId, write_set: Arc<[WriteSetEntry]>, terms: Terms) -> LeaseRequest {

@@ -6,7 +6,6 @@
 //!
 //! Memory holds only the newest records. The others come with the request, as [archive entries](super::lookup) do.
 use crate::{
-    assignment::archive::key_of_job,
     auth::Subject,
     command::{ClientRequest, RequestKind, assignment::AssignmentRequest, operation::OperationRequest},
     outcome::{ArchiveRecord, Refusal, operation::OperationRefusal},
@@ -30,6 +29,16 @@ use ringfence_protocol::{
 
 /// The SDKs begin the key of each slot with this.
 const SLOT_PREFIX: &str = "once-";
+
+/// Identifies a job among those of all principals.
+pub(crate) fn job_digest(subject: &Subject, name: &Reason) -> Result<Digest, Refusal> {
+    Ok(Digest::of(&(subject.tenant()?, &subject.principal, name)))
+}
+
+/// The prefix keeps a name from being equal to a key of an operation.
+pub(crate) fn key_of_job(job: Digest) -> KeyId {
+    KeyId::of_digest(Digest::of(&("", "job", job)))
+}
 
 /// A name as one principal uses it.
 pub(crate) struct Name {
@@ -88,7 +97,7 @@ impl Name {
             return None;
         };
         let subject = state.subject(&request.actor).ok()?;
-        let job = crate::assignment::job_digest(&subject, &new.job).ok()?;
+        let job = job_digest(&subject, &new.job).ok()?;
         let name = Self::of_job(subject.tenant.as_ref()?, subject.principal.as_ref()?, &new.job, job);
         state.jobs.latest_assignment(job).is_none().then_some(name)
     }

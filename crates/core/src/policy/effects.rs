@@ -5,7 +5,7 @@ use super::{
     matching::{self, DELETE},
     stricter,
 };
-use crate::{Features, Refusal, stored::text};
+use crate::{Refusal, stored::text};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::ToString,
@@ -133,10 +133,10 @@ impl Requirements {
         &mut self,
         policies: &Policies,
         input: &PolicyInput<'_>,
-        features: Features,
+        checks: super::checks::Checks,
     ) -> Result<(), Refusal> {
         // No guard sees what a command changes.
-        let is_unguarded = features.denies_covering_commands()
+        let is_unguarded = checks.denies_covering_commands
             && !input.covers.is_empty()
             && input.parts.iter().any(|part| OperationKind::of(part.command) == OperationKind::Exec);
         for scope in input.covers {

@@ -3,6 +3,7 @@
 //! The first rule that matches a resource and action applies. A lease request can cover many resources, and
 //! is subject to every rule that applies to any of them, so a broad scope cannot bypass a narrow rule.
 mod budgets;
+mod checks;
 mod deletions;
 pub(crate) mod discards;
 mod effects;
@@ -28,7 +29,6 @@ use crate::{
     },
     state::{ApplyContext, State, gateway::calls::CallRecord, operations::tables::PolicyRecord},
     stored::text,
-    upgrade::{Features, level},
 };
 use alloc::{
     boxed::Box,
@@ -37,6 +37,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use checks::Checks;
 use effects::Conditions;
 use grant_rules::check_spelling;
 use matching::{applicable_rules, holds_under};
@@ -51,6 +52,8 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 use values::ShownValue;
+
+pub(crate) const ADMIT: &str = "admit";
 
 /// The policy requirements for a permitted operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -247,7 +250,7 @@ impl PolicyEvaluator<'_> {
         reach: &WriteReach,
     ) -> Result<Requirements, Refusal> {
         check_claim(request)?;
-        demand(self.0, &request.into(), reach, Features::at(level::HANDOFF))
+        demand(self.0, &request.into(), reach, Checks::ALL)
     }
 
     /// Evaluates a lease request. Returns the indexes of the applicable rules and, for each entry, the
@@ -318,7 +321,7 @@ impl State {
             self.policies(tenant).unwrap_or(&Policies::default()),
             &self.with_row_actions(tenant, input),
             reach.unwrap_or(&WriteReach::default()),
-            self.features(),
+            self.policy_checks(),
         )
     }
 
@@ -432,14 +435,14 @@ fn demand(
     policies: &Policies,
     input: &PolicyInput<'_>,
     reach: &WriteReach,
-    features: Features,
+    checks: Checks,
 ) -> Result<Requirements, Refusal> {
-    let write = input.parts.first().filter(|_| features.covers_subgroups());
+    let write = input.parts.first().filter(|_| checks.covers_subgroups);
     let adapted = write.map(|write| subgroups::for_write(policies, write.resource, write.action));
     let policies = adapted.as_deref().unwrap_or(policies);
 
-    let mut demand = demand_of_rules(policies, input, reach, features)?;
-    if features.holds_discards() && discards::needs_approval(policies, reach) {
+    let mut demand = demand_of_rules(policies, input, reach, checks)?;
+    if checks.holds_discards && discards::needs_approval(policies, reach) {
         (demand.approval, demand.by_default) = (ApprovalRule::PerOperation, ApprovalRule::PerOperation);
     }
     Ok(demand)
@@ -449,9 +452,9 @@ fn demand_of_rules(
     policies: &Policies,
     input: &PolicyInput<'_>,
     reach: &WriteReach,
-    features: Features,
+    checks: Checks,
 ) -> Result<Requirements, Refusal> {
-    let checks_fully = features.checks_policies_fully();
+    let checks_fully = checks.is_full;
     let mut demand = Requirements {
         approval: ApprovalRule::None,
         approve_within_ms: 0,
@@ -508,7 +511,7 @@ fn demand_of_rules(
     }
     let own = demand.rules.len();
     demand.add_targets(policies, input, (reach, &conditions))?;
-    demand.add_covered_scopes(policies, input, features)?;
+    demand.add_covered_scopes(policies, input, checks)?;
     for rule in demand.rules[own..].iter().map(|index| &policies.rules[*index]) {
         within_ms.extend(rule.approve_within_ms);
         reversible.push(rule.reversible);

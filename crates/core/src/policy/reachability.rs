@@ -15,7 +15,7 @@ fn cases<T>(list: Option<&[T]>) -> Vec<Option<&T>> {
 fn matches_all(rule: &PolicyRule, action: Option<&Action>, condition: Option<&RuleCondition>) -> bool {
     let has_action = match action {
         // Only a rule that names the action applies to a new run.
-        Some(action) if action.as_str().eq_ignore_ascii_case(crate::approval::admission::ADMIT) => {
+        Some(action) if action.as_str().eq_ignore_ascii_case(super::ADMIT) => {
             rule.actions.list().is_some_and(|list| list.contains(action))
         }
         Some(action) => rule.actions.allows(action),
