@@ -289,7 +289,9 @@ def test_an_approval_from_before_the_upgrade_asks_once_more(empty, last):
     attempt, seen = approve(inventory, PRICE), version(empty, "device/1")
     migrate(empty)
 
-    assert "before the service's upgrade" in inventory.run(attempt, PRICE)["detail"]
+    # The migration begins a new epoch, so the position in the seal no longer counts.
+    result = inventory.run(attempt, PRICE)
+    assert result["outcome"] == STALE and "needs a new approval" in result["detail"]
     assert version(empty, "device/1") == seen
     assert inventory.run(attempt | {"approval": None}, PRICE)["outcome"] == HELD
     assert inventory.run(approve(inventory, PRICE), PRICE)["outcome"] == OK
