@@ -80,7 +80,7 @@ class History(Actors):
         self._execute("writer", self._put("pages/overtaken"))
         assert error_code(self._send("rival", self._put("pages/overtaken"))) == STALE
         self._read("rival", "pages/stale")
-        self._execute("rival", self._put("pages/stale"))
+        self._execute("rival", self._put("pages/stale", '{"redone": true}'))
 
     def _leave_lease_rejections(self) -> None:
         self._actor("writer").acquire(self._path("pages/held")[1:], ttl_ms=HOUR_MS, purpose="rewrite")
@@ -112,8 +112,9 @@ class History(Actors):
             resolution = {"state": "succeeded", "evidence": "checked"}
             self._actor("approver").call("POST", f"/v1/operations/{operations[name]}/resolve", resolution)
         self._read("rival", "fast/settled")
-        for name in (*held, "fast/settled"):
+        for name in held:
             self._execute("rival", self._put(name))
+        self._execute("rival", self._put("fast/settled", '{"redone": true}'))
 
     def _unsent(self) -> tuple[Write, Write]:
         """Return a write that only its content identifies, and one with a key."""

@@ -42,13 +42,21 @@ class Owners(StatefulActors):
 
     def _resume_commits(self) -> None:
         with pytest.raises(Rejected, match=PENDING):
-            self._set("rival", "forge", writer=None)
+            self._delete_branch("rival", "writer")
         self._set("writer", "forge", writer=None)
 
         # A new run of the same agent owns the commits of the earlier one.
         for agent, label in AGENTS.items():
             self._start_run(agent, labels={"exec_agent": label})
-            self._set(agent, "forge", **{agent: None})
+            self._delete_branch(agent, agent)
+
+    def _delete_branch(self, actor: str, name: str) -> None:
+        """Read the branch first, as `git fetch origin REF` does, because another run has pushed it."""
+        ref = f"ref-prefix refs/heads/{self._object(name)}\n"
+        body = f"0014command=ls-refs\n0001{len(ref) + 4:04x}{ref}0000".encode()
+        headers = {"Content-Type": "application/x-git-upload-pack-request", "Git-Protocol": "version=2"}
+        self._request(actor, "forge", "POST", "/acme/app.git/git-upload-pack", body, headers)
+        self._set(actor, "forge", **{name: None})
 
     def _leave_denied_push(self) -> None:
         ref = f"forge/acme/app/refs/heads/{self._object('denied')}"

@@ -112,6 +112,8 @@ class Protections(Actors):
         self._execute("rival", _delete(self._config_map("kept", "blue")[0]))
 
         self._expect(STALE, "rival", branch_deletion(self._prefix, commit="2" * 40))
+        # By default, the deletion of another's commits would also need approval.
+        self._add_rules({"scope": "code/**", "when": ["discard"], "approval": "none"})
         self._execute("rival", branch_deletion(self._prefix))
 
     def _leave_diffs(self) -> None:
