@@ -80,7 +80,7 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
       url = "${upstream.url}"
       routes = [
         { method = "GET", path = "/group/{id}", resource = "group/{id}" },
-        { method = "PUT", path = "/group/{id}", resource = "group/{id}", action = "replace" },
+        { method = "PUT", path = "/group/{id}", resource = "group/{id}", action = "replace", version.required = false },
         { method = "POST", path = "/group/{id}", resource = "group/{id}", action = "add" },
       ]
       [upstreams.plain]
@@ -138,7 +138,8 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
     assert.ok(write.detail.includes(holder.id));
     await lease.release();
     assert.equal((await response).status, 200);
-    assert.deepEqual(received(scope), ["", "{}"]);
+    // The gateway reads the object itself before and after the write, to notice an edit at the upstream.
+    assert.deepEqual(received(scope), ["", "", "{}", ""]);
   });
 
   it("lets a transparent upstream recognize a retry without a key", async (t) => {
