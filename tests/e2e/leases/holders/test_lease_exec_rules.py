@@ -57,7 +57,8 @@ def test_a_held_action_runs_once_it_is_approved(arguments, tenant, hold):
 def test_the_held_actions_of_a_scope_need_one_approval(tenant, hold):
     tenant.put_rules({"scope": "release/prod", "approval": "per_operation", "one_at_a_time": True})
     _, approval, decide = hold("lease", "exec", "--scope", "release/prod=build,create,deploy")
-    assert (approval["action"], approval["further_actions"]) == ("create", ["build", "deploy"])
+    operation = tenant.admin.call("GET", f"/v1/operations/{approval['operation_id']}")
+    assert (operation["action"], operation["further_actions"]) == ("create", ["build", "deploy"])
     assert decide("approve") == (0, "ran\n")
 
 
