@@ -10,7 +10,7 @@ from ringfence.guard import flask as on_flask
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from ..library.support import JWKS, grant_for
-from .test_adapters import ADAPTERS, fastapi_client
+from .test_adapters import ADAPTERS, READER, fastapi_client
 
 RESOURCE = "ringfence-resource"
 
@@ -19,7 +19,7 @@ RESOURCE = "ringfence-resource"
 def test_every_version_comes_with_its_resource(serve, guard, engine, note):
     client, url, headers = serve(guard, engine), f"{note.path}?text=a", note.headers()
     sent = [headers, headers, headers | {"Idempotency-Key": "stale"}, note.headers(versioned=False)]
-    responses = [client.get(note.path), *(client.put(url, headers=each) for each in sent)]
+    responses = [client.get(note.path, headers=READER), *(client.put(url, headers=each) for each in sent)]
     assert [each.status_code for each in responses] == [200, 200, 200, 412, 428]
     assert {each.headers[RESOURCE] for each in responses} == {note.resource}
 
@@ -53,15 +53,16 @@ def test_only_an_approval_of_the_routes_resource_has_a_command(shared_dsn, note,
         return {name: value for name, value in json.loads(response.body).items() if name in wanted}
 
     other, required = make_note(), {"error": "approval_required"}
+    command = {"body": None, "route": "PUT notes"}
     with Guard(shared_dsn, jwks=JWKS) as guard, psycopg.connect(shared_dsn) as db:
-        assert problem(note) == required | {"resource": note.resource, "action": "edit", "command": None}
+        assert problem(note) == required | {"resource": note.resource, "action": "edit", "command": command}
         assert problem(other) == required | {"resource": other.resource}
 
 
 def test_discovery_names_the_read_of_each_write(guard, grants, engine):
     app, options = (
         flask.Flask(__name__),
-        {"database": scoped_session(sessionmaker(engine)), "protected": True},
+        {"database": scoped_session(sessionmaker(engine)), "protected": True, "positions": False},
     )
     for path in ("/notes/<id>/text", "/notes/<id>"):
         app.get(path, endpoint=f"GET {path}")(on_flask.etag(guard, "note/{id}")(lambda id: ""))
