@@ -10,13 +10,15 @@ from ringfence.guard import flask as on_flask
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from ..library.support import JWKS, grant_for
-from .test_adapters import ADAPTERS, READER, fastapi_client
+from .test_adapters import ADAPTERS, OPTIONS, READER, fastapi_client
 
 RESOURCE = "ringfence-resource"
 
 
 @ADAPTERS
-def test_every_version_comes_with_its_resource(serve, guard, engine, note):
+def test_every_version_comes_with_its_resource(serve, guard, engine, note, monkeypatch):
+    # A rejection about positions lists its resources in the body instead.
+    monkeypatch.setitem(OPTIONS, "positions", False)
     client, url, headers = serve(guard, engine), f"{note.path}?text=a", note.headers()
     sent = [headers, headers, headers | {"Idempotency-Key": "stale"}, note.headers(versioned=False)]
     responses = [client.get(note.path, headers=READER), *(client.put(url, headers=each) for each in sent)]
