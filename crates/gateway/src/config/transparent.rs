@@ -100,6 +100,8 @@ impl Upstream {
     /// Whether a write is compared with the response of its read route, if it has one.
     pub(crate) fn compares_content(&self, write: &Route) -> bool {
         self.preset.is_none()
+            // A guard checks the write itself, and knows which columns are independent.
+            && !self.guarded
             && write.is_faithful
             && write.etag.is_none()
             && !(write.is_read() || write.creates)
