@@ -16,9 +16,7 @@ BOTH_WAYS = pytest.mark.parametrize("via", ["guard", "gateway"])
 
 @pytest.fixture(scope="module")
 def stock(shop, postgres):
-    # The gateway's own comparison of ETags would take a sale for a conflict, so only the guard checks.
-    writes = (WRITE.replace("ACTION", name) + ", stale_check = false }," for name in ("edit", "discount"))
-    routes = READS + "".join(writes)
+    routes = READS + "".join(f"{WRITE.replace('ACTION', name)} }}," for name in ("edit", "discount"))
     with Catalog() as stock:
         yield stock.start(shop, postgres.create_database(), "stock", routes)
 
