@@ -87,6 +87,7 @@ def test_a_later_write_of_equal_content_is_kept(site, store):
 def test_failed_writes_are_neither_undone_nor_later_work(site, store):
     with site.run() as bad, site.run("rival") as rival:
         bad.set(a="bad")
+        rival.send("GET", "/team/a")
         store.relay.inject(error(400), times=2)
         assert bad.attempt("PUT", "/team/b", b"bad").status_code == 400
         assert rival.attempt("PUT", "/team/a", b"theirs").status_code == 400
