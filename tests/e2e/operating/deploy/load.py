@@ -72,7 +72,7 @@ class Agent:
         self.holder = self._network.spawn(
             WORKSTATION,
             f"RINGFENCE_DIR=prod/default RINGFENCE_TOKEN={self.token} exec ringfence lease exec "
-            "--scope orders/1 --ttl 20s -- sh -c 'echo $RINGFENCE_FENCE; exec sleep infinity'",
+            "--scope orders/1 --ttl 20s --wait 30s -- sh -c 'echo $RINGFENCE_FENCE; exec sleep infinity'",
         )
         wait_until("the lease is held", lambda: self.holder.stdout or not self.holder.running)
         assert self.holder.running, self.holder.stderr
