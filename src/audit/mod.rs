@@ -39,7 +39,7 @@ pub(crate) use export::Export;
 pub use journal::JournalConfig;
 pub(crate) use journal::{Journal, JournalChunk};
 pub(crate) use key_check::expect_key;
-pub(crate) use record::{AppliedEntry, AuditOutcome, QueuedCommand, keys::webhook_event};
+pub(crate) use record::{AppliedEntry, AuditOutcome, JobNames, QueuedCommand, keys::webhook_event};
 pub(crate) use search::{JournalQuery, RecordFilter, Search};
 pub(crate) use view::View;
 pub(crate) use writer::StartPosition;

@@ -20,6 +20,11 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
         AssignmentRequest::Take(takeover) | AssignmentRequest::TakeStrict(takeover, _) => {
             post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.assignment))
         }
+        AssignmentRequest::TakeNamed(takeover, _, worker) => {
+            let record =
+                post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.assignment));
+            AuditRecord { reason: Some(worker.to_string()), ..record }
+        }
         AssignmentRequest::Update(id, update) => {
             let (event, name) = match &update.event {
                 HistoryEvent::Begin(begin) => ("assignment.begin_step", Some(&begin.step)),

@@ -5,9 +5,11 @@
 mod assignment;
 mod command;
 mod gateway;
+mod job_names;
 pub(super) mod keys;
 
 pub(crate) use command::QueuedCommand;
+pub(crate) use job_names::JobNames;
 
 use crate::upgrade;
 use ringfence_audit::RecordCipher;
@@ -46,6 +48,8 @@ pub(crate) struct AppliedEntry {
     /// The retention classes in force when the entry was applied. A policy change is therefore retained under
     /// the policy it replaced.
     pub(crate) classes: RetentionClasses,
+    /// The names of the jobs whose runs the entry concerns.
+    pub(crate) job_names: JobNames,
 }
 
 impl AppliedEntry {
@@ -194,7 +198,7 @@ pub(super) fn records<'a>(
     cipher: &RecordCipher,
     records: &'a mut Vec<AuditRecord>,
 ) -> impl Iterator<Item = (AuditRecord, Option<Cause>)> + use<'a> {
-    let AppliedEntry { level, who, mut came, events, classes, .. } = applied;
+    let AppliedEntry { level, who, mut came, events, classes, job_names, .. } = applied;
     let at = command.wall;
     let (mut creation, mut step) = (None, None);
     match command.request {
@@ -259,7 +263,10 @@ pub(super) fn records<'a>(
             None => records.push(event_record(at, event)),
         }
     }
-    creation.iter_mut().chain(records.iter_mut()).for_each(|record| classify(record, &classes));
+    for record in creation.iter_mut().chain(records.iter_mut()) {
+        classify(record, &classes);
+        job_names.add_to(record);
+    }
     let mut cause = step.and_then(|step| store_rejection(&mut records[0], step.rejection?, level));
     let records = records.drain(..).map(move |record| (record, cause.take()));
     creation.map(|record| (record, None)).into_iter().chain(records)
@@ -421,6 +428,7 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
         reason: None,
         retention: None,
         keep_until: None,
+        job: None,
     }
 }
 

@@ -59,6 +59,7 @@ fn applied(log_index: u64, request: Request) -> AppliedEntry {
         came,
         events: Arc::default(),
         classes: RetentionClasses::default(),
+        job_names: super::JobNames::default(),
     }
 }
 

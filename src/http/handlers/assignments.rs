@@ -138,7 +138,7 @@ pub(crate) async fn take(
     path::Id(assignment): path::Id<RunId>,
     OptionalJson(body): OptionalJson<TakeAssignment>,
 ) -> Result<ApiResponse<Run>, ApiError> {
-    let TakeAssignment { ttl_ms, max_hold_ms, stall_ms, strict, queue_attempt, .. } = body;
+    let TakeAssignment { ttl_ms, max_hold_ms, stall_ms, strict, queue_attempt, worker_name, .. } = body;
     let takeover = Takeover {
         assignment,
         run: RunId::from_bits(ids::ulid_bits()),
@@ -147,11 +147,12 @@ pub(crate) async fn take(
         terms: Terms { max_hold_ms, stall_ms, ..Terms::ttl(ttl_ms.unwrap_or(DEFAULT_TTL_MS)) },
     };
 
-    let request = if strict {
-        AssignmentRequest::TakeStrict(takeover, queue_attempt)
-    } else {
-        AssignmentRequest::Take(takeover)
+    let mut request = match worker_name {
+        _ if !strict => AssignmentRequest::Take(takeover),
+        Some(name) => AssignmentRequest::TakeNamed(takeover, queue_attempt, name),
+        None => AssignmentRequest::TakeStrict(takeover, queue_attempt),
     };
+    request.lower_to(call.app.consensus.read(|state, _| state.level()));
 
     let (grantable, index, replayed) = granted_of(write(&call, request).await?)?;
     let lease = signing::with_grant(&call, grantable)?;

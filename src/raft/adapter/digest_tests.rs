@@ -22,9 +22,9 @@ fn digests(level: u32) -> [String; 2] {
     let journal = Journal::open(directory.path(), JournalConfig::default(), None).unwrap();
     let (mut state, mut states) = (State::new(), Sha256::new());
     for (log_index, command) in (1..).zip(rejections::log(level)) {
-        let EntryEffects { command, level, who, came, events, classes, archived, .. } =
+        let EntryEffects { command, level, who, came, events, classes, job_names, archived, .. } =
             apply_command(&mut state, command.to_bytes().into()).unwrap().caused;
-        journal.record(AppliedEntry { log_index, command, level, who, came, events, classes });
+        journal.record(AppliedEntry { log_index, command, level, who, came, events, classes, job_names });
         let mut chunks = Vec::new();
         state.encode_in_chunks(&mut |chunk| chunks.extend_from_slice(chunk));
         assert_eq!(chunks, state.to_bytes());

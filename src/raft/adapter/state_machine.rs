@@ -6,7 +6,7 @@ use super::{
     watch,
 };
 use crate::{
-    audit::{AuditOutcome, QueuedCommand, StartPosition},
+    audit::{AuditOutcome, JobNames, QueuedCommand, StartPosition},
     clock,
     raft::{
         background::{blocking, in_background},
@@ -218,6 +218,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
     let callers: Vec<_> = renewals.iter().map(|renewal| state.identify(&renewal.actor)).collect();
     let begins = matches!(command.request, Request::Genesis(_));
     let (level, classes) = (state.level(), state.classes());
+    let requested_run = JobNames::run_of(&command.request);
     let decided =
         decided_approval(&command.request).and_then(|(actor, id)| state.operation_under_decision(actor, id));
     let queued = QueuedCommand::new(&mut command, bytes);
@@ -239,6 +240,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
     if let Some(detail) = reply.as_mut().err().and_then(Refusal::detail_mut) {
         *detail = ringfence_messages::text::of_detail(detail).into();
     }
+    let job_names = JobNames::of(state, requested_run, who.as_ref(), &came, &events);
     let (events, command) = (events.into(), Some(queued));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.evicted_operations();
@@ -250,6 +252,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         who,
         came,
         classes,
+        job_names,
         archived,
         permanent_keys,
         forgotten,

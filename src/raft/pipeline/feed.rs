@@ -1,7 +1,7 @@
 //! Delivers the effects of applied entries to local waiters, the event history and the journals.
 use super::{grant_reports::GrantReports, history::History, waiters::WaiterRegistry};
 use crate::{
-    audit::{AppliedEntry, ArchiveBatch, AuditOutcome, QueuedCommand},
+    audit::{AppliedEntry, ArchiveBatch, AuditOutcome, JobNames, QueuedCommand},
     raft::recovery::journal_transfer::{JournalKind, Journals},
 };
 use ringfence_audit::Origin;
@@ -43,6 +43,8 @@ pub(crate) struct EntryEffects {
     pub(crate) came: AuditOutcome,
     /// The retention classes that policy assigns to the entry's records.
     pub(crate) classes: RetentionClasses,
+    /// The names of the jobs whose runs the entry concerns.
+    pub(crate) job_names: JobNames,
     /// Operations moved from memory to the archive.
     pub(crate) archived: Vec<ringfence_core::ArchiveRecord>,
     pub(crate) permanent_keys: Vec<ringfence_core::ArchiveRecord>,
@@ -63,6 +65,7 @@ impl Feed {
             who,
             came,
             classes,
+            job_names,
             archived,
             permanent_keys,
             forgotten,
@@ -80,6 +83,7 @@ impl Feed {
                 came,
                 events,
                 classes,
+                job_names,
             });
 
             let batches = [

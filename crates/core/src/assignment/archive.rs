@@ -203,9 +203,9 @@ impl State {
                 let job = job_digest(&self.subject(&request.actor).ok()?, &new.job).ok()?;
                 self.jobs.latest_assignment(job).is_none().then(|| key_of_job(job).into())
             }
-            AssignmentRequest::Take(takeover) | AssignmentRequest::TakeStrict(takeover, _) => {
-                of_id(&takeover.assignment)
-            }
+            AssignmentRequest::Take(takeover)
+            | AssignmentRequest::TakeStrict(takeover, _)
+            | AssignmentRequest::TakeNamed(takeover, ..) => of_id(&takeover.assignment),
             AssignmentRequest::Finish(id)
             | AssignmentRequest::FinishAndWithdraw(id)
             | AssignmentRequest::FinishUnapplied { assignment: id, .. }

@@ -96,6 +96,7 @@ impl State {
         &mut self,
         id: RunId,
         worker: &Principal,
+        worker_name: Option<Reason>,
         queue_attempt: Option<u64>,
         apply: &mut ApplyContext,
     ) {
@@ -106,7 +107,7 @@ impl State {
         let mut attempt =
             JobAttempt::new(self.next_attempt(id), run, worker.clone(), lease.fence, apply.wall);
         let tenant = lease.tenant.clone();
-        attempt.queue_attempt = queue_attempt;
+        (attempt.worker_name, attempt.queue_attempt) = (worker_name, queue_attempt);
 
         self.jobs.update(id, |record| {
             if record.attempts.len() == limits::MAX_LISTED_ATTEMPTS {
@@ -134,6 +135,7 @@ impl State {
     pub(crate) fn end_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
         let Some((worker, _)) = self.job_of(run) else { return };
         let (id, attempt) = (worker.assignment, worker.attempt);
+        self.note_end_of_run(run, apply);
         let Some(lease) = self.lessor.lease(worker.lease) else { return };
         let quiet_at_ms = self.log_ms + u64::from(lease.ttl_ms) + limits::GRANT_SLACK_MS;
         let bases = self.gateway.bases_mut().remove_run(&lease.tenant, run).unwrap_or_default();

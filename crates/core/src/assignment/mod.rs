@@ -4,6 +4,7 @@
 //! credential and the fence of its predecessor both stop working. Those runs act for the principal that assigned the job,
 //! because targets keep idempotency keys per principal.
 pub(crate) mod archive;
+mod attempts;
 mod attention;
 mod continuation;
 mod history;
@@ -35,7 +36,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, LeaseId, RunId, Scope, Tenant,
-    api::{Authority, RunState, WriteSetEntry},
+    api::{AttemptEnd, Authority, RunState, WriteSetEntry},
     name::Reason,
     problem::EndReason,
     refusal::{AssignmentRefusal, HistoryRefusal},
@@ -121,9 +122,14 @@ impl State {
             AssignmentRequest::CreateStrict { new, redo } => {
                 self.assign(context, &new, if redo { Strictness::Redo } else { Strictness::Strict }, apply)
             }
-            AssignmentRequest::Take(takeover) => self.take_assignment(context, takeover, false, None, apply),
+            AssignmentRequest::Take(takeover) => {
+                self.take_assignment(context, takeover, false, None, None, apply)
+            }
             AssignmentRequest::TakeStrict(takeover, queue_attempt) => {
-                self.take_assignment(context, takeover, true, queue_attempt, apply)
+                self.take_assignment(context, takeover, true, queue_attempt, None, apply)
+            }
+            AssignmentRequest::TakeNamed(takeover, queue_attempt, name) => {
+                self.take_assignment(context, takeover, true, queue_attempt, Some(name), apply)
             }
             AssignmentRequest::Update(id, update) => self.update_history(context, id, &update, apply),
             AssignmentRequest::Finish(id) => self.release_assignment(
@@ -396,6 +402,7 @@ impl State {
                     self.jobs.wait_for(id, approvals);
                 }
             }
+            self.note_attempt_end(run, if pauses { AttemptEnd::Paused } else { AttemptEnd::Finished }, apply);
             self.end_attempt(run, apply);
             self.jobs.end_assignment(id, ending);
             self.end_lease(lease, EndReason::Released, None, apply);

@@ -1,5 +1,5 @@
 //! The moves of an assigned write set. Each happens within one log entry, before any waiter is granted.
-use super::reservation;
+use super::{attempts, reservation};
 use crate::{
     auth::{RequestContext, Subject, done, owner_of, runs::RunRequest},
     command::{LeaseAttributes, LeaseRequest, Terms, assignment::Takeover},
@@ -22,7 +22,7 @@ use alloc::{
 };
 use ringfence_protocol::{
     Mode, Principal, RunId,
-    api::{Actions, RunState, WriteSetEntry},
+    api::{Actions, AttemptEnd, RunState, WriteSetEntry},
     name::{LabelKey, Reason},
     problem::EndReason,
     refusal::AssignmentRefusal,
@@ -49,6 +49,7 @@ impl State {
         takeover: Takeover,
         records_writes: bool,
         queue_attempt: Option<u64>,
+        worker_name: Option<Reason>,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let Takeover { assignment: id, run, lease, reservation: next_reservation, terms } = takeover;
@@ -93,6 +94,7 @@ impl State {
         if held.run == id {
             self.end_lease(earlier, EndReason::Released, None, apply);
         } else {
+            self.note_attempt_end(held.run, AttemptEnd::Replaced, apply);
             self.end_if_active(held.run, RunState::Ended, text::TAKEN_OVER, apply);
         }
         let new_run = RunRequest {
@@ -112,7 +114,7 @@ impl State {
         self.expect_job_writes(run);
         let key = self.record_key(context, &owner, RecordedResult::Lease(lease));
         self.grant(run, request, key, apply);
-        self.record_attempt(id, worker, queue_attempt, apply);
+        self.record_attempt(id, worker, worker_name, queue_attempt, apply);
         // The clean end of the reservation must not hide the unclean end before it.
         if let Some(extras) = held.extras.filter(|extras| held.run == id && !extras.previous.is_empty()) {
             self.lessor.set_previous_holders(lease, extras.previous);
@@ -181,12 +183,13 @@ impl State {
             return;
         }
         // A person who takes the lease away means to free the resources.
-        let is_revoked =
-            matches!(lost.and_then(|lost| lost.end_reason), Some(EndReason::Revoked | EndReason::BreakGlass));
+        let lease_end = lost.and_then(|lost| lost.end_reason);
+        let is_revoked = matches!(lease_end, Some(EndReason::Revoked | EndReason::BreakGlass));
         if let Phase::Taken { run, next_reservation, .. } = phase {
             let next = lost
                 .map(|lost| reservation(next_reservation, requested_entries(&lost.write_set).into(), terms));
             let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::ASSIGNMENT_ENDED };
+            self.note_attempt_end(run, attempts::end_of(lease_end.filter(|_| is_open)), apply);
             self.end_if_active(run, RunState::Ended, reason, apply);
             if let Some(next) =
                 next.filter(|next| is_open && !is_revoked && self.lessor.may_grant(next).is_ok())

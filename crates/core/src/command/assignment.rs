@@ -64,6 +64,8 @@ pub enum AssignmentRequest {
         /// The calls.
         unapplied: Unapplied,
     },
+    /// Like `TakeStrict`, with the name of the worker.
+    TakeNamed(Takeover, Option<u64>, Reason),
 }
 
 /// The writing calls that a finished job has not applied.
@@ -157,6 +159,7 @@ impl AssignmentRequest {
             | Self::Take(_)
             | Self::CreateStrict { .. }
             | Self::TakeStrict(..)
+            | Self::TakeNamed(..)
             | Self::Continue(_) => Permission::CreateRun,
             Self::Finish(_)
             | Self::FinishAndWithdraw(_)
@@ -198,7 +201,7 @@ impl AssignmentRequest {
     /// Only a takeover has both generated IDs and an idempotency key.
     pub(super) fn clear_generated_ids(&mut self) {
         // Old logs have the same request in either form, and a retry must match both.
-        if let Self::TakeStrict(takeover, _) = *self {
+        if let Self::TakeStrict(takeover, _) | Self::TakeNamed(takeover, ..) = *self {
             *self = Self::Take(takeover);
         }
         if let Self::Take(Takeover { run, lease, reservation, .. }) = self {
@@ -214,7 +217,9 @@ impl AssignmentRequest {
                 update.begin.iter().try_for_each(check_begin)?;
                 check_event(&update.event)
             }
-            Self::Take(takeover) | Self::TakeStrict(takeover, _) => check_terms(&takeover.terms),
+            Self::Take(takeover) | Self::TakeStrict(takeover, _) | Self::TakeNamed(takeover, ..) => {
+                check_terms(&takeover.terms)
+            }
             Self::Resolve(_, resolution) => check_resolution(resolution),
             Self::FinishUnapplied { unapplied, .. } => unapplied.check(),
             Self::PauseFor(_, approvals) => {

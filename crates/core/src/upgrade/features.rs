@@ -206,5 +206,9 @@ predicates! {
         fn announces_policies;
         /// Read positions are kept and compared by database.
         fn tells_databases_apart;
+        /// An attempt at a job records how and when it ended.
+        fn records_attempt_ends;
+        /// An audit record about a job's run names the job.
+        fn audits_job_names;
     }
 }

@@ -205,6 +205,15 @@ impl GatewayRequest {
 }
 
 impl AssignmentRequest {
+    /// Removes a worker's name while the cluster holds a level that cannot store it.
+    pub fn lower_to(&mut self, level: u32) {
+        if let Self::TakeNamed(takeover, queue_attempt, _) = *self
+            && level < HANDOFF
+        {
+            *self = Self::TakeStrict(takeover, queue_attempt);
+        }
+    }
+
     fn level(&self) -> u32 {
         match self {
             Self::Create(_) | Self::Take(_) | Self::Finish(_) => CAUSES,
@@ -212,6 +221,7 @@ impl AssignmentRequest {
             Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => JOBS,
             Self::FinishAndWithdraw(_) | Self::PauseFor(..) | Self::Continue(_) => CONTINUATION,
             Self::FinishUnapplied { .. } => POSITIONS,
+            Self::TakeNamed(..) => HANDOFF,
             Self::Update(_, update) => {
                 let of_event = match &update.event {
                     HistoryEvent::Begin(begin) => begin.level(),

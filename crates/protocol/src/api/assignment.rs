@@ -87,6 +87,10 @@ pub struct TakeAssignment {
     /// lower number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_attempt: Option<u64>,
+    /// The name that the attempt records for its worker. The clients send `RINGFENCE_WORKER_NAME`, or else their host
+    /// and process ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_name: Option<Reason>,
 }
 
 /// Request body of `POST /v1/assignments/{assignment}/finish`.

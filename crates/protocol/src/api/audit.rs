@@ -120,6 +120,9 @@ pub struct AuditRecord {
     pub retention: Option<crate::Name>,
     /// Time until which the record is retained, regardless of later policy changes.
     pub keep_until: Option<Timestamp>,
+    /// Name of the job, if `run` is its ID or one of its attempts.
+    #[serde(default)]
+    pub job: Option<Reason>,
 }
 
 impl AuditRecord {

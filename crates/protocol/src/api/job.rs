@@ -169,6 +169,7 @@ impl AssignedJob {
 /// One worker's attempt at a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct JobAttempt {
     /// Number of the attempt, starting at 1.
@@ -185,8 +186,43 @@ pub struct JobAttempt {
     pub queue_attempt: Option<u64>,
     /// Whether the worker has resumed the job.
     pub is_resumed: bool,
-    /// Reason that the worker's run ended, for as long as that run is retained.
+    /// Reason that the worker's run ended, in the words of the caller that ended it.
     pub reason: Option<Reason>,
+    /// The name that the worker gave itself, by default its host and process ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_name: Option<Reason>,
+    /// The way in which the attempt ended. Omitted while it runs, and for an attempt of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end: Option<AttemptEnd>,
+    /// Time of that end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<Timestamp>,
+}
+
+/// The way in which an attempt at a job ended. A variant can only be appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum AttemptEnd {
+    /// The worker finished the job.
+    Finished,
+    /// The worker paused the job.
+    Paused,
+    /// The worker's run was ended, or its lease released, before the job was finished.
+    Failed,
+    /// A later delivery of the job took it over.
+    Replaced,
+    /// The worker stopped renewing its lease, as after a crash.
+    Expired,
+    /// The worker reported no progress within its `stall_ms`.
+    Stalled,
+    /// The worker reached its `max_hold_ms`.
+    MaxHold,
+    /// The worker's run or lease was revoked.
+    Revoked,
+    /// The job was canceled, or reached the end of its lifetime.
+    JobEnded,
 }
 
 impl JobAttempt {
@@ -199,7 +235,19 @@ impl JobAttempt {
         fence: Fence,
         started_at: Timestamp,
     ) -> Self {
-        Self { number, run, worker, fence, started_at, queue_attempt: None, is_resumed: false, reason: None }
+        Self {
+            number,
+            run,
+            worker,
+            fence,
+            started_at,
+            queue_attempt: None,
+            is_resumed: false,
+            reason: None,
+            worker_name: None,
+            end: None,
+            ended_at: None,
+        }
     }
 }
 

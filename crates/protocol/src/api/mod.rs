@@ -52,8 +52,8 @@ pub use health::{
     ClusterDiagnosis, ClusterHealth, DifferingSettings, DiskStatus, NodeHealth, TableUsage, WebhookHealth,
 };
 pub use job::{
-    AssignedJob, AttentionCause, HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, JobFilter, JobState,
-    ResolveStep, StepResolution, UnappliedCall,
+    AssignedJob, AttemptEnd, AttentionCause, HistoryEntry, HistoryOutcome, JobAttempt, JobAttention,
+    JobFilter, JobState, ResolveStep, StepResolution, UnappliedCall,
 };
 pub use job_events::{
     BeginStep, EndStep, FindingKind, HistoryEvent, HistoryUpdate, ResumeJob, SendWrite, ToolCall,

@@ -1,6 +1,8 @@
 //! The layouts of jobs and of the events in their histories.
 use crate::{
-    api::{AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryUpdate, SendWrite, UnappliedCall},
+    api::{
+        AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryUpdate, JobAttempt, SendWrite, UnappliedCall,
+    },
     record_layout,
 };
 
@@ -16,6 +18,11 @@ record_layout!(with_json AssignedJob {
         5 => unapplied_count since 15,
     }
     omitted { waits_for, is_ready, unapplied_calls }
+});
+
+record_layout!(with_json JobAttempt {
+    released { number, run, worker, fence, started_at, queue_attempt, is_resumed, [reason] }
+    tagged { 1 => worker_name since 17, 2 => end since 17, 3 => ended_at since 17 }
 });
 
 record_layout!(with_json UnappliedCall {
