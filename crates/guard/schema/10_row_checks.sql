@@ -643,6 +643,9 @@ BEGIN
     END IF;
     IF has_summary THEN
         PERFORM ringfence.run_deferred();
+    ELSIF attempt->'check_tables' = 'true' AND current_setting('ringfence.depth', true) = '0' THEN
+        -- At the commit, it would be too late for `check_tables` to see what they change.
+        PERFORM ringfence.run_deferred(only_triggers => true);
     END IF;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();

@@ -306,13 +306,22 @@ $$;
 
 -- Runs the application's deferred constraints and triggers, which can fail the write or change further rows. It names them, because
 -- `ALL` would include the guard's own, and could not be undone for the rest of the transaction.
-CREATE FUNCTION ringfence.run_deferred() RETURNS void LANGUAGE plpgsql SET plan_cache_mode = 'auto' SET enable_seqscan = on SET jit = off AS $$
+-- `only_triggers` leaves out the constraints, which change no row.
+CREATE FUNCTION ringfence.run_deferred(only_triggers boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'auto' SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     immediate text[] := '{}';
     deferred text[] := '{}';
     due text[];
     due_deferred text[];
 BEGIN
+    -- Most databases have no such trigger, and this query is cheaper than the next.
+    IF only_triggers THEN
+        IF NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 't' AND condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
+            RETURN;
+        END IF;
+    END IF;
+
     -- A trigger can write to a further table, which has deferred triggers of its own.
     LOOP
         SELECT array_agg(DISTINCT name), array_agg(DISTINCT name) FILTER (WHERE NOT EXISTS (SELECT FROM pg_constraint AS namesake
@@ -320,7 +329,7 @@ BEGIN
         INTO due, due_deferred
         FROM pg_trigger JOIN pg_constraint AS own ON own.oid = tgconstraint, format('%s.%I', connamespace::regnamespace, conname) AS name
         WHERE tgrelid = ANY (ARRAY(SELECT oid FROM ringfence.written_tables())) AND tgdeferrable AND name <> ALL (immediate)
-            AND has_schema_privilege(connamespace, 'USAGE');
+            AND has_schema_privilege(connamespace, 'USAGE') AND (contype = 't' OR NOT only_triggers);
         EXIT WHEN due IS NULL;
 
         EXECUTE format('SET CONSTRAINTS %s IMMEDIATE', array_to_string(due, ', '));

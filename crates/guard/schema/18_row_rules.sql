@@ -5,14 +5,21 @@
 -- If a resource ends with more or fewer rows in a table, that is also a `create` or a `delete`. Replacing its rows, as an ORM does, is not.
 --
 -- If a rule holds a change, a route with `summary` asks as section 15 describes. Any other asks with a summary of only its resources, and
--- the approved write must change the same ones. The seal has these fields:
+-- the approved write must change the same ones.
+--
+-- A request cannot name what its handler has yet to do: a route that needs approval asks before its handler, and one in autocommit mode is
+-- stopped at its first held change, because it may act on that. So an approved write that meets further held changes asks again. That
+-- request includes the earlier one, and its statement alone takes the handler past all stops so far. The seal has these fields:
 --   creates, edits, deletes   The actions whose rules the cluster applies to the request's `covers`, besides the route's own.
---   resources                 Without `summary`: a digest of the changed resources and their actions.
---   open                      The handler was stopped at a commit, so the approval extends to more such changes in the same collections.
+--   resources                 Without `summary`: for each stop, a digest of the resources changed so far and their actions. With
+--                             `:open`, the handler had more to do, so the approval extends to more such changes in the same collections.
+--   round                     From the second request on: its number. The cluster lets it replace an approved one with a lower number.
+--   route                     The first request preceded the handler, and was approved by a `person` or an `allowance`.
 --
 -- It adds these to the settings of section 10:
 --   ringfence.has_rules   `on` if the triggers must also note the rows of the subject, and changes of ignored columns.
---   ringfence.write       Gains `approved` once the seal has matched. Its keys are an action, a space, and a resource or a collection.
+--   ringfence.write       Gains `passed_stops`, the number of digests that have matched, and `approved`, whose keys are an action, a
+--                         space, and a resource or a collection.
 
 -- The net effect of a write on one resource. `is_ignored` means that only ignored columns have changed. `part_actions` are those of
 -- the rows that an edit has added or removed.
@@ -141,10 +148,15 @@ CREATE FUNCTION ringfence.binds_resources(attempt jsonb) RETURNS boolean LANGUAG
     SELECT coalesce(strpos(attempt #>> '{approval,summary,seal}', ';resources=') > 0, false)
 $$;
 
+-- Returns a field of the seal in an attempt's statement.
+CREATE FUNCTION ringfence.sealed_field(attempt jsonb, name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT ringfence.seal_field(string_to_array(attempt #>> '{approval,summary,seal}', ';'), name)
+$$;
+
 -- Returns whether `check_rules` can still ask for the approval of the current write, which has no `summary`, or compare it with its seal.
 CREATE FUNCTION ringfence.can_ask_for_resources(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT coalesce(attempt #> '{grant,judges_rows}' = 'true' AND attempt->'summary' IS DISTINCT FROM 'true' AND attempt->>'deadline_ms' IS NULL
-        AND (attempt->>'approval' IS NULL OR ringfence.binds_resources(attempt))
+        AND (attempt #>> '{approval,summary}' IS NULL OR ringfence.binds_resources(attempt))
         AND current_setting('ringfence.open_key', true) = attempt->>'key' AND current_setting('ringfence.depth', true) = '0', false)
 $$;
 
@@ -153,8 +165,15 @@ CREATE FUNCTION ringfence.approves_group(attempt jsonb, resource text, needs_lea
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     statement jsonb := nullif(attempt->'approval', 'null');
-    is_in_reach boolean := starts_with(resource || '/', (attempt->>'resource') || '/') OR ringfence.is_covered(statement, resource);
+    first_approver text := ringfence.sealed_field(attempt, 'route');
+    is_in_reach boolean;
 BEGIN
+    -- The handler must pass whatever the route's own approval let it pass, or it would be stopped at a change that its seal does not bind.
+    IF first_approver IS NOT NULL AND attempt->>'deadline_ms' IS NULL THEN
+        statement := jsonb_build_object('covers', attempt->'covers', 'by_allowance', first_approver = 'allowance' OR statement @> '{"by_allowance": true}');
+    END IF;
+    is_in_reach := starts_with(resource || '/', (attempt->>'resource') || '/') OR ringfence.is_covered(statement, resource);
+
     IF statement IS NULL THEN
         RETURN false;
     ELSIF statement ? 'summary' AND attempt->>'deadline_ms' IS NULL THEN
@@ -210,7 +229,7 @@ BEGIN
         RETURN ringfence.lack_of_scopes(unleased, ringfence.as_written(attempt, changes));
     END IF;
     -- Admission checks a statement only if it knows that the write needs one.
-    IF (uses_statement OR (held <> '{}' AND ringfence.binds_resources(attempt))) AND NOT state ? 'approved' AND NOT attempt @> '{"summary": true}' THEN
+    IF (uses_statement OR (held <> '{}' AND attempt->>'approval' IS NOT NULL)) AND NOT state ? 'approved' AND NOT attempt @> '{"summary": true}' THEN
         rejection := ringfence.lack_of_sealed_approval(attempt,
             coalesce((attempt->>'now_unix_ms')::bigint, (1000 * date_part('epoch', transaction_timestamp()))::bigint));
     END IF;
@@ -225,40 +244,47 @@ CREATE FUNCTION ringfence.lack_of_resource_approval(
     state jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean, is_trial boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
+    max_stops constant integer := 8;
     attempt jsonb := state->'attempt';
-    seal text[] := string_to_array(attempt #>> '{approval,summary,seal}', ';');
+    passed_stops integer := coalesce((state->>'passed_stops')::integer, 0);
+    stop text := (string_to_array(ringfence.sealed_field(attempt, 'resources'), ','))[passed_stops + 1];
     is_held jsonb := jsonb_object(held, held);
     approved jsonb := coalesce(state->'approved', '{}');
     first ringfence.resource_change;
+    is_whole boolean;
 BEGIN
     SELECT * INTO first FROM unnest(changes) WHERE is_held ? resource
-        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)] LIMIT 1;
+        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)]
+    ORDER BY resource <> attempt->>'resource', resource LIMIT 1;
     IF NOT FOUND THEN
         RETURN NULL;
     ELSIF is_trial THEN
         RETURN '{}';
     END IF;
 
-    -- A new request would begin with the same changes, and end here again.
-    IF state ? 'approved' OR NOT (ringfence.can_ask_for_resources(attempt) OR (state ? 'is_before_effect' AND attempt->>'approval' IS NULL)) THEN
+    IF passed_stops = max_stops OR NOT (ringfence.can_ask_for_resources(attempt) OR (state ? 'is_before_effect' AND stop IS NULL)) THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('resource', first.resource, 'detail', format(
             'the write would %s %s, which needs an approval that this route cannot ask for; make that change in a separate write, or ask '
             'the service''s owner to %s', first.action, first.resource, CASE
-                WHEN state ? 'approved' THEN 'make all changes in one commit, or to declare the route `atomic`'
-                WHEN attempt->>'approval' IS NOT NULL THEN 'add it to the route''s `covers`, or to give the route `summary`'
+                WHEN passed_stops = max_stops THEN format('declare the route `atomic`, because it has already asked %s times', max_stops)
+                WHEN attempt->>'approval' IS NOT NULL THEN 'add it to the route''s `covers`'
                 ELSE 'make it in the handler of a route without an external effect' END)));
-    ELSIF seal IS NULL THEN
-        RETURN ringfence.request_for_resources(attempt, changes, held, row_actions, is_stopped);
-    ELSIF ringfence.seal_field(seal, 'resources') <> ringfence.resources_digest(attempt, changes) THEN
+    ELSIF stop IS NULL THEN
+        -- A statement that changes the route's own resource is usually the whole write, with its cascade.
+        is_whole := NOT is_stopped OR first.resource = attempt->>'resource'
+            OR (passed_stops = 0 AND EXISTS (SELECT FROM unnest(changes) WHERE resource = attempt->>'resource' AND action = 'delete'));
+        RETURN ringfence.request_for_resources(attempt, changes, held, row_actions, is_open => NOT is_whole);
+    ELSIF split_part(stop, ':', 1) <> ringfence.resources_digest(attempt, changes) THEN
         RETURN ringfence.outdated_approval(ARRAY(SELECT resource FROM unnest(changes) WHERE action <> 'create' LIMIT 64),
             'the write changes other resources than its approval names');
     END IF;
 
-    SELECT jsonb_object_agg(action || ' ' || name, true) INTO approved
+    SELECT approved || jsonb_object_agg(action || ' ' || name, true) INTO approved
     FROM unnest(changes), LATERAL (VALUES (resource), (CASE WHEN is_held ? resource AND resource <> attempt->>'resource'
-        AND ringfence.seal_field(seal, 'open') IS NOT NULL THEN ringfence.collection_of(resource, family) END)) AS names (name)
+        AND split_part(stop, ':', 2) = 'open' THEN ringfence.collection_of(resource, family) END)) AS names (name)
     WHERE name IS NOT NULL;
-    PERFORM set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{approved}', approved)::text, true);
+    PERFORM set_config('ringfence.write',
+        (ringfence.current_write() || jsonb_build_object('approved', approved, 'passed_stops', passed_stops + 1))::text, true);
     RETURN NULL;
 END $$;
 
@@ -327,24 +353,37 @@ BEGIN
     RETURN upper(left(title, 1) COLLATE "C") || substr(title, 2) || caveat;
 END $$;
 
+-- Returns the fields `round` and `route` for the request that follows an attempt's statement, each after a semicolon.
+CREATE FUNCTION ringfence.round_fields(attempt jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN attempt->>'approval' IS NOT NULL THEN concat(';round=', coalesce(ringfence.sealed_field(attempt, 'round')::integer, 1) + 1,
+        ';route=' || CASE WHEN ringfence.binds_resources(attempt) THEN ringfence.sealed_field(attempt, 'route')
+            WHEN attempt #> '{approval,by_allowance}' = 'true' THEN 'allowance' ELSE 'person' END) END
+$$;
+
 -- Builds the rejection with which a route without `summary` asks for approval. Its summary has a row without columns for each resource.
+-- If the attempt has a statement, the request also includes all that this has approved.
 CREATE FUNCTION ringfence.request_for_resources(
-    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean
+    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_open boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     change_names constant jsonb := '{"create": "inserted", "edit": "updated", "delete": "deleted"}';
     is_held jsonb := jsonb_object(held, held);
-    is_open boolean := is_stopped AND attempt->>'resource' <> ANY (held);
+    stops text := concat_ws(',', ringfence.sealed_field(attempt, 'resources'),
+        ringfence.resources_digest(attempt, changes) || CASE WHEN is_open THEN ':open' ELSE '' END);
+    known_covers jsonb := (SELECT coalesce(jsonb_agg(DISTINCT scope), '[]')
+        FROM (VALUES (attempt->'covers'), (attempt #> '{approval,covers}')) AS lists (list), jsonb_array_elements(nullif(list, 'null')) AS scope);
     covers text[];
     summary jsonb;
     entries jsonb;
     unbound text;
 BEGIN
-    covers := ringfence.covers_for(attempt, ARRAY(
+    row_actions := ARRAY(SELECT action FROM unnest('{create, edit, delete}'::text[]) AS action
+        WHERE action = ANY (row_actions) OR ringfence.sealed_field(attempt, action || 's') IS NOT NULL);
+    covers := ringfence.covers_for(jsonb_build_object('covers', known_covers), ARRAY(
         SELECT DISTINCT coalesce(CASE WHEN is_open AND resource <> attempt->>'resource' THEN ringfence.collection_of(resource, family) END, resource)
         FROM unnest(changes) WHERE is_held ? resource), ringfence.as_written(attempt, changes));
     summary := jsonb_strip_nulls(jsonb_build_object(
-        'title', ringfence.resources_title(attempt, changes, is_open), 'account', nullif(left(attempt->>'account', 256), ''),
+        'title', ringfence.resources_title(attempt, changes, strpos(stops, ':open') > 0), 'account', nullif(left(attempt->>'account', 256), ''),
         'tables', (SELECT jsonb_agg('{"inserted": 0, "updated": 0, "deleted": 0}' || counts || jsonb_build_object('table', table_name) ORDER BY table_name COLLATE "C")
             FROM (SELECT table_number, jsonb_object_agg(change_names->>action, total) AS counts
                 FROM (SELECT table_number, action, count(*) AS total FROM unnest(changes) GROUP BY 1, 2) AS counted GROUP BY 1) AS by_table
@@ -363,6 +402,6 @@ BEGIN
 
     RETURN ringfence.approval_request(CASE WHEN octet_length(summary::text) <= 16384 THEN summary || jsonb_build_object('seal',
         ringfence.seal(attempt, ringfence.digest_of(ringfence.canonical_json(summary)), concat(';;', ringfence.action_fields(row_actions),
-            ';resources=', ringfence.resources_digest(attempt, changes), CASE WHEN is_open THEN ';open=1' END, ';unbound=' || unbound))) END,
+            ';resources=', stops, ringfence.round_fields(attempt), ';unbound=' || unbound))) END,
         covers, (ringfence.actions_of(attempt))[2:]);
 END $$;

@@ -87,7 +87,8 @@ BEGIN
 
     PERFORM ringfence.resume(state->'attempt', state->'verdict');
     PERFORM set_config('ringfence.write', (ringfence.current_write()
-        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted')))::text, true);
+        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted',
+            'approved', state->'approved', 'passed_stops', state->'passed_stops')))::text, true);
     -- Yielding to a person would now leave half a write, so this one waits for its locks as a person does.
     PERFORM set_config('ringfence.lock_timeout', own_timeout, true), set_config('lock_timeout', own_timeout, true);
 

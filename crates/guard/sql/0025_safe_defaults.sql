@@ -53,6 +53,7 @@ DO $$ BEGIN PERFORM ringfence.copy_privileges('ringfence.protected_tables', 'rin
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
+DROP FUNCTION ringfence.run_deferred;
 DROP FUNCTION ringfence.scopes_for;
 DROP FUNCTION ringfence.outdated_approval;
 DROP FUNCTION ringfence.protect;
@@ -779,6 +780,8 @@ BEGIN
     END IF;
     IF has_summary THEN
         PERFORM ringfence.run_deferred();
+    ELSIF attempt->'check_tables' = 'true' AND current_setting('ringfence.depth', true) = '0' THEN
+        PERFORM ringfence.run_deferred(only_triggers => true);
     END IF;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
@@ -1623,6 +1626,39 @@ BEGIN
         is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
 END $$;
 
+CREATE FUNCTION ringfence.run_deferred(only_triggers boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'auto' SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    immediate text[] := '{}';
+    deferred text[] := '{}';
+    due text[];
+    due_deferred text[];
+BEGIN
+    IF only_triggers THEN
+        IF NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 't' AND condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
+            RETURN;
+        END IF;
+    END IF;
+
+    LOOP
+        SELECT array_agg(DISTINCT name), array_agg(DISTINCT name) FILTER (WHERE NOT EXISTS (SELECT FROM pg_constraint AS namesake
+            WHERE namesake.conname = own.conname AND namesake.connamespace = own.connamespace AND NOT namesake.condeferred))
+        INTO due, due_deferred
+        FROM pg_trigger JOIN pg_constraint AS own ON own.oid = tgconstraint, format('%s.%I', connamespace::regnamespace, conname) AS name
+        WHERE tgrelid = ANY (ARRAY(SELECT oid FROM ringfence.written_tables())) AND tgdeferrable AND name <> ALL (immediate)
+            AND has_schema_privilege(connamespace, 'USAGE') AND (contype = 't' OR NOT only_triggers);
+        EXIT WHEN due IS NULL;
+
+        EXECUTE format('SET CONSTRAINTS %s IMMEDIATE', array_to_string(due, ', '));
+        immediate := immediate || due;
+        deferred := deferred || due_deferred;
+    END LOOP;
+
+    IF deferred <> '{}' THEN
+        EXECUTE format('SET CONSTRAINTS %s DEFERRED', array_to_string(deferred, ', '));
+    END IF;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.row_changes(earlier_rows bigint) RETURNS ringfence.row_change[]
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -2029,8 +2065,14 @@ CREATE FUNCTION ringfence.approves_group(attempt jsonb, resource text, needs_lea
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     statement jsonb := nullif(attempt->'approval', 'null');
-    is_in_reach boolean := starts_with(resource || '/', (attempt->>'resource') || '/') OR ringfence.is_covered(statement, resource);
+    first_approver text := ringfence.sealed_field(attempt, 'route');
+    is_in_reach boolean;
 BEGIN
+    IF first_approver IS NOT NULL AND attempt->>'deadline_ms' IS NULL THEN
+        statement := jsonb_build_object('covers', attempt->'covers', 'by_allowance', first_approver = 'allowance' OR statement @> '{"by_allowance": true}');
+    END IF;
+    is_in_reach := starts_with(resource || '/', (attempt->>'resource') || '/') OR ringfence.is_covered(statement, resource);
+
     IF statement IS NULL THEN
         RETURN false;
     ELSIF statement ? 'summary' AND attempt->>'deadline_ms' IS NULL THEN
@@ -2078,7 +2120,7 @@ BEGIN
     IF unleased <> '{}' THEN
         RETURN ringfence.lack_of_scopes(unleased, ringfence.as_written(attempt, changes));
     END IF;
-    IF (uses_statement OR (held <> '{}' AND ringfence.binds_resources(attempt))) AND NOT state ? 'approved' AND NOT attempt @> '{"summary": true}' THEN
+    IF (uses_statement OR (held <> '{}' AND attempt->>'approval' IS NOT NULL)) AND NOT state ? 'approved' AND NOT attempt @> '{"summary": true}' THEN
         rejection := ringfence.lack_of_sealed_approval(attempt,
             coalesce((attempt->>'now_unix_ms')::bigint, (1000 * date_part('epoch', transaction_timestamp()))::bigint));
     END IF;
@@ -2092,39 +2134,46 @@ CREATE FUNCTION ringfence.lack_of_resource_approval(
     state jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean, is_trial boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
+    max_stops constant integer := 8;
     attempt jsonb := state->'attempt';
-    seal text[] := string_to_array(attempt #>> '{approval,summary,seal}', ';');
+    passed_stops integer := coalesce((state->>'passed_stops')::integer, 0);
+    stop text := (string_to_array(ringfence.sealed_field(attempt, 'resources'), ','))[passed_stops + 1];
     is_held jsonb := jsonb_object(held, held);
     approved jsonb := coalesce(state->'approved', '{}');
     first ringfence.resource_change;
+    is_whole boolean;
 BEGIN
     SELECT * INTO first FROM unnest(changes) WHERE is_held ? resource
-        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)] LIMIT 1;
+        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)]
+    ORDER BY resource <> attempt->>'resource', resource LIMIT 1;
     IF NOT FOUND THEN
         RETURN NULL;
     ELSIF is_trial THEN
         RETURN '{}';
     END IF;
 
-    IF state ? 'approved' OR NOT (ringfence.can_ask_for_resources(attempt) OR (state ? 'is_before_effect' AND attempt->>'approval' IS NULL)) THEN
+    IF passed_stops = max_stops OR NOT (ringfence.can_ask_for_resources(attempt) OR (state ? 'is_before_effect' AND stop IS NULL)) THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('resource', first.resource, 'detail', format(
             'the write would %s %s, which needs an approval that this route cannot ask for; make that change in a separate write, or ask '
             'the service''s owner to %s', first.action, first.resource, CASE
-                WHEN state ? 'approved' THEN 'make all changes in one commit, or to declare the route `atomic`'
-                WHEN attempt->>'approval' IS NOT NULL THEN 'add it to the route''s `covers`, or to give the route `summary`'
+                WHEN passed_stops = max_stops THEN format('declare the route `atomic`, because it has already asked %s times', max_stops)
+                WHEN attempt->>'approval' IS NOT NULL THEN 'add it to the route''s `covers`'
                 ELSE 'make it in the handler of a route without an external effect' END)));
-    ELSIF seal IS NULL THEN
-        RETURN ringfence.request_for_resources(attempt, changes, held, row_actions, is_stopped);
-    ELSIF ringfence.seal_field(seal, 'resources') <> ringfence.resources_digest(attempt, changes) THEN
+    ELSIF stop IS NULL THEN
+        is_whole := NOT is_stopped OR first.resource = attempt->>'resource'
+            OR (passed_stops = 0 AND EXISTS (SELECT FROM unnest(changes) WHERE resource = attempt->>'resource' AND action = 'delete'));
+        RETURN ringfence.request_for_resources(attempt, changes, held, row_actions, is_open => NOT is_whole);
+    ELSIF split_part(stop, ':', 1) <> ringfence.resources_digest(attempt, changes) THEN
         RETURN ringfence.outdated_approval(ARRAY(SELECT resource FROM unnest(changes) WHERE action <> 'create' LIMIT 64),
             'the write changes other resources than its approval names');
     END IF;
 
-    SELECT jsonb_object_agg(action || ' ' || name, true) INTO approved
+    SELECT approved || jsonb_object_agg(action || ' ' || name, true) INTO approved
     FROM unnest(changes), LATERAL (VALUES (resource), (CASE WHEN is_held ? resource AND resource <> attempt->>'resource'
-        AND ringfence.seal_field(seal, 'open') IS NOT NULL THEN ringfence.collection_of(resource, family) END)) AS names (name)
+        AND split_part(stop, ':', 2) = 'open' THEN ringfence.collection_of(resource, family) END)) AS names (name)
     WHERE name IS NOT NULL;
-    PERFORM set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{approved}', approved)::text, true);
+    PERFORM set_config('ringfence.write',
+        (ringfence.current_write() || jsonb_build_object('approved', approved, 'passed_stops', passed_stops + 1))::text, true);
     RETURN NULL;
 END $$;
 
@@ -2179,22 +2228,27 @@ BEGIN
 END $$;
 
 CREATE FUNCTION ringfence.request_for_resources(
-    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean
+    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_open boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     change_names constant jsonb := '{"create": "inserted", "edit": "updated", "delete": "deleted"}';
     is_held jsonb := jsonb_object(held, held);
-    is_open boolean := is_stopped AND attempt->>'resource' <> ANY (held);
+    stops text := concat_ws(',', ringfence.sealed_field(attempt, 'resources'),
+        ringfence.resources_digest(attempt, changes) || CASE WHEN is_open THEN ':open' ELSE '' END);
+    known_covers jsonb := (SELECT coalesce(jsonb_agg(DISTINCT scope), '[]')
+        FROM (VALUES (attempt->'covers'), (attempt #> '{approval,covers}')) AS lists (list), jsonb_array_elements(nullif(list, 'null')) AS scope);
     covers text[];
     summary jsonb;
     entries jsonb;
     unbound text;
 BEGIN
-    covers := ringfence.covers_for(attempt, ARRAY(
+    row_actions := ARRAY(SELECT action FROM unnest('{create, edit, delete}'::text[]) AS action
+        WHERE action = ANY (row_actions) OR ringfence.sealed_field(attempt, action || 's') IS NOT NULL);
+    covers := ringfence.covers_for(jsonb_build_object('covers', known_covers), ARRAY(
         SELECT DISTINCT coalesce(CASE WHEN is_open AND resource <> attempt->>'resource' THEN ringfence.collection_of(resource, family) END, resource)
         FROM unnest(changes) WHERE is_held ? resource), ringfence.as_written(attempt, changes));
     summary := jsonb_strip_nulls(jsonb_build_object(
-        'title', ringfence.resources_title(attempt, changes, is_open), 'account', nullif(left(attempt->>'account', 256), ''),
+        'title', ringfence.resources_title(attempt, changes, strpos(stops, ':open') > 0), 'account', nullif(left(attempt->>'account', 256), ''),
         'tables', (SELECT jsonb_agg('{"inserted": 0, "updated": 0, "deleted": 0}' || counts || jsonb_build_object('table', table_name) ORDER BY table_name COLLATE "C")
             FROM (SELECT table_number, jsonb_object_agg(change_names->>action, total) AS counts
                 FROM (SELECT table_number, action, count(*) AS total FROM unnest(changes) GROUP BY 1, 2) AS counted GROUP BY 1) AS by_table
@@ -2213,7 +2267,7 @@ BEGIN
 
     RETURN ringfence.approval_request(CASE WHEN octet_length(summary::text) <= 16384 THEN summary || jsonb_build_object('seal',
         ringfence.seal(attempt, ringfence.digest_of(ringfence.canonical_json(summary)), concat(';;', ringfence.action_fields(row_actions),
-            ';resources=', ringfence.resources_digest(attempt, changes), CASE WHEN is_open THEN ';open=1' END, ';unbound=' || unbound))) END,
+            ';resources=', stops, ringfence.round_fields(attempt), ';unbound=' || unbound))) END,
         covers, (ringfence.actions_of(attempt))[2:]);
 END $$;
 
@@ -2506,7 +2560,8 @@ BEGIN
 
     PERFORM ringfence.resume(state->'attempt', state->'verdict');
     PERFORM set_config('ringfence.write', (ringfence.current_write()
-        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted')))::text, true);
+        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted',
+            'approved', state->'approved', 'passed_stops', state->'passed_stops')))::text, true);
     PERFORM set_config('ringfence.lock_timeout', own_timeout, true), set_config('lock_timeout', own_timeout, true);
 
     IF earlier->'is_closed' = 'true' THEN
@@ -2824,8 +2879,12 @@ $$;
 
 CREATE FUNCTION ringfence.can_ask_for_resources(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT coalesce(attempt #> '{grant,judges_rows}' = 'true' AND attempt->'summary' IS DISTINCT FROM 'true' AND attempt->>'deadline_ms' IS NULL
-        AND (attempt->>'approval' IS NULL OR ringfence.binds_resources(attempt))
+        AND (attempt #>> '{approval,summary}' IS NULL OR ringfence.binds_resources(attempt))
         AND current_setting('ringfence.open_key', true) = attempt->>'key' AND current_setting('ringfence.depth', true) = '0', false)
+$$;
+
+CREATE FUNCTION ringfence.sealed_field(attempt jsonb, name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT ringfence.seal_field(string_to_array(attempt #>> '{approval,summary,seal}', ';'), name)
 $$;
 
 CREATE FUNCTION ringfence.resources_digest(attempt jsonb, changes ringfence.resource_change[]) RETURNS text LANGUAGE sql SET jit = off AS $$
@@ -2864,6 +2923,12 @@ RETURNS TABLE (table_number integer, change text, name text, relation oid, colum
     SELECT table_number, change, name, attrelid, attnum, concat(table_number, left(change, 1), attnum)
     FROM (SELECT DISTINCT table_number, change, jsonb_object_keys(new_digests) AS name FROM unnest(changes) WHERE change <> 'deleted') AS written
     JOIN ringfence.installed_recorders() ON number = table_number JOIN pg_attribute ON attrelid = relation AND attname = name
+$$;
+
+CREATE FUNCTION ringfence.round_fields(attempt jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN attempt->>'approval' IS NOT NULL THEN concat(';round=', coalesce(ringfence.sealed_field(attempt, 'round')::integer, 1) + 1,
+        ';route=' || CASE WHEN ringfence.binds_resources(attempt) THEN ringfence.sealed_field(attempt, 'route')
+            WHEN attempt #> '{approval,by_allowance}' = 'true' THEN 'allowance' ELSE 'person' END) END
 $$;
 
 CREATE FUNCTION ringfence.free_columns(changes ringfence.row_change[]) RETURNS text[] LANGUAGE sql STABLE AS $$

@@ -194,9 +194,101 @@ def test_a_handler_stops_at_its_first_commit_and_needs_one_approval_for_its_loop
 
     statement = approved(attempt, result)
     assert inventory.run(statement, LOOP.replace("id = 1", "id = 2"))["outcome"] == STALE
-    beyond = inventory.run(statement, f"{LOOP}{CHECK} DELETE FROM devices WHERE id = 3")
-    assert beyond["outcome"] == FORBIDDEN and "`atomic`" in beyond["detail"]
     assert inventory.run(statement, LOOP)["outcome"] == OK
+
+
+def requests_until_done(inventory, attempt, handler, **statement):
+    """Approve each request of a write until it has finished, and return the requests."""
+    requests, result = [], inventory.run(attempt, handler)
+    while result["outcome"] == HELD and len(requests) < 12:
+        changes = {} if requests else statement
+        requests.append(result)
+        result = inventory.run(approved(attempt, result, **changes), handler)
+    assert result["outcome"] == OK, result
+    return requests
+
+
+def titles(requests):
+    return [request.get("summary", {}).get("title") for request in requests]
+
+
+def test_a_handler_asks_again_for_each_further_kind_of_held_change(inventory, agent):
+    attempt = bulk(inventory, hold("edit", "delete"), hold("delete", scope="port/**"))
+    ports = CHECK.join(f"DELETE FROM ports WHERE id = {row}" for row in (1, 2, 3))
+    handler = f"{LOOP}{CHECK} {ports}{CHECK} DELETE FROM devices WHERE id = 3{CHECK}"
+
+    with agent.transaction(force_rollback=True):
+        first, second, third = requests_until_done(inventory, attempt, handler)
+    assert titles([second, third]) == [
+        "Delete port/1, and edit device/1, device/2, device/3, and possibly more of the same kind",
+        "Delete device/3 and port/1, port/2, port/3, and edit device/1, device/2, and possibly more of the same kind",
+    ]
+    assert second["covers"] == third["covers"] == ["device/**", "port/**"]
+    assert ";round=" not in first["summary"]["seal"] and ";round=3;" in third["summary"]["seal"]
+
+    # Each request binds the resources at every stop.
+    for old, new in [("9 WHERE id = 1", "9 WHERE id = 2"), ("ports WHERE id = 1", "ports WHERE id = 9")]:
+        assert inventory.run(approved(attempt, third), handler.replace(old, new))["outcome"] == STALE
+
+
+def test_an_approval_of_the_own_resource_does_not_open_its_cascade(inventory):
+    attempt = bulk(inventory, hold("edit"), hold("edit", scope="port/**"), resource="device/1")
+    ports = [f"UPDATE ports SET name = 'x' WHERE id = {row}{CHECK}" for row in (1, 2, 3)]
+    requests = requests_until_done(inventory, attempt, f"{PRICE}; {''.join(ports)}")
+    assert titles(requests) == [
+        "Edit device/1 and port/1",
+        "Edit device/1 and port/1, port/2, and possibly more of the same kind",
+    ]
+
+
+def test_a_write_that_would_ask_too_often_names_the_remedy(inventory, agent):
+    for kind in range(9):
+        agent.execute(f"CREATE TABLE t{kind} (id integer PRIMARY KEY)")
+        agent.execute(f"SELECT ringfence.protect('t{kind}', 'device/t{kind}/{{id}}')")
+    attempt = bulk(inventory, hold("create"))
+    handler = "".join(f"INSERT INTO t{kind} VALUES (1){CHECK}" for kind in range(9))
+
+    result = inventory.run(attempt, handler)
+    for _ in range(8):
+        assert result["outcome"] == HELD
+        result = inventory.run(approved(attempt, result), handler)
+    assert result["outcome"] == FORBIDDEN and "`atomic`" in result["detail"]
+
+
+@pytest.mark.parametrize("check", ["", CHECK], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("actions", [(), ("delete",)], ids=["every action", "deletions"])
+def test_an_approved_route_asks_again_for_its_cascade(inventory, agent, actions, check):
+    attempt = bulk(inventory, hold(), hold(*actions, scope="port/**"), resource="device/1", action="retire")
+    handler = f"{PRICE}{check}; {DELETE}{check}"
+
+    with agent.transaction(force_rollback=True):
+        first, second = requests_until_done(inventory, attempt, handler)
+    assert titles([first, second]) == [None, "Delete device/1 and 48 resources in port"]
+    assert second["covers"] and ";round=2;" in second["summary"]["seal"]
+
+    assert inventory.run(approved(attempt, first, fingerprint="other"), handler)["outcome"] == MISMATCH
+    agent.execute("INSERT INTO ports (device) VALUES (1)")
+    assert inventory.run(approved(attempt, second), handler)["outcome"] == STALE
+
+
+def test_a_route_that_an_allowance_approves_asks_for_its_rows(inventory):
+    attempt = bulk(inventory, hold("post", scope="device/1"), hold("create", "edit"), resource="device/1")
+    requests = requests_until_done(inventory, attempt, f"{PRICE}{CHECK} {CREATE}{CHECK}", by_allowance=True)
+    assert titles(requests)[:2] == [None, "Edit device/1"] and len(requests) == 3
+
+
+def test_a_second_commit_does_not_reuse_the_approval_of_the_first(inventory, agent):
+    attempt = bulk(inventory, hold("create"))
+    statement = inventory.approve(attempt, CREATE)
+    with transaction(agent) as result:
+        admit(agent, statement)
+        agent.execute(CREATE)
+        earlier = value(agent, "SELECT ringfence.prepare_commit(%s)", statement)
+        agent.execute("COMMIT AND CHAIN")
+        value(agent, "SELECT ringfence.continue_write(%s)", earlier)
+        agent.execute(CREATE)
+        value(agent, "SELECT ringfence.prepare_commit(%s)", statement)
+    assert result["outcome"] == HELD and value(agent, "SELECT count(*) FROM devices") == 4
 
 
 def test_an_atomic_route_names_the_resources_of_all_its_commits(inventory):
@@ -212,9 +304,9 @@ def test_the_approval_of_a_route_covers_its_own_resource_and_what_it_creates(inv
         return inventory.run(approved(attempt, {}, **statement), handler)
 
     other = "UPDATE devices SET cents = 7 WHERE id = 2"
-    assert run(other)["outcome"] == FORBIDDEN and "`covers`" in run(other)["detail"]
+    assert (run(other)["outcome"], run(other)["covers"]) == (HELD, ["device/2"])
     # No approver has seen a command that an allowance approves.
-    assert run(PRICE, by_allowance=True)["outcome"] == run(CREATE, by_allowance=True)["outcome"] == FORBIDDEN
+    assert run(PRICE, by_allowance=True)["outcome"] == run(CREATE, by_allowance=True)["outcome"] == HELD
     assert run(f"{PRICE}; {CREATE}")["outcome"] == run(other, covers=["device/2"])["outcome"] == OK
 
 

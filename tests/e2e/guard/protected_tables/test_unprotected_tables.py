@@ -65,6 +65,20 @@ def test_the_handler_stops_at_its_commit(run, agent):
     assert result["outcome"] == "action_not_permitted"
 
 
+def test_a_deferred_trigger_is_checked_too(run, agent):
+    agent.execute(f"""
+        CREATE FUNCTION restock() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {UPDATE}; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER restock AFTER INSERT ON logs DEFERRABLE INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION restock()""")
+    handler = "INSERT INTO logs VALUES (2, 2)"
+    result = run(handler)
+    assert result["outcome"] == "action_not_permitted" and "public.stock" in result["detail"]
+
+    agent.execute("SELECT ringfence.exclude('stock')")
+    assert run(handler)["outcome"] == OK
+    assert agent.execute("SELECT n FROM stock").fetchall() == [(2,)]
+
+
 def test_protect_schema_excludes_the_tables_that_it_leaves_out(run, agent):
     agent.execute("""
         CREATE SCHEMA other; CREATE TABLE other.sessions AS SELECT 1 AS n;
