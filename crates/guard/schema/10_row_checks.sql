@@ -97,7 +97,7 @@ BEGIN
     -- If the row may be hidden, the request's expectation stands. The sum disproves a wrong version, and `check_absence` a wrong absence.
     version := CASE WHEN is_found OR (subject IS NOT NULL AND expected->>0 IS NOT NULL) THEN total.version END;
     IF attempt->'compare' = 'true' AND NOT (CASE WHEN version IS NULL THEN expected = '[]' ELSE expected ? version::text END) THEN
-        RETURN ringfence.stale_version(resource, version);
+        RETURN ringfence.stale_version(resource, version, attempt);
     END IF;
     subject := coalesce(subject, resource);
     -- Compaction would drop the writer's ID from its earlier changes.
@@ -110,10 +110,10 @@ BEGIN
 END $$;
 
 -- Builds the rejection for a protected resource that is at another version than expected.
-CREATE FUNCTION ringfence.stale_version(resource text, version bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT ringfence.refusal('stale_version', jsonb_build_object('protected', true, 'resource', resource, 'version', version, 'detail',
-        format('%s %s, which the request did not expect; read it again, and check whether your change is still needed',
-            resource, coalesce('is at version "' || version || '"', 'does not exist'))))
+CREATE FUNCTION ringfence.stale_version(resource text, version bigint, attempt jsonb DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.explain_version(ringfence.refusal('stale_version', jsonb_build_object('protected', true, 'resource', resource, 'version', version,
+        'detail', format('%s %s, which the request did not expect; read it again, and check whether your change is still needed',
+            resource, coalesce('is at version "' || version || '"', 'does not exist')))), attempt)
 $$;
 
 -- Marks the transaction as that of a permitted attempt. Admission calls it, and so does the second transaction of an external effect.
@@ -133,7 +133,7 @@ BEGIN
         END IF;
         depth := current_setting('ringfence.depth')::integer + 1;
         state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
-            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name));
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name));
         writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
     ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
@@ -147,6 +147,7 @@ BEGIN
     ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
+        set_config('ringfence.run', attempt #>> '{grant,sub}', true),
         set_config('ringfence.open_key', attempt->>'key', true), set_config('ringfence.writer', coalesce(writer, ''), true),
         set_config('ringfence.summary', '', true), set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
 
@@ -219,27 +220,29 @@ END $$;
 
 -- Records the change of a row for a table's trigger. A resource is null if the row belongs to none before or after the change.
 -- `independent` is `only` if nothing but independent columns has changed, `also` if more has, and null if they have not.
-CREATE FUNCTION ringfence.record_row(table_number integer, operation text, old_resource text, new_resource text, independent text DEFAULT NULL)
-RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.record_row(
+    table_number integer, operation text, old_resource text, new_resource text, independent text DEFAULT NULL, changed text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     ignored boolean;
 BEGIN
     IF old_resource IS NOT DISTINCT FROM new_resource THEN
-        ignored := ringfence.record_change(table_number, operation, new_resource, 0, independent) IS NULL;
+        ignored := ringfence.record_change(table_number, operation, new_resource, 0, independent, changed => changed) IS NULL;
         RETURN;
     END IF;
     IF old_resource IS NOT NULL THEN
-        ignored := ringfence.record_change(table_number, operation, old_resource, -1, independent) IS NULL;
+        ignored := ringfence.record_change(table_number, operation, old_resource, -1, independent, changed => changed) IS NULL;
     END IF;
     IF new_resource IS NOT NULL THEN
-        ignored := ringfence.record_change(table_number, operation, new_resource, 1) IS NULL;
+        ignored := ringfence.record_change(table_number, operation, new_resource, 1, changed => changed) IS NULL;
     END IF;
 END $$;
 
 -- Advances a resource's version and, in a guarded transaction, notes the change for `check_changes`. `is_only_noted` leaves the version
 -- as it is, and needs no grant.
 CREATE FUNCTION ringfence.record_change(
-    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false
+    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false,
+    changed text[] DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     writer uuid;
@@ -252,7 +255,7 @@ DECLARE
 BEGIN
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
         IF resource IS NOT NULL THEN
-            ignored := ringfence.append_change(resource) IS NULL;
+            ignored := ringfence.append_change(resource, changed => changed) IS NULL;
         END IF;
         RETURN;
     END IF;
@@ -260,13 +263,13 @@ BEGIN
     writer := nullif(current_setting('ringfence.writer', true), '');
     needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = current_setting('ringfence.subject') THEN
-        ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
+        ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer, changed) IS NULL;
         IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.has_rules', true)) = '' THEN
             RETURN;
         END IF;
         needs_grant := false;
     ELSIF needs_grant AND resource IS NOT NULL THEN
-        ignored := ringfence.append_change(resource, nullif(independent = 'only', false), writer) IS NULL;
+        ignored := ringfence.append_change(resource, nullif(independent = 'only', false), writer, changed) IS NULL;
     END IF;
 
     -- A new row without a resource takes nothing from anyone.
@@ -301,15 +304,22 @@ BEGIN
 END $$;
 
 -- Records a change of the subject, which advances by one however many rows change, because `settle` counts on that.
-CREATE FUNCTION ringfence.record_subject(table_number integer, subject text, added_rows integer, independent boolean, of_writer uuid)
-RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.record_subject(
+    table_number integer, subject text, added_rows integer, independent boolean, of_writer uuid, items text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     -- The second transaction of an external effect can have begun before the migration that added this setting.
     subject_rows jsonb := coalesce(current_setting('ringfence.subject_rows', true), '{}');
     ignored boolean;
 BEGIN
+    items := coalesce(items, '{unknown}');
+    IF current_setting('ringfence.subject_state') <> '' THEN
+        ignored := ringfence.add_subject_items(subject, items) IS NULL;
+    END IF;
+
     IF current_setting('ringfence.subject_state') = '' THEN
-        INSERT INTO ringfence.changes VALUES (subject, 1, txid_current(), DEFAULT, of_writer, independent);
+        INSERT INTO ringfence.changes
+        VALUES (subject, 1, txid_current(), DEFAULT, of_writer, independent, NULL, items, NULL, current_setting('ringfence.run', true));
         ignored := concat(set_config('ringfence.subject_state', 'changed', true),
             set_config('ringfence.subject_kind', CASE WHEN independent THEN 'independent' ELSE '' END, true)) IS NULL;
     ELSIF independent IS NULL AND current_setting('ringfence.subject_kind', true) = 'independent' THEN
@@ -647,6 +657,7 @@ BEGIN
         -- At the commit, it would be too late for `check_tables` to see what they change.
         PERFORM ringfence.run_deferred(only_triggers => true);
     END IF;
+    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
@@ -707,7 +718,7 @@ BEGIN
         ELSE is_changed AND present.stored_name IS NOT NULL END;
     IF has_existed THEN
         PERFORM ringfence.reject(ringfence.stale_version(subject,
-            (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer));
+            (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer, attempt));
     END IF;
 END $$;
 
@@ -748,7 +759,7 @@ BEGIN
                 'detail', format('%s changed during the request; retry with the same key', subject))));
         END IF;
         PERFORM ringfence.reject(ringfence.stale_version(subject,
-            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END));
+            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END, attempt));
     END IF;
 
     IF current_setting('ringfence.subject_state') = 'resized' THEN
@@ -819,5 +830,5 @@ BEGIN
         PERFORM ringfence.check_changes();
     END IF;
     PERFORM set_config('ringfence.' || name, '', true)
-    FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name;
+    FROM unnest('{write, depth, subject, subject_state, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name;
 END $$;

@@ -1,6 +1,6 @@
 -- 11. Protecting a table
 --
--- `protect` generates two functions for each table, because PL/pgSQL can read a column quickly only by a name in its source. They run
+-- `protect` generates three functions for each table, because PL/pgSQL can read a column quickly only by a name in its source. They run
 -- with the privileges of their owner, whom `transfer_functions` chooses, so a table's writers need none on this schema.
 
 -- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
@@ -68,6 +68,7 @@ BEGIN
     END IF;
     PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
+    PERFORM ringfence.create_locker(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
     INSERT INTO ringfence.protected_tables
@@ -151,7 +152,8 @@ BEGIN
         'remove the triggers of ' || (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number),
         ARRAY(SELECT DISTINCT format('DROP TRIGGER IF EXISTS ringfence_yield ON %s', tgrelid::regclass)
             FROM pg_trigger WHERE tgfoid = to_regproc('ringfence.record_' || table_number))
-        || format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]) CASCADE', table_number));
+        || format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]), ringfence.lock_%1$s(text, text[]) CASCADE',
+            table_number));
     DELETE FROM ringfence.protected_tables WHERE number = table_number;
 END $$;
 
@@ -283,7 +285,7 @@ END $$;
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
--- `generated_columns` is there only for that function.
+-- `generated_columns` is there only for that function, which skips the names between the two comments.
 CREATE FUNCTION ringfence.recorder_source(
     relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
@@ -322,6 +324,7 @@ DECLARE
             old_resource text;
             new_resource text;
             has_changed boolean;
+            changed text[];
             ignored boolean;
         BEGIN
             IF operation = 'UPDATE' THEN
@@ -333,6 +336,13 @@ DECLARE
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
+            /* names */
+            IF operation = 'UPDATE' THEN
+                %13$s
+            ELSE
+                changed := CASE operation WHEN 'INSERT' THEN ARRAY['inserted ' || %14$L] WHEN 'DELETE' THEN ARRAY['deleted ' || %14$L] END;
+            END IF;
+            /* end of names */
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
@@ -341,7 +351,7 @@ DECLARE
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
                 %6$s
-                ignored := ringfence.append_change(new_resource%7$s) IS NULL;
+                ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
                 RETURN NULL;
             END IF;
 
@@ -370,7 +380,8 @@ DECLARE
         END $body$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
-        ringfence.recording_source(relation, table_number, family, columns), generated);
+        ringfence.recording_source(relation, table_number, family, columns), generated, ringfence.comparison_source(relation),
+        (SELECT relname FROM pg_class WHERE oid = relation));
 BEGIN
     RETURN body;
 END $$;
@@ -512,7 +523,7 @@ BEGIN
         EXECUTE format('ALTER FUNCTION ringfence.record_%s OWNER TO %s', table_number, CASE WHEN can_own THEN table_owner ELSE guard_owner END);
         -- A superuser's finder sees the rows that a policy hides from the owner.
         IF can_own AND NOT (is_superuser AND (SELECT relforcerowsecurity FROM pg_class WHERE oid = relation)) THEN
-            EXECUTE format('ALTER FUNCTION ringfence.find_%s OWNER TO %s', table_number, table_owner);
+            EXECUTE format('ALTER FUNCTION ringfence.find_%1$s OWNER TO %2$s; ALTER FUNCTION ringfence.lock_%1$s OWNER TO %2$s', table_number, table_owner);
         END IF;
     EXCEPTION WHEN insufficient_privilege THEN
         can_own := false;

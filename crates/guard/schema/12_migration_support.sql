@@ -61,12 +61,13 @@ CREATE FUNCTION ringfence.installed_recorders()
 RETURNS TABLE (
     number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
 ) LANGUAGE sql STABLE AS $$
-    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
-        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
-        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        ringfence.array_after(prosrc, 'shown => '), ringfence.array_after(prosrc, 'generated_columns text[[][]] := ')
-    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
+    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(source FROM 'append_change[(]''([^'']+)'),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(source, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(source, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(source, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ringfence.array_after(source, 'shown => '), ringfence.array_after(source, 'generated_columns text[[][]] := ')
+    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid,
+        regexp_replace(prosrc, '/[*] names [*]/.*/[*] end of names [*]/', '') AS source
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
 
@@ -102,7 +103,8 @@ BEGIN
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
                     recorder.ignore, recorder.independent, recorder.show, recorder.generated);
-                EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
+                EXECUTE format('DROP FUNCTION IF EXISTS ringfence.find_%1$s, ringfence.lock_%1$s', recorder.number);
+                PERFORM ringfence.create_locker(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
                 PERFORM ringfence.warn_of_gaps(protected);

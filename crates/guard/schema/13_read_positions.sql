@@ -243,8 +243,10 @@ DECLARE
     sent record;
     rejection jsonb;
 BEGIN
-    IF verdict->>'verdict' = 'refused' OR (attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)) THEN
+    IF verdict->>'verdict' = 'refused' THEN
         RETURN verdict;
+    ELSIF attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt) THEN
+        RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
     END IF;
     sent := ringfence.parse_positions(attempt->>'positions');
 
@@ -273,6 +275,8 @@ BEGIN
                 FROM jsonb_array_elements_text(verdict->'families') AS family));
         END IF;
     END IF;
+
+    rejection := coalesce(rejection, ringfence.check_shared(attempt, is_admitted => false));
 
     -- The response must not advance the caller's position, because it shows nothing of the other resources that the caller has read.
     -- It has no version either, which would cover a change that this write has disregarded.
@@ -407,7 +411,7 @@ DECLARE
 BEGIN
     IF NOT result.has_position AND matched = ANY (result.resources) THEN
         IF has_changed THEN
-            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint);
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
         END IF;
         result.resources := array_remove(result.resources, matched);
     END IF;
@@ -416,8 +420,9 @@ BEGIN
         RETURN ringfence.conflict_rejection('precondition_required', result.resources,
             'the write changes %s, but has no `Ringfence-Read-Position` from a read');
     ELSIF result.resources <> '{}' THEN
-        RETURN ringfence.conflict_rejection('stale_version', result.resources,
-            ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based');
+        RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
+                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based'),
+            attempt, attempt->>'positions', written);
     ELSIF attempt->>'approval' IS NULL THEN
         RETURN NULL;
     END IF;
@@ -428,7 +433,7 @@ BEGIN
         AND trim('"' FROM attempt #>> '{approval,expected_version}') = attempt #>> '{matched,version}'
     THEN
         IF has_changed THEN
-            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint);
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
         END IF;
         result.resources := array_remove(result.resources, matched);
     END IF;
@@ -436,9 +441,10 @@ BEGIN
     IF result.resources = '{}' THEN
         RETURN NULL;
     ELSIF result.has_position THEN
-        RETURN ringfence.conflict_rejection('stale_version', result.resources,
-            ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
-                || ' after the read on which the approval is based, so the write needs a new approval');
+        RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
+                ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
+                    || ' after the read on which the approval is based, so the write needs a new approval'),
+            attempt, ringfence.approved_positions(attempt), written);
     END IF;
     RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
         'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`, '

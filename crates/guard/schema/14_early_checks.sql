@@ -40,6 +40,7 @@ BEGIN
     noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
 
     -- The order is that of `settle`, so that a write with several faults gets the same rejection.
+    PERFORM ringfence.reject(ringfence.check_shared(state->'attempt', is_admitted => true));
     PERFORM ringfence.check_grant_so_far(state, noted);
     IF ringfence.checks_positions(state->'attempt') THEN
         PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));

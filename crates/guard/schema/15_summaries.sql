@@ -618,9 +618,9 @@ BEGIN
         PERFORM ringfence.lock_resources(written);
         resources := ringfence.changed_after(state->'attempt', limits[1], written);
         IF resources <> '{}' THEN
-            RETURN ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
+            RETURN ringfence.explain_positions(ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
                 CASE WHEN cardinality(resources) > 64 THEN 'more than 64 resources' ELSE array_to_string(resources, ', ') END)
-                || ' after the summary was made');
+                || ' after the summary was made'), state->'attempt', limits[1], written);
         END IF;
         problem := ringfence.excess_over(limits, changes);
     END IF;

@@ -47,7 +47,7 @@ BEGIN
 
     RETURN format($source$
         IF (old_resource IS NOT NULL OR operation = 'INSERT') AND (new_resource IS NOT NULL OR operation = 'DELETE') THEN
-            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent, changed) IS NULL;
         ELSE
             DECLARE
                 old_key text;
@@ -62,7 +62,7 @@ BEGIN
                     %7$s
                 END IF;
                 ignored := ringfence.record_parentless(%1$s, operation, old_resource, new_resource, independent, old_name, new_name,
-                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END) IS NULL;
+                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END, changed) IS NULL;
             END;
         END IF;$source$, table_number, family, label, read_primary_keys,
         ringfence.keys_source(relation, columns, 'old'), ringfence.keys_source(relation, columns, 'new'),
@@ -73,7 +73,7 @@ END $$;
 -- which `is_single` says no other row has. `sets_only_keys` means that an update has changed no column outside the template.
 CREATE FUNCTION ringfence.record_parentless(
     table_number integer, operation text, old_resource text, new_resource text, independent text, old_name text, new_name text,
-    is_single boolean, sets_only_keys boolean
+    is_single boolean, sets_only_keys boolean, changed text[] DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     is_guarded boolean := coalesce(current_setting('ringfence.depth', true), '') <> '';
@@ -85,20 +85,20 @@ DECLARE
     is_edit boolean := needs_check AND new_resource IS NULL AND operation <> 'UNCHANGED';
 BEGIN
     IF NOT is_checked OR operation = 'INSERT' OR coalesce(old_resource, new_resource) IS NOT NULL THEN
-        PERFORM ringfence.record_row(table_number, operation, old_resource, new_resource, independent);
+        PERFORM ringfence.record_row(table_number, operation, old_resource, new_resource, independent, changed);
     END IF;
 
     IF is_edit THEN
-        PERFORM ringfence.record_change(table_number, operation, old_name, -is_moved::integer, independent);
+        PERFORM ringfence.record_change(table_number, operation, old_name, -is_moved::integer, independent, changed => changed);
     ELSIF old_name IS NOT NULL AND operation <> 'UNCHANGED' THEN
-        PERFORM ringfence.append_change(old_name, nullif(independent = 'only', false), writer);
+        PERFORM ringfence.append_change(old_name, nullif(independent = 'only', false), writer, changed);
     END IF;
     IF is_moved AND new_name IS NOT NULL THEN
-        PERFORM ringfence.append_change(new_name, NULL, writer);
+        PERFORM ringfence.append_change(new_name, NULL, writer, changed);
     END IF;
     -- A write that only sets the parent can overwrite no edit but this one, which therefore has its own record.
     IF old_resource IS NOT NULL THEN
-        PERFORM ringfence.append_change(new_name || '.detached', NULL, writer);
+        PERFORM ringfence.append_change(new_name || '.detached', NULL, writer, changed);
     END IF;
 
     IF is_checked AND is_single AND operation = 'INSERT' THEN

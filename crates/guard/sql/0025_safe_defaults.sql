@@ -50,15 +50,24 @@ CREATE TYPE ringfence.resource_change AS (
 CREATE TABLE ringfence.excluded_tables (table_name text COLLATE "C" PRIMARY KEY);
 DO $$ BEGIN PERFORM ringfence.copy_privileges('ringfence.protected_tables', 'ringfence.excluded_tables'); END $$;
 
+-- A change record names its columns, its writer and its time. This rewrites no table.
+ALTER TABLE ringfence.changes ADD changed text[], ADD actor text, ADD run text, ADD changed_at timestamptz, ADD newest jsonb;
+ALTER TABLE ringfence.changes ALTER changed_at SET DEFAULT clock_timestamp();
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
+DROP FUNCTION ringfence.stale_version;
+DROP FUNCTION ringfence.append_change;
+DROP FUNCTION ringfence.record_row;
+DROP FUNCTION ringfence.record_subject;
 DROP FUNCTION ringfence.run_deferred;
 DROP FUNCTION ringfence.scopes_for;
 DROP FUNCTION ringfence.outdated_approval;
 DROP FUNCTION ringfence.protect;
 DROP FUNCTION ringfence.check_protectable;
 DROP FUNCTION ringfence.installed_recorders;
+DROP FUNCTION ringfence.record_change;
 DROP FUNCTION ringfence.create_recorder;
 DROP FUNCTION ringfence.request_approval;
 DROP FUNCTION ringfence.sealed_summary;
@@ -73,6 +82,7 @@ DROP FUNCTION ringfence.held_deletions;
 DROP FUNCTION ringfence.may_hide_deletion;
 DROP FUNCTION ringfence.protect_schema;
 DROP FUNCTION ringfence.is_protected_as;
+DROP FUNCTION ringfence.record_parentless;
 DROP FUNCTION ringfence.table_digests;
 DROP FUNCTION ringfence.unapproved_deletion;
 DROP FUNCTION ringfence.bound_rows;
@@ -465,10 +475,14 @@ BEGIN
     INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.append_change(of_resource text, independent boolean DEFAULT NULL, of_writer uuid DEFAULT NULL) RETURNS void
-LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.append_change(
+    of_resource text, independent boolean DEFAULT NULL, of_writer uuid DEFAULT NULL, changed text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     own_id bigint := txid_current();
+    run text := nullif(current_setting('ringfence.run', true), '');
+    actor text := CASE WHEN run IS NULL THEN
+        coalesce(left(nullif(current_setting('ringfence.actor', true), ''), 128), nullif(current_setting('role'), 'none'), session_user) END;
     ignored boolean;
 BEGIN
     IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
@@ -481,7 +495,97 @@ BEGIN
             ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
         END IF;
     END IF;
-    INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent);
+    INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent, NULL, changed, actor, run);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.compact(
+    of_resource text, max_records integer DEFAULT NULL, first_id bigint DEFAULT 0, last_id bigint DEFAULT 9223372036854775807,
+    independent boolean DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+BEGIN
+    WITH merged AS (
+        DELETE FROM ringfence.changes WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM ringfence.changes WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id
+                AND is_independent IS NOT DISTINCT FROM independent
+            ORDER BY transaction_id DESC LIMIT max_records FOR UPDATE SKIP LOCKED))
+        RETURNING weight, coalesce(newest_merged_id, transaction_id) AS id, changed_at, changes AS whole),
+    summed AS (
+        SELECT sum(weight) AS weight, max(id) AS id, min(coalesce(changed_at, '-infinity')) AS changed_at, array_agg(whole) AS records
+        FROM merged HAVING count(*) > 0)
+    INSERT INTO ringfence.changes (resource, weight, transaction_id, is_independent, newest_merged_id, changed_at, newest)
+    SELECT of_resource, weight, txid_current(), independent, id, changed_at, (
+        SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight))
+        FROM ringfence.newest_changes(records, NULL) AS part)
+    FROM summed;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.compare_version(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    resource text := attempt->>'resource';
+    expected jsonb := nullif(attempt->'expected_versions', 'null');
+    tables record := ringfence.tables_of(resource);
+    subject text := resource;
+    is_found boolean := true;
+    own_timeout text;
+    total record;
+    version bigint;
+    rejection jsonb;
+    ignored boolean;
+BEGIN
+    IF tables.families IS NULL THEN
+        RETURN '{"tracked": true}';
+    END IF;
+    IF tables.has_new_layout THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) IS NULL;
+    total := ringfence.sum_changes(resource, tables.families);
+    IF total.records = 0 OR NOT coalesce(expected ? total.version::text, false) THEN
+        own_timeout := current_setting('lock_timeout');
+        ignored := set_config('lock_timeout', ringfence.yield_timeout_ms(), true) IS NULL;
+        SELECT stored_name, row_count > 0 INTO subject, is_found FROM ringfence.find_rows(resource, needs_count => false);
+        ignored := set_config('lock_timeout', own_timeout, true) IS NULL;
+    END IF;
+    IF NOT is_found AND total.records = 0 AND NOT tables.is_exact THEN
+        RETURN '{"tracked": true}';
+    END IF;
+
+    IF subject <> resource THEN
+        ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0)) IS NULL;
+        rejection := ringfence.lack_of_cover(attempt, subject);
+        IF rejection IS NOT NULL AND (is_found OR expected->>0 IS NOT NULL) THEN
+            RETURN rejection;
+        ELSIF rejection IS NOT NULL THEN
+            subject := resource;
+        END IF;
+        total := ringfence.sum_changes(subject, tables.families);
+    END IF;
+
+    version := CASE WHEN is_found OR (subject IS NOT NULL AND expected->>0 IS NOT NULL) THEN total.version END;
+    IF attempt->'compare' = 'true' AND NOT (CASE WHEN version IS NULL THEN expected = '[]' ELSE expected ? version::text END) THEN
+        RETURN ringfence.stale_version(resource, version, attempt);
+    END IF;
+    subject := coalesce(subject, resource);
+    IF total.records > 16 AND attempt->>'positions' IS NULL AND coalesce(current_setting('ringfence.writer', true), '') = '' THEN
+        PERFORM ringfence.compact(subject, independent => is_independent) FROM ringfence.changes
+        WHERE changes.resource = subject GROUP BY is_independent HAVING count(*) > 8;
+    END IF;
+    RETURN jsonb_build_object('tracked', true, 'protected', true, 'version', version, 'subject', subject, 'families', tables.families,
+        'sum', total.version);
+END $$;
+
+CREATE FUNCTION ringfence.explain_version(rejection jsonb, attempt jsonb) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    read_version text := (SELECT version FROM jsonb_array_elements_text(nullif(attempt->'expected_versions', 'null')) AS version
+        ORDER BY length(version) DESC, version COLLATE "C" DESC LIMIT 1);
+    changes jsonb;
+BEGIN
+    changes := ringfence.changes_of(attempt, rejection->>'resource', false, read_version, NULL, NULL, was_absent => read_version IS NULL);
+    IF changes IS NULL THEN
+        RETURN rejection;
+    END IF;
+    RETURN ringfence.with_changes(rejection, jsonb_build_array(jsonb_strip_nulls(changes || jsonb_build_object('current_version', rejection->>'version'))));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -500,7 +604,7 @@ BEGIN
         END IF;
         depth := current_setting('ringfence.depth')::integer + 1;
         state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
-            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name));
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name));
         writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
     ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
@@ -514,6 +618,7 @@ BEGIN
     ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
+        set_config('ringfence.run', attempt #>> '{grant,sub}', true),
         set_config('ringfence.open_key', attempt->>'key', true), set_config('ringfence.writer', coalesce(writer, ''), true),
         set_config('ringfence.summary', '', true), set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
 
@@ -568,8 +673,27 @@ BEGIN
     RETURN NULL;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.record_change(
-    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false
+CREATE FUNCTION ringfence.record_row(
+    table_number integer, operation text, old_resource text, new_resource text, independent text DEFAULT NULL, changed text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF old_resource IS NOT DISTINCT FROM new_resource THEN
+        ignored := ringfence.record_change(table_number, operation, new_resource, 0, independent, changed => changed) IS NULL;
+        RETURN;
+    END IF;
+    IF old_resource IS NOT NULL THEN
+        ignored := ringfence.record_change(table_number, operation, old_resource, -1, independent, changed => changed) IS NULL;
+    END IF;
+    IF new_resource IS NOT NULL THEN
+        ignored := ringfence.record_change(table_number, operation, new_resource, 1, changed => changed) IS NULL;
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.record_change(
+    table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL, is_only_noted boolean DEFAULT false,
+    changed text[] DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     writer uuid;
@@ -582,7 +706,7 @@ DECLARE
 BEGIN
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
         IF resource IS NOT NULL THEN
-            ignored := ringfence.append_change(resource) IS NULL;
+            ignored := ringfence.append_change(resource, changed => changed) IS NULL;
         END IF;
         RETURN;
     END IF;
@@ -590,13 +714,13 @@ BEGIN
     writer := nullif(current_setting('ringfence.writer', true), '');
     needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = current_setting('ringfence.subject') THEN
-        ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
+        ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer, changed) IS NULL;
         IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.has_rules', true)) = '' THEN
             RETURN;
         END IF;
         needs_grant := false;
     ELSIF needs_grant AND resource IS NOT NULL THEN
-        ignored := ringfence.append_change(resource, nullif(independent = 'only', false), writer) IS NULL;
+        ignored := ringfence.append_change(resource, nullif(independent = 'only', false), writer, changed) IS NULL;
     END IF;
 
     IF resource IS NULL AND operation = 'INSERT' THEN
@@ -624,6 +748,35 @@ BEGIN
     IF needs_grant AND operation <> 'INSERT' AND current_setting('ringfence.summary', true) IS DISTINCT FROM 'on' THEN
         ignored := ringfence.check_row(table_number, operation, resource) IS NULL;
     END IF;
+END $$;
+
+CREATE FUNCTION ringfence.record_subject(
+    table_number integer, subject text, added_rows integer, independent boolean, of_writer uuid, items text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    subject_rows jsonb := coalesce(current_setting('ringfence.subject_rows', true), '{}');
+    ignored boolean;
+BEGIN
+    items := coalesce(items, '{unknown}');
+    IF current_setting('ringfence.subject_state') <> '' THEN
+        ignored := ringfence.add_subject_items(subject, items) IS NULL;
+    END IF;
+
+    IF current_setting('ringfence.subject_state') = '' THEN
+        INSERT INTO ringfence.changes
+        VALUES (subject, 1, txid_current(), DEFAULT, of_writer, independent, NULL, items, NULL, current_setting('ringfence.run', true));
+        ignored := concat(set_config('ringfence.subject_state', 'changed', true),
+            set_config('ringfence.subject_kind', CASE WHEN independent THEN 'independent' ELSE '' END, true)) IS NULL;
+    ELSIF independent IS NULL AND current_setting('ringfence.subject_kind', true) = 'independent' THEN
+        UPDATE ringfence.changes SET is_independent = NULL WHERE resource = subject AND transaction_id = txid_current() AND newest_merged_id IS NULL;
+        ignored := set_config('ringfence.subject_kind', '', true) IS NULL;
+    END IF;
+
+    IF added_rows <> 0 THEN
+        ignored := set_config('ringfence.subject_state', 'resized', true) IS NULL;
+    END IF;
+    subject_rows := subject_rows || jsonb_build_object(table_number, coalesce((subject_rows->>table_number::text)::bigint, 0) + added_rows);
+    ignored := set_config('ringfence.subject_rows', subject_rows::text, true) IS NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text, alike text[] DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
@@ -783,6 +936,7 @@ BEGIN
     ELSIF attempt->'check_tables' = 'true' AND current_setting('ringfence.depth', true) = '0' THEN
         PERFORM ringfence.run_deferred(only_triggers => true);
     END IF;
+    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
@@ -835,7 +989,7 @@ BEGIN
         ELSE is_changed AND present.stored_name IS NOT NULL END;
     IF has_existed THEN
         PERFORM ringfence.reject(ringfence.stale_version(subject,
-            (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer));
+            (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer, attempt));
     END IF;
 END $$;
 
@@ -864,7 +1018,7 @@ BEGIN
                 'detail', format('%s changed during the request; retry with the same key', subject))));
         END IF;
         PERFORM ringfence.reject(ringfence.stale_version(subject,
-            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END));
+            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END, attempt));
     END IF;
 
     IF current_setting('ringfence.subject_state') = 'resized' THEN
@@ -912,7 +1066,7 @@ BEGIN
         PERFORM ringfence.check_changes();
     END IF;
     PERFORM set_config('ringfence.' || name, '', true)
-    FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions, summary, has_rules}'::text[]) AS name;
+    FROM unnest('{write, depth, subject, subject_state, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name;
 END $$;
 
 CREATE FUNCTION ringfence.protect(
@@ -971,6 +1125,7 @@ BEGIN
     END IF;
     PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
+    PERFORM ringfence.create_locker(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
     INSERT INTO ringfence.protected_tables
@@ -985,6 +1140,17 @@ BEGIN
     PERFORM ringfence.ensure_seal_key();
     PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
     WHERE number = table_number AND current_setting('ringfence.defers_warnings', true) IS DISTINCT FROM 'on';
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.uninstall(table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.run_yielding(
+        'remove the triggers of ' || (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number),
+        ARRAY(SELECT DISTINCT format('DROP TRIGGER IF EXISTS ringfence_yield ON %s', tgrelid::regclass)
+            FROM pg_trigger WHERE tgfoid = to_regproc('ringfence.record_' || table_number))
+        || format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]), ringfence.lock_%1$s(text, text[]) CASCADE',
+            table_number));
+    DELETE FROM ringfence.protected_tables WHERE number = table_number;
 END $$;
 
 CREATE FUNCTION ringfence.check_protectable(
@@ -1058,6 +1224,7 @@ DECLARE
             old_resource text;
             new_resource text;
             has_changed boolean;
+            changed text[];
             ignored boolean;
         BEGIN
             IF operation = 'UPDATE' THEN
@@ -1069,6 +1236,13 @@ DECLARE
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
+            /* names */
+            IF operation = 'UPDATE' THEN
+                %13$s
+            ELSE
+                changed := CASE operation WHEN 'INSERT' THEN ARRAY['inserted ' || %14$L] WHEN 'DELETE' THEN ARRAY['deleted ' || %14$L] END;
+            END IF;
+            /* end of names */
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
@@ -1077,7 +1251,7 @@ DECLARE
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
                 %6$s
-                ignored := ringfence.append_change(new_resource%7$s) IS NULL;
+                ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
                 RETURN NULL;
             END IF;
 
@@ -1106,7 +1280,8 @@ DECLARE
         END $body$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
-        ringfence.recording_source(relation, table_number, family, columns), generated);
+        ringfence.recording_source(relation, table_number, family, columns), generated, ringfence.comparison_source(relation),
+        (SELECT relname FROM pg_class WHERE oid = relation));
 BEGIN
     RETURN body;
 END $$;
@@ -1207,6 +1382,30 @@ CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) 
     FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.transfer_functions(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    table_owner regrole := (SELECT relowner FROM pg_class WHERE oid = relation);
+    guard_owner regrole := (SELECT relowner FROM pg_class WHERE oid = 'ringfence.changes'::regclass);
+    is_superuser boolean := (SELECT rolsuper FROM pg_roles WHERE rolname = current_user);
+    can_own boolean := has_schema_privilege(table_owner, 'ringfence', 'USAGE') AND has_schema_privilege(table_owner, 'ringfence', 'CREATE')
+        AND (SELECT bool_and(has_table_privilege(table_owner, 'ringfence.' || name, needed))
+            FROM unnest('{changes, unchecked_changes, protected_tables, operations}'::text[]) AS name,
+                unnest('{SELECT, INSERT, UPDATE, DELETE}'::text[]) AS needed);
+BEGIN
+    BEGIN
+        EXECUTE format('ALTER FUNCTION ringfence.record_%s OWNER TO %s', table_number, CASE WHEN can_own THEN table_owner ELSE guard_owner END);
+        IF can_own AND NOT (is_superuser AND (SELECT relforcerowsecurity FROM pg_class WHERE oid = relation)) THEN
+            EXECUTE format('ALTER FUNCTION ringfence.find_%1$s OWNER TO %2$s; ALTER FUNCTION ringfence.lock_%1$s OWNER TO %2$s', table_number, table_owner);
+        END IF;
+    EXCEPTION WHEN insufficient_privilege THEN
+        can_own := false;
+    END;
+    IF NOT can_own AND NOT is_superuser THEN
+        RAISE WARNING 'the protection of % depends on the privileges of %; grant % all privileges on the schema ringfence and its tables, '
+            'and call ringfence.protect again', relation, current_user, table_owner;
+    END IF;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.warn_of_gaps(protected ringfence.protected_tables) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     relation regclass := protected.table_name;
@@ -1283,7 +1482,8 @@ BEGIN
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
                     recorder.ignore, recorder.independent, recorder.show, recorder.generated);
-                EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
+                EXECUTE format('DROP FUNCTION IF EXISTS ringfence.find_%1$s, ringfence.lock_%1$s', recorder.number);
+                PERFORM ringfence.create_locker(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
                 PERFORM ringfence.warn_of_gaps(protected);
@@ -1379,8 +1579,10 @@ DECLARE
     sent record;
     rejection jsonb;
 BEGIN
-    IF verdict->>'verdict' = 'refused' OR (attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)) THEN
+    IF verdict->>'verdict' = 'refused' THEN
         RETURN verdict;
+    ELSIF attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt) THEN
+        RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
     END IF;
     sent := ringfence.parse_positions(attempt->>'positions');
 
@@ -1409,6 +1611,8 @@ BEGIN
                 FROM jsonb_array_elements_text(verdict->'families') AS family));
         END IF;
     END IF;
+
+    rejection := coalesce(rejection, ringfence.check_shared(attempt, is_admitted => false));
 
     IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
         sent.general := '{}';
@@ -1455,6 +1659,54 @@ BEGIN
         RETURN '%s may have changed, because the database restarted or was replaced';
     END IF;
     RETURN '%s changed';
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    disregards boolean := coalesce(attempt->'disregards_independent' = 'true', false);
+    result record := ringfence.find_conflicts(attempt->>'positions', written, disregards);
+    matched text := attempt #>> '{matched,resource}';
+    has_changed boolean := attempt #> '{matched,present}' <> attempt #> '{matched,version}';
+BEGIN
+    IF NOT result.has_position AND matched = ANY (result.resources) THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
+    IF result.resources <> '{}' AND NOT result.has_position THEN
+        RETURN ringfence.conflict_rejection('precondition_required', result.resources,
+            'the write changes %s, but has no `Ringfence-Read-Position` from a read');
+    ELSIF result.resources <> '{}' THEN
+        RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
+                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based'),
+            attempt, attempt->>'positions', written);
+    ELSIF attempt->>'approval' IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    result := ringfence.find_conflicts(ringfence.approved_positions(attempt), written, disregards);
+    IF NOT result.has_position AND matched = ANY (result.resources)
+        AND trim('"' FROM attempt #>> '{approval,expected_version}') = attempt #>> '{matched,version}'
+    THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
+    IF result.resources = '{}' THEN
+        RETURN NULL;
+    ELSIF result.has_position THEN
+        RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
+                ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
+                    || ' after the read on which the approval is based, so the write needs a new approval'),
+            attempt, ringfence.approved_positions(attempt), written);
+    END IF;
+    RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
+        'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`, '
+        'or for a write with only `If-Match`, with that version in `expected_version`'));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
@@ -1519,6 +1771,7 @@ BEGIN
     state := ringfence.current_write();
     noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
 
+    PERFORM ringfence.reject(ringfence.check_shared(state->'attempt', is_admitted => true));
     PERFORM ringfence.check_grant_so_far(state, noted);
     IF ringfence.checks_positions(state->'attempt') THEN
         PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));
@@ -1844,9 +2097,9 @@ BEGIN
         PERFORM ringfence.lock_resources(written);
         resources := ringfence.changed_after(state->'attempt', limits[1], written);
         IF resources <> '{}' THEN
-            RETURN ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
+            RETURN ringfence.explain_positions(ringfence.outdated_approval(resources, format(ringfence.describe_change(limits[1], resources),
                 CASE WHEN cardinality(resources) > 64 THEN 'more than 64 resources' ELSE array_to_string(resources, ', ') END)
-                || ' after the summary was made');
+                || ' after the summary was made'), state->'attempt', limits[1], written);
         END IF;
         problem := ringfence.excess_over(limits, changes);
     END IF;
@@ -2388,9 +2641,48 @@ BEGIN
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.record_parentless(
+CREATE OR REPLACE FUNCTION ringfence.recording_source(relation regclass, table_number integer, family text, columns text[]) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    label text := (SELECT left(regexp_replace(relname, '[^A-Za-z0-9_]', '_', 'g'), 40) FROM pg_class WHERE oid = relation);
+    primary_key text[] := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+        WHERE conrelid = relation AND contype = 'p' ORDER BY attnum);
+    read_primary_keys text;
+BEGIN
+    BEGIN
+        read_primary_keys := 'old_key := ' || ringfence.keys_source(relation, primary_key, 'old') || '::text; '
+            || 'new_key := ' || ringfence.keys_source(relation, primary_key, 'new') || '::text;';
+    EXCEPTION WHEN SQLSTATE 'RF400' THEN
+        read_primary_keys := NULL;
+    END;
+
+    RETURN format($source$
+        IF (old_resource IS NOT NULL OR operation = 'INSERT') AND (new_resource IS NOT NULL OR operation = 'DELETE') THEN
+            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent, changed) IS NULL;
+        ELSE
+            DECLARE
+                old_key text;
+                new_key text;
+                old_name text;
+                new_name text;
+            BEGIN
+                BEGIN %4$s EXCEPTION WHEN OTHERS THEN NULL; END;
+                old_name := CASE WHEN operation <> 'INSERT' THEN ringfence.parentless_resource(%2$L, %5$s, %3$L, old_key) END;
+                new_name := CASE WHEN operation <> 'DELETE' THEN ringfence.parentless_resource(%2$L, %6$s, %3$L, new_key) END;
+                IF operation = 'UPDATE' THEN
+                    %7$s
+                END IF;
+                ignored := ringfence.record_parentless(%1$s, operation, old_resource, new_resource, independent, old_name, new_name,
+                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END, changed) IS NULL;
+            END;
+        END IF;$source$, table_number, family, label, read_primary_keys,
+        ringfence.keys_source(relation, columns, 'old'), ringfence.keys_source(relation, columns, 'new'),
+        (SELECT string_agg(format('new.%1$I := old.%1$I;', name), ' ') FROM unnest(columns) AS name));
+END $$;
+
+CREATE FUNCTION ringfence.record_parentless(
     table_number integer, operation text, old_resource text, new_resource text, independent text, old_name text, new_name text,
-    is_single boolean, sets_only_keys boolean
+    is_single boolean, sets_only_keys boolean, changed text[] DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     is_guarded boolean := coalesce(current_setting('ringfence.depth', true), '') <> '';
@@ -2401,19 +2693,19 @@ DECLARE
     is_edit boolean := needs_check AND new_resource IS NULL AND operation <> 'UNCHANGED';
 BEGIN
     IF NOT is_checked OR operation = 'INSERT' OR coalesce(old_resource, new_resource) IS NOT NULL THEN
-        PERFORM ringfence.record_row(table_number, operation, old_resource, new_resource, independent);
+        PERFORM ringfence.record_row(table_number, operation, old_resource, new_resource, independent, changed);
     END IF;
 
     IF is_edit THEN
-        PERFORM ringfence.record_change(table_number, operation, old_name, -is_moved::integer, independent);
+        PERFORM ringfence.record_change(table_number, operation, old_name, -is_moved::integer, independent, changed => changed);
     ELSIF old_name IS NOT NULL AND operation <> 'UNCHANGED' THEN
-        PERFORM ringfence.append_change(old_name, nullif(independent = 'only', false), writer);
+        PERFORM ringfence.append_change(old_name, nullif(independent = 'only', false), writer, changed);
     END IF;
     IF is_moved AND new_name IS NOT NULL THEN
-        PERFORM ringfence.append_change(new_name, NULL, writer);
+        PERFORM ringfence.append_change(new_name, NULL, writer, changed);
     END IF;
     IF old_resource IS NOT NULL THEN
-        PERFORM ringfence.append_change(new_name || '.detached', NULL, writer);
+        PERFORM ringfence.append_change(new_name || '.detached', NULL, writer, changed);
     END IF;
 
     IF is_checked AND is_single AND operation = 'INSERT' THEN
@@ -2808,6 +3100,261 @@ BEGIN
             WHERE CASE WHEN family = ANY (families) THEN NOT ringfence.is_unused_extension(protected, resource) END GROUP BY family) AS described);
 END $$;
 
+CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'BEGIN changed := nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
+            WHEN atttypid = ANY ('{bool, int2, int4, int8, uuid, date, timestamp, timestamptz, bytea}'::regtype[])
+                THEN 'new."%1$s" IS DISTINCT FROM old."%1$s"'
+            WHEN atttypid = ANY ('{text, varchar}'::regtype[]) THEN 'new."%1$s" COLLATE "C" IS DISTINCT FROM old."%1$s"'
+            ELSE 'record_image_ne(ROW(new."%1$s"), ROW(old."%1$s"))' END, replace(attname, '"', '""')),
+        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}''); EXCEPTION WHEN OTHERS THEN NULL; END;'
+    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped
+$$;
+
+CREATE FUNCTION ringfence.lacks_columns(families text[]) RETURNS boolean LANGUAGE plpgsql STABLE SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM ringfence.protected_tables WHERE CASE WHEN family = ANY (families) THEN
+        (SELECT strpos(prosrc, ringfence.comparison_source(to_regclass(table_name))) FROM pg_proc
+            WHERE oid = to_regproc('ringfence.record_' || number)) = 0 END);
+END $$;
+
+CREATE FUNCTION ringfence.add_subject_items(subject text, items text[]) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+BEGIN
+    UPDATE ringfence.changes SET changed = ARRAY(SELECT DISTINCT unnest(changed || items)), changed_at = clock_timestamp()
+    WHERE resource = subject AND transaction_id = own_id AND run IS NOT NULL AND NOT changed @> items;
+END $$;
+
+CREATE FUNCTION ringfence.newest_changes(records ringfence.changes[], seen txid_snapshot)
+RETURNS TABLE (item text, id bigint, changed_at timestamptz, actor text, run text, later_weight bigint) LANGUAGE sql STABLE AS $$
+    SELECT item, id, changed_at, actor, run,
+        later_weight + (SELECT coalesce(sum(weight), 0)::bigint FROM unnest(records) AS other WHERE other.changed_at > latest.changed_at)
+    FROM (
+        SELECT DISTINCT ON (item) * FROM (
+            SELECT unnest(coalesce(changed, '{unknown}')) COLLATE "C", coalesce(newest_merged_id, transaction_id), coalesce(changed_at, '-infinity'),
+                actor, run, 0::bigint
+            FROM unnest(records) WHERE newest IS NULL
+            UNION ALL
+            SELECT key COLLATE "C", (value->>0)::bigint, (value->>1)::timestamptz, value->>2, value->>3, (value->>4)::bigint
+            FROM unnest(records), jsonb_each(newest)
+        ) AS parts (item, id, changed_at, actor, run, later_weight)
+        WHERE txid_visible_in_snapshot(id, seen) IS NOT TRUE ORDER BY item, changed_at DESC) AS latest
+$$;
+
+CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
+        CASE kind WHEN 'unknown' THEN 'true' ELSE names END), '{}')
+    FROM (SELECT kind, jsonb_agg(DISTINCT substr(item, length(kind) + 2) COLLATE "C" ORDER BY substr(item, length(kind) + 2) COLLATE "C") AS names
+        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds
+$$;
+
+CREATE FUNCTION ringfence.changes_of(
+    attempt jsonb, of_resource text, is_new boolean, read_version text, seen txid_snapshot, of_writer uuid, was_absent boolean DEFAULT false
+) RETURNS jsonb LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    families text[];
+    own_id bigint := txid_current_if_assigned();
+    own_run text := CASE WHEN current_setting('ringfence.open_key', true) = attempt->>'key' THEN attempt #>> '{grant,sub}' END;
+    own_weight bigint;
+    present bigint;
+    unseen_weight bigint;
+    records ringfence.changes[];
+    result jsonb;
+BEGIN
+    IF (ringfence.cover(jsonb_build_object('grant', ringfence.expand_grant(attempt->'grant'), 'resource', of_resource))->>'error' = 'out_of_scope') THEN
+        RETURN NULL;
+    END IF;
+    families := coalesce((ringfence.tables_of(of_resource)).families, '{}');
+    own_weight := (SELECT coalesce(sum(weight), 0) FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id AND run = own_run);
+    present := (ringfence.sum_changes(of_resource, families)).version - own_weight;
+
+    records := ARRAY(SELECT change FROM ringfence.changes AS change
+        WHERE resource = ANY (CASE WHEN was_absent THEN '{}' ELSE families END || of_resource) AND transaction_id >= coalesce(txid_snapshot_xmin(seen), 0)
+            AND (writer = of_writer OR (run = own_run AND transaction_id = ANY (ringfence.earlier_ids() || own_id))) IS NOT TRUE
+        ORDER BY transaction_id DESC LIMIT 1000);
+    IF seen IS NULL AND NOT was_absent THEN
+        unseen_weight := present - ringfence.earlier_weight() - substring(read_version FROM '^[0-9]{1,18}$')::bigint;
+        IF (unseen_weight <= (SELECT sum(weight) FROM unnest(records)) OR cardinality(records) = 1000) IS NOT TRUE OR unseen_weight IS NULL THEN
+            unseen_weight := 0;
+        END IF;
+    END IF;
+
+    result := ringfence.edits_in(records, seen, unseen_weight);
+    RETURN jsonb_strip_nulls(result || jsonb_build_object('resource', of_resource, 'read_version', read_version,
+        'current_version', CASE WHEN NOT is_new AND (own_weight > 0 OR (ringfence.find_rows(of_resource, needs_count => false)).stored_name IS NOT NULL)
+            THEN present::text END,
+        'is_incomplete', nullif(result->'is_incomplete' = 'true' OR cardinality(records) = 1000 OR ringfence.lacks_columns(families), false)));
+END $$;
+
+CREATE FUNCTION ringfence.explain_positions(rejection jsonb, attempt jsonb, header text, written ringfence.written_resource[]) RETURNS jsonb
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    sent record := ringfence.parse_positions(header);
+    versions jsonb := ringfence.read_versions(header, sent.direct);
+    epoch text := ringfence.epoch();
+    general text := CASE WHEN cardinality(sent.general) = 1 THEN sent.general[1] END;
+    new_resources text[] := ARRAY(SELECT resource FROM unnest(written) WHERE is_new AND rejection->'resources' ? resource);
+    changes jsonb := '[]';
+    name text;
+BEGIN
+    FOR name IN SELECT jsonb_array_elements_text(rejection->'resources') LOOP
+        changes := changes || coalesce(ringfence.changes_of(attempt, name, name = ANY (new_resources), versions->>name,
+            ringfence.snapshot_of(coalesce(sent.direct->>name, general), epoch), sent.writer::uuid), '[]');
+        EXIT WHEN octet_length(changes::text) > 12288;
+    END LOOP;
+    RETURN ringfence.with_changes(rejection, changes);
+END $$;
+
+CREATE FUNCTION ringfence.with_changes(rejection jsonb, changes jsonb) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    told text := '';
+BEGIN
+    IF changes = '[]' THEN
+        RETURN rejection;
+    END IF;
+    FOR place IN 0..jsonb_array_length(changes) - 1 LOOP
+        IF length(told) > 600 THEN
+            told := told || format('. `changes` lists %s more', jsonb_array_length(changes) - place);
+            EXIT;
+        END IF;
+        told := told || '. ' || ringfence.changes_text(changes->place);
+    END LOOP;
+    RETURN rejection || jsonb_build_object('changes', changes, 'detail', (rejection->>'detail') || told);
+END $$;
+
+CREATE FUNCTION ringfence.changes_text(changes jsonb) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT format('In %s (%s), %s', changes->>'resource',
+        concat('read at version ' || (changes->>'read_version') || ', ', coalesce('now at version ' || (changes->>'current_version'), 'now absent')),
+        coalesce(string_agg(concat_ws(' ', coalesce(edit->>'run', (edit->'actor')::text, 'an unknown writer'),
+                coalesce((SELECT string_agg(verb || ' ' || substr(left((edit->list)::text, -1), 2), ' and ' ORDER BY rank)
+                    FROM (VALUES (1, 'columns', 'changed'), (2, 'inserted', 'inserted into'), (3, 'deleted', 'deleted from')) AS lists (rank, list, verb)),
+                    'changed unknown columns'),
+                'at ' || (edit->>'at')), '; ' ORDER BY place) || CASE WHEN changes ? 'is_incomplete' THEN '; this list may be incomplete' ELSE '' END,
+            'the changes are unknown'))
+    FROM jsonb_array_elements(changes->'edits') WITH ORDINALITY AS edits (edit, place)
+$$;
+
+CREATE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    name text;
+    tables record;
+    stored_name text;
+    shared ringfence.written_resource[] := '{}';
+BEGIN
+    FOR name IN
+        SELECT scope FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text), concat(s) AS scope
+        WHERE m = 's' AND right(scope, 3) <> '/**' AND (
+            SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
+            FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
+        ORDER BY scope COLLATE "C"
+    LOOP
+        tables := ringfence.tables_of(name);
+        IF tables.has_new_layout THEN
+            PERFORM ringfence.notice_layouts();
+        END IF;
+        stored_name := (ringfence.find_rows(name, needs_count => false)).stored_name;
+        shared := shared || ARRAY(
+            SELECT (coalesce(stored_name, name), family, stored_name IS NULL, false)::ringfence.written_resource FROM unnest(tables.families) AS family);
+    END LOOP;
+    RETURN shared;
+END $$;
+
+CREATE FUNCTION ringfence.create_locker(relation regclass, table_number integer, family text, columns text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.lock_%s(text, text[]) RETURNS void '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, format($body$
+        BEGIN
+            IF strpos($1, '~~') > 0 THEN
+                PERFORM FROM %1$s AS NEW WHERE %2$s = $1 FOR SHARE;
+            ELSE
+                PERFORM FROM %1$s AS NEW WHERE %3$s FOR SHARE;
+            END IF;
+        END $body$, relation, key.new_name, key.condition));
+END $$;
+
+CREATE FUNCTION ringfence.lock_rows(resource text, of_family text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    keys text[];
+    readings text[];
+    row_count bigint;
+BEGIN
+    FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND family = of_family AND resource ~ pattern ORDER BY is_parent DESC, number LOOP
+        IF to_regproc('ringfence.lock_' || protected.number) IS NULL THEN
+            PERFORM ringfence.reject_altered(protected.table_name);
+        END IF;
+        readings := ARRAY[regexp_match(resource, protected.pattern)];
+        IF cardinality(readings) > 1 AND strpos(resource, '~~') = 0 THEN
+            readings := coalesce(ringfence.split_keys(resource, of_family), readings);
+        END IF;
+
+        FOREACH keys SLICE 1 IN ARRAY readings LOOP
+            EXECUTE format('SELECT row_count FROM ringfence.find_%s($1, $2)', protected.number) INTO row_count USING resource, keys;
+            IF row_count > 0 THEN
+                EXECUTE format('SELECT ringfence.lock_%s($1, $2)', protected.number) USING resource, keys;
+            END IF;
+        END LOOP;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.check_shared(attempt jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    is_checked_again boolean := attempt @> '{"compare": true}' AND attempt->>'deadline_ms' IS NULL;
+    own_timeout text;
+    shared ringfence.written_resource[];
+    sent record;
+    rejection jsonb;
+BEGIN
+    IF (attempt @> '{"grant": {"scopes": [{"m": "s"}]}}' OR attempt @> '{"grant": {"groups": [{"m": "s"}]}}') IS NOT TRUE
+        OR (is_admitted AND NOT is_checked_again)
+    THEN
+        RETURN NULL;
+    END IF;
+
+    own_timeout := current_setting('lock_timeout');
+    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout
+        WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN ringfence.yield_timeout_ms()
+        ELSE '1' END, true);
+    shared := ringfence.shared_resources(attempt);
+    PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    IF shared = '{}' THEN
+        RETURN NULL;
+    END IF;
+
+    sent := ringfence.parse_positions(attempt->>'positions');
+    IF NOT sent.is_valid OR (sent.general = '{}' AND ringfence.checks_positions(attempt) AND attempt #>> '{expected_versions,0}' IS NOT NULL) THEN
+        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail', format(
+            'the lease has %s as `shared`, which only a valid `Ringfence-Read-Position` can check; send that header from your reads, '
+            'as an SDK does for a write without `If-Match`', (shared[1]).resource)));
+    END IF;
+
+    rejection := ringfence.shared_conflict(attempt, attempt->>'positions', shared, 'the read on which this write is based');
+    IF rejection IS NULL AND attempt->>'approval' IS NOT NULL THEN
+        rejection := ringfence.shared_conflict(attempt, ringfence.approved_positions(attempt), shared,
+            'the read on which the approval is based, so the write needs a new approval');
+    END IF;
+    RETURN rejection;
+END $$;
+
+CREATE FUNCTION ringfence.shared_conflict(attempt jsonb, header text, shared ringfence.written_resource[], basis text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    result record := ringfence.find_conflicts(header, shared, attempt @> '{"disregards_independent": true}');
+    rejection jsonb;
+BEGIN
+    IF NOT result.has_position OR result.resources = '{}' THEN
+        RETURN NULL;
+    END IF;
+    rejection := ringfence.conflict_rejection('stale_version', result.resources,
+        replace(ringfence.describe_change(header, result.resources), '%s', '%s, which the lease has as `shared`,') || ' after ' || basis);
+    RETURN ringfence.explain_positions(rejection || jsonb_build_object('detail',
+        (rejection->>'detail') || '; if a resource has no such URL, repeat all reads in a new run'), attempt, header, shared);
+END $$;
+
 CREATE FUNCTION ringfence.denial_of(resource text, action text) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
         format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
@@ -2833,16 +3380,23 @@ LANGUAGE sql IMMUTABLE AS $$
             jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
 $$;
 
+CREATE FUNCTION ringfence.stale_version(resource text, version bigint, attempt jsonb DEFAULT NULL) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.explain_version(ringfence.refusal('stale_version', jsonb_build_object('protected', true, 'resource', resource, 'version', version,
+        'detail', format('%s %s, which the request did not expect; read it again, and check whether your change is still needed',
+            resource, coalesce('is at version "' || version || '"', 'does not exist')))), attempt)
+$$;
+
 CREATE FUNCTION ringfence.installed_recorders()
 RETURNS TABLE (
     number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
 ) LANGUAGE sql STABLE AS $$
-    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
-        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
-        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        ringfence.array_after(prosrc, 'shown => '), ringfence.array_after(prosrc, 'generated_columns text[[][]] := ')
-    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
+    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(source FROM 'append_change[(]''([^'']+)'),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(source, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(source, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(source, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ringfence.array_after(source, 'shown => '), ringfence.array_after(source, 'generated_columns text[[][]] := ')
+    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid,
+        regexp_replace(prosrc, '/[*] names [*]/.*/[*] end of names [*]/', '') AS source
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
 
@@ -2896,6 +3450,20 @@ $$;
 
 CREATE FUNCTION ringfence.earlier_weight() RETURNS integer LANGUAGE sql STABLE AS $$
     SELECT coalesce((ringfence.earlier_commit()->>'weight')::integer, 0)
+$$;
+
+CREATE FUNCTION ringfence.edits_in(records ringfence.changes[], seen txid_snapshot, unseen_weight bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    WITH items AS (
+        SELECT *, row_number() OVER (ORDER BY changed_at DESC, item) AS place FROM ringfence.newest_changes(records, seen)
+        WHERE later_weight < unseen_weight IS NOT FALSE),
+    edits AS (
+        SELECT row_number() OVER (ORDER BY min(place)) AS place, ringfence.describe_items(array_agg(item)) - 'is_incomplete'
+            || jsonb_strip_nulls(jsonb_build_object('actor', actor, 'run', run,
+                'at', to_char(max(changed_at) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'))) AS edit
+        FROM items WHERE place <= 32 GROUP BY id, actor, run)
+    SELECT jsonb_build_object('edits', coalesce(jsonb_agg(edit ORDER BY place) FILTER (WHERE place <= 8), '[]'), 'is_incomplete',
+        count(*) NOT BETWEEN 1 AND 8 OR EXISTS (SELECT FROM items WHERE item = 'unknown' OR place > 32))
+    FROM edits
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.earlier(

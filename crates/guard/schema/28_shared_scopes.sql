@@ -1,0 +1,139 @@
+-- 28. Rows that a write has only read
+--
+-- A `shared` scope keeps other agents out, but not people. So a scope that names one protected resource is checked against the write's
+-- position, like a resource that it changes. A subtree is not, because a busy one would never pass.
+--
+-- Admission checks first, which keeps a stale write from its handler and its approver. `settle` locks the rows and checks again, so a
+-- person has either committed, which that check sees, or waits for the commit. An external effect and a route with its own version column
+-- have no such second check, and lock the rows at their admission.
+
+-- Returns the resources of an attempt's shared scopes, as the triggers spell them. `is_new` means that one has no row. A table in a schema
+-- that this role cannot use belongs to another service, as one in another database does.
+CREATE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    name text;
+    tables record;
+    stored_name text;
+    shared ringfence.written_resource[] := '{}';
+BEGIN
+    FOR name IN
+        SELECT scope FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text), concat(s) AS scope
+        WHERE m = 's' AND right(scope, 3) <> '/**' AND (
+            SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
+            FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
+        ORDER BY scope COLLATE "C"
+    LOOP
+        tables := ringfence.tables_of(name);
+        IF tables.has_new_layout THEN
+            PERFORM ringfence.notice_layouts();
+        END IF;
+        stored_name := (ringfence.find_rows(name, needs_count => false)).stored_name;
+        shared := shared || ARRAY(
+            SELECT (coalesce(stored_name, name), family, stored_name IS NULL, false)::ringfence.written_resource FROM unnest(tables.families) AS family);
+    END LOOP;
+    RETURN shared;
+END $$;
+
+-- Creates `lock_N(resource, parts)`, which locks the rows that `find_N` has found. It runs with its owner's privileges, because a lock
+-- needs the privilege to update, which a service may lack on a table that it only reads.
+CREATE FUNCTION ringfence.create_locker(relation regclass, table_number integer, family text, columns text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    key record := ringfence.key_of(relation, family, columns);
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.lock_%s(text, text[]) RETURNS void '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, format($body$
+        BEGIN
+            IF strpos($1, '~~') > 0 THEN
+                PERFORM FROM %1$s AS NEW WHERE %2$s = $1 FOR SHARE;
+            ELSE
+                PERFORM FROM %1$s AS NEW WHERE %3$s FOR SHARE;
+            END IF;
+        END $body$, relation, key.new_name, key.condition));
+END $$;
+
+-- Locks the rows of a resource in all tables of a family. Catching the errors of a lookup here would take a subtransaction for each lock,
+-- so `find_N` goes first.
+CREATE FUNCTION ringfence.lock_rows(resource text, of_family text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    keys text[];
+    readings text[];
+    row_count bigint;
+BEGIN
+    FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND family = of_family AND resource ~ pattern ORDER BY is_parent DESC, number LOOP
+        IF to_regproc('ringfence.lock_' || protected.number) IS NULL THEN
+            PERFORM ringfence.reject_altered(protected.table_name);
+        END IF;
+        readings := ARRAY[regexp_match(resource, protected.pattern)];
+        IF cardinality(readings) > 1 AND strpos(resource, '~~') = 0 THEN
+            readings := coalesce(ringfence.split_keys(resource, of_family), readings);
+        END IF;
+
+        FOREACH keys SLICE 1 IN ARRAY readings LOOP
+            EXECUTE format('SELECT row_count FROM ringfence.find_%s($1, $2)', protected.number) INTO row_count USING resource, keys;
+            IF row_count > 0 THEN
+                EXECUTE format('SELECT ringfence.lock_%s($1, $2)', protected.number) USING resource, keys;
+            END IF;
+        END LOOP;
+    END LOOP;
+END $$;
+
+-- Returns a rejection if a resource of a shared scope has changed since the reads of the write or of its approval. A write without a
+-- position is based on no read that could be checked.
+CREATE FUNCTION ringfence.check_shared(attempt jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    is_checked_again boolean := attempt @> '{"compare": true}' AND attempt->>'deadline_ms' IS NULL;
+    own_timeout text;
+    shared ringfence.written_resource[];
+    sent record;
+    rejection jsonb;
+BEGIN
+    IF (attempt @> '{"grant": {"scopes": [{"m": "s"}]}}' OR attempt @> '{"grant": {"groups": [{"m": "s"}]}}') IS NOT TRUE
+        OR (is_admitted AND NOT is_checked_again)
+    THEN
+        RETURN NULL;
+    END IF;
+
+    -- As in `yield_to_people`, the agent must lose a deadlock, unless it has already committed a part of its write.
+    own_timeout := current_setting('lock_timeout');
+    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout
+        WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN ringfence.yield_timeout_ms()
+        ELSE '1' END, true);
+    shared := ringfence.shared_resources(attempt);
+    PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    IF shared = '{}' THEN
+        RETURN NULL;
+    END IF;
+
+    sent := ringfence.parse_positions(attempt->>'positions');
+    IF NOT sent.is_valid OR (sent.general = '{}' AND ringfence.checks_positions(attempt) AND attempt #>> '{expected_versions,0}' IS NOT NULL) THEN
+        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail', format(
+            'the lease has %s as `shared`, which only a valid `Ringfence-Read-Position` can check; send that header from your reads, '
+            'as an SDK does for a write without `If-Match`', (shared[1]).resource)));
+    END IF;
+
+    rejection := ringfence.shared_conflict(attempt, attempt->>'positions', shared, 'the read on which this write is based');
+    IF rejection IS NULL AND attempt->>'approval' IS NOT NULL THEN
+        rejection := ringfence.shared_conflict(attempt, ringfence.approved_positions(attempt), shared,
+            'the read on which the approval is based, so the write needs a new approval');
+    END IF;
+    RETURN rejection;
+END $$;
+
+-- Does the work of `check_shared` for the positions of one header. Another service may have the URL of a resource, so no guard can tell
+-- that there is none.
+CREATE FUNCTION ringfence.shared_conflict(attempt jsonb, header text, shared ringfence.written_resource[], basis text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    result record := ringfence.find_conflicts(header, shared, attempt @> '{"disregards_independent": true}');
+    rejection jsonb;
+BEGIN
+    IF NOT result.has_position OR result.resources = '{}' THEN
+        RETURN NULL;
+    END IF;
+    rejection := ringfence.conflict_rejection('stale_version', result.resources,
+        replace(ringfence.describe_change(header, result.resources), '%s', '%s, which the lease has as `shared`,') || ' after ' || basis);
+    RETURN ringfence.explain_positions(rejection || jsonb_build_object('detail',
+        (rejection->>'detail') || '; if a resource has no such URL, repeat all reads in a new run'), attempt, header, shared);
+END $$;
