@@ -11,7 +11,7 @@ use super::{
 use crate::storage::journal::{Hit, JournalError, JournalPosition, JournalRecord, Segment, SegmentIndex};
 use ringfence_audit::{RecordCipher, record::open};
 use ringfence_protocol::{
-    OperationId, ResourceId, RunId, Scope, Tenant,
+    OperationId, Reason, ResourceId, RunId, Scope, Tenant,
     api::{AuditRecord, LastWrite, Stage},
 };
 use sha2::{Digest, Sha256};
@@ -353,8 +353,17 @@ impl Drop for Search {
 
 /// Extracts the write from a receipt, if it is a completed write to `resource`.
 fn reported_write(record: AuditRecord, tenant: &Tenant, resource: &ResourceId) -> Option<LastWrite> {
-    let is_own = record.tenant.as_ref() == Some(tenant) && record.resource == Some(resource.scope());
-    let AuditRecord { at, changed_fields, run, resulting_etag, .. } = record;
+    if record.tenant.as_ref() != Some(tenant) {
+        return None;
+    }
+    let is_own = record.resource == Some(resource.scope());
+    let AuditRecord { at, changed_fields, run, resulting_etag, changes, .. } = record;
+
+    if let Some(change) = changes.into_iter().find(|change| change.resource == *resource) {
+        let version = Reason::shortened(&format!("\"{}\"", change.version?));
+        let changed_fields = change.columns.iter().map(|column| Reason::shortened(column)).collect();
+        return Some(LastWrite { resource: resource.clone(), at, version, changed_fields, run });
+    }
     let version = resulting_etag.filter(|_| is_own && record.stage == Stage::Completed)?;
     Some(LastWrite { resource: resource.clone(), at, version, changed_fields, run })
 }

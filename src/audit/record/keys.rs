@@ -21,6 +21,9 @@ pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher)
     keys.extend(record.operation.map(|operation| by_operation(cipher, tenant, operation)));
     let written = record.resource.as_ref().filter(|_| is_write_receipt(record));
     keys.extend(written.map(|scope| by_write(cipher, tenant, scope.as_str())));
+    let others = record.changes.iter().map(|change| change.resource.as_str());
+    let others = others.filter(|resource| written.is_none_or(|own| own.as_str() != *resource));
+    keys.extend(others.map(|resource| by_write(cipher, tenant, resource)));
     // Other records with a key, such as those of leases, are too frequent to be worth indexing.
     let key_hash = record.key_hash.as_ref().filter(|_| is_about_a_write(record));
     keys.extend(key_hash.map(|hash| by_key(cipher, tenant, hash)));

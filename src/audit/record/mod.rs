@@ -428,6 +428,9 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
         reason: None,
         retention: None,
         keep_until: None,
+        changes: Vec::new(),
+        change_count: None,
+        change_scopes: Vec::new(),
         job: None,
     }
 }
@@ -705,11 +708,19 @@ fn request_record(
 
 /// Builds the record for a target's receipt.
 fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
-    AuditRecord {
+    // A search for any of these finds the record.
+    let mut scopes = vec![receipt.resource.scope()];
+    let listed = receipt.changes.iter().map(|change| &change.resource);
+    for scope in listed.map(ResourceId::scope).chain(receipt.change_scopes.iter().cloned()) {
+        if !scopes.contains(&scope) {
+            scopes.push(scope);
+        }
+    }
+
+    let mut record = AuditRecord {
         request_id: reason_text(receipt.request_id),
         method: reason_text(receipt.method),
         route: reason_text(receipt.route),
-        resource: Some(receipt.resource.scope()),
         action: receipt.action,
         run: receipt.run,
         lease: receipt.lease,
@@ -724,8 +735,13 @@ fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
         changed_fields: receipt.changed_fields,
         provider_reference: receipt.provider_reference,
         resulting_etag: receipt.resulting_etag,
+        changes: receipt.changes,
+        change_count: receipt.change_count,
+        change_scopes: receipt.change_scopes,
         ..blank(at, receipt.stage, RECEIPT)
-    }
+    };
+    set_scopes(&mut record, scopes);
+    record
 }
 
 /// Builds the record for a side effect of an entry.

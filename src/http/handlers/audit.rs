@@ -46,11 +46,12 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
 /// twice, with the same `key_hash` and `request_id`.
 ///
 /// A receipt invalidates approvals for the version that the write replaced. Send the expected version in
-/// `precondition` and the new version in `resulting_etag`.
+/// `precondition` and the new version in `resulting_etag`, or list each resource in `changes`.
 #[utoipa::path(post, path = "/v1/audit", operation_id = "add_receipt", tag = "audit", request_body = AuditReceipt,
     responses((status = 204, description = "The receipt is committed and will appear in every node's audit journal.")))]
 pub(crate) async fn receive(call: Call, Json(body): Json<AuditReceipt>) -> Result<NoContent, ApiError> {
-    let written = call.write(RequestKind::Receipt(Box::new(body))).await?;
+    let level = call.app.consensus.read(|state, _| state.level());
+    let written = call.write(RequestKind::receipt_at(level, body)).await?;
     Ok(NoContent { index: written.index })
 }
 

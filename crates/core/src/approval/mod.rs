@@ -1,6 +1,7 @@
 //! Approvals: a person's single-use authorization of one operation, exactly as it was shown.
 pub(crate) mod admission;
 pub(crate) mod allowances;
+mod outdated_reads;
 mod replaced;
 pub(crate) mod statements;
 pub(crate) mod supersede;

@@ -2,6 +2,7 @@
 //!
 //! The cluster detects this in three ways: the client retries with another version, another operation
 //! succeeds on the resource, or a target reports a write that replaced that version.
+use super::outdated_reads;
 use crate::state::{
     ApplyContext, State,
     operations::tables::{ApprovalRecord, OperationIndex, StaleResource},
@@ -55,6 +56,10 @@ impl State {
         receipt: &AuditReceipt,
         apply: &mut ApplyContext,
     ) {
+        if self.features().supersedes_by_changes() {
+            self.supersede_by_changes(tenant, receipt, apply);
+        }
+
         let Some(replaced) = replaced_version(receipt) else { return };
         let others = self.waiting_on(tenant, &receipt.resource);
         // An operation's own write does not supersede its approval.
@@ -66,13 +71,40 @@ impl State {
         }
     }
 
-    /// Returns the operations with an open approval and an expected version of `resource`, in ID order.
-    fn waiting_on(&self, tenant: &Tenant, resource: &ResourceId) -> Vec<(Arc<Operation>, Version)> {
+    /// Supersedes the approvals whose guard is going to reject their write, because of a change that a receipt lists.
+    ///
+    /// The receipt's stage does not matter: a handler can fail after it has committed the changes.
+    fn supersede_by_changes(&mut self, tenant: &Tenant, receipt: &AuditReceipt, apply: &mut ApplyContext) {
+        for change in &receipt.changes {
+            let others = self.with_open_approval(tenant, &change.resource);
+            let outdated = others.filter(|other| {
+                other.resource == change.resource
+                    && receipt.operation != Some(other.id)
+                    && outdated_reads::is_outdated(other, change, receipt)
+            });
+            for other in outdated.cloned().collect::<Vec<_>>() {
+                let moved = (other.resource.clone(), other.expected_version.clone());
+                self.require_reapproval(&other, Some(moved), apply);
+            }
+        }
+    }
+
+    /// Returns the unstarted operations on `resource` that have an open approval, in ID order.
+    fn with_open_approval(
+        &self,
+        tenant: &Tenant,
+        resource: &ResourceId,
+    ) -> impl Iterator<Item = &Arc<Operation>> {
         let judged = self.operations.listed(OperationIndex::Judged(tenant.clone(), resource.clone()), None);
-        let waiting = judged.filter(|operation| {
+        judged.filter(|operation| {
             let approval = operation.approval.and_then(|id| self.operations.approval(id));
             approval.is_some_and(|record| record.is_open())
-        });
+        })
+    }
+
+    /// Returns the operations with an open approval and an expected version of `resource`, in ID order.
+    fn waiting_on(&self, tenant: &Tenant, resource: &ResourceId) -> Vec<(Arc<Operation>, Version)> {
+        let waiting = self.with_open_approval(tenant, resource);
         let seen = |operation: &Arc<Operation>| {
             let (_, version) = operation.versions_seen().find(|(of, _)| *of == resource)?;
             Some((Arc::clone(operation), version.clone()))

@@ -10,7 +10,7 @@ use alloc::{
 use core::ops::RangeInclusive;
 use ringfence_protocol::{
     LeaseId, Mode, Scope,
-    api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_POOL, MAX_WRITE_SET, WriteSetEntry},
+    api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_LISTED_CHANGES, MAX_POOL, MAX_WRITE_SET, WriteSetEntry},
     refusal::{Detail, Violation},
 };
 
@@ -95,6 +95,8 @@ impl RequestKind {
                 check_count("progress", progress.len(), 0..=limits::MAX_BATCH_RENEWALS)
             }
             Self::Receipt(receipt) => {
+                check_count("changes", receipt.changes.len(), 0..=MAX_LISTED_CHANGES)?;
+                check_count("change_scopes", receipt.change_scopes.len(), 0..=MAX_LISTED_CHANGES)?;
                 check_count("changed_fields", receipt.changed_fields.len(), 0..=MAX_CHANGED_FIELDS)
             }
             Self::EndRun { .. }

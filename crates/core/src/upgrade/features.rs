@@ -206,6 +206,8 @@ predicates! {
         fn announces_policies;
         /// Read positions are kept and compared by database.
         fn tells_databases_apart;
+        /// An approval is superseded by the changes that a receipt lists.
+        fn supersedes_by_changes;
         /// An attempt at a job records how and when it ended.
         fn records_attempt_ends;
         /// An audit record about a job's run names the job.

@@ -14,7 +14,7 @@ use crate::{
 };
 use ringfence_protocol::{
     Mode,
-    api::{HistoryEvent, PolicyRule, StatementRule, TokenRole, WriteSetEntry},
+    api::{AuditReceipt, HistoryEvent, PolicyRule, StatementRule, TokenRole, WriteSetEntry},
     format::record::Record,
     gateway::{AttemptEffect, GatewayReport, InspectionDepth, ReadAccess, ReadCheck, ReadKind, WriteKind},
     refusal::Violation,
@@ -80,7 +80,7 @@ impl RequestKind {
             _ if self.write_set().iter().any(is_collection) => JOB_IDENTITY,
             Self::Acquire { attributes, .. } => attributes.level(),
             Self::Intent(request) => request.level(),
-            Self::Receipt(_) => JOURNAL,
+            Self::Receipt(receipt) => JOURNAL.max(receipt.level()),
             Self::Gateway(request) => request.level(),
             Self::CreateToken { role: TokenRole::Gateway, .. } => GATEWAY,
             Self::Session(_) => CONSOLE,
@@ -103,6 +103,19 @@ impl RequestKind {
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. } => 0,
         }
+    }
+}
+
+impl RequestKind {
+    /// Makes the request for a receipt, without the fields that a cluster cannot store while it holds its level.
+    #[must_use]
+    pub fn receipt_at(level: u32, mut receipt: AuditReceipt) -> Self {
+        if level < HANDOFF {
+            receipt.changes.clear();
+            receipt.change_scopes.clear();
+            (receipt.change_count, receipt.writer, receipt.transaction) = (None, None, None);
+        }
+        Self::Receipt(receipt.into())
     }
 }
 

@@ -6,8 +6,8 @@
 use crate::idempotency::{Record, attempt::Attempt, key, response::Done};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason,
-    ResourceId, RunId, Tenant, Timestamp,
-    api::{self, AuditReceipt, MAX_CHANGED_FIELDS},
+    ResourceId, RunId, Scope, Tenant, Timestamp,
+    api::{self, AuditReceipt, MAX_CHANGED_FIELDS, WrittenResource},
     jws::{JwsError, Signer25519, unverified},
 };
 use serde::{Deserialize, Serialize};
@@ -42,6 +42,22 @@ pub struct Trace {
     pub method: Option<String>,
     /// The request path.
     pub route: Option<String>,
+}
+
+/// The resources of protected tables that a write has changed, as `ringfence.written` reports them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Written {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changes: Vec<WrittenResource>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    change_count: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    change_scopes: Vec<Scope>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    writer: Option<Reason>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<Reason>,
 }
 
 /// The record of one decision. Field names match the cluster's audit log.
@@ -222,6 +238,8 @@ struct ReceiptClaims {
     resulting_etag: Option<String>,
     status: Option<u16>,
     error: Option<String>,
+    #[serde(flatten)]
+    written: Written,
 }
 
 /// Converts a signed receipt to the format of `POST /v1/audit`. Returns `None` if `signed` is not a receipt.
@@ -258,5 +276,10 @@ pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
         resulting_etag: text(said.resulting_etag),
         status: said.status,
         error: text(said.error),
+        changes: said.written.changes,
+        change_count: said.written.change_count,
+        change_scopes: said.written.change_scopes,
+        writer: said.written.writer,
+        transaction: said.written.transaction,
     })
 }

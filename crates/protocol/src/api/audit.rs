@@ -1,4 +1,5 @@
 //! Audit records, target receipts and signed tree heads.
+use super::WrittenResource;
 use crate::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
     Scope, Tenant, Timestamp, TokenId,
@@ -45,10 +46,9 @@ impl Stage {
 }
 
 /// An audit journal record. Never contains secrets or complete bodies.
-// Stored positionally, with trailing absent fields omitted. New fields must be appended, default to absent,
-// and be set only once the feature level guarantees that all nodes support them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(remote = "Self")]
 pub struct AuditRecord {
     /// Sequence number, starting at 1. The only gaps are signed tree heads, which are also numbered.
     pub seq: u64,
@@ -120,6 +120,15 @@ pub struct AuditRecord {
     pub retention: Option<crate::Name>,
     /// Time until which the record is retained, regardless of later policy changes.
     pub keep_until: Option<Timestamp>,
+    /// The resources of protected tables that the write created, edited or deleted, from a guard's receipt.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<WrittenResource>,
+    /// The number of all changed resources, if `changes` lists only some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change_count: Option<u64>,
+    /// Scopes that cover all changed resources, if `changes` lists only some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub change_scopes: Vec<Scope>,
     /// Name of the job, if `run` is its ID or one of its attempts.
     #[serde(default)]
     pub job: Option<Reason>,
@@ -140,7 +149,7 @@ pub const MAX_CHANGED_FIELDS: usize = 64;
 /// versions, never content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct AuditReceipt {
     /// Stage of the request at the target.
     pub stage: Stage,
@@ -201,6 +210,21 @@ pub struct AuditReceipt {
     /// Error code, if the request was rejected.
     #[serde(default)]
     pub error: Option<Reason>,
+    /// The resources of protected tables that the write created, edited or deleted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<WrittenResource>,
+    /// The number of all changed resources, if `changes` lists only some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change_count: Option<u64>,
+    /// Scopes that cover all changed resources, if `changes` lists only some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub change_scopes: Vec<Scope>,
+    /// The writer in the write's read positions, whose own approvals the changes do not supersede. Not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Reason>,
+    /// The write's first transaction, as the epoch of a read position, a dot and a hexadecimal ID. Not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transaction: Option<Reason>,
 }
 
 /// Response to `GET /v1/audit/head`: the latest signed tree head of the journal.

@@ -24,6 +24,7 @@ mod plan;
 #[cfg(feature = "json")]
 mod policy;
 mod poll;
+mod receipt_changes;
 mod resource;
 mod run;
 #[cfg(feature = "openapi")]
@@ -88,6 +89,7 @@ pub use policy::{
 pub use poll::{
     BATCH_POLL, MAX_DESCRIBED_LEASES, MAX_POLLED_LEASES, PollLeases, PolledLease, PolledLeases, WaitBlocker,
 };
+pub use receipt_changes::{ChangeKind, MAX_LISTED_CHANGES, WrittenResource};
 pub use resource::{Holder, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, ExtendRun, JoinRun, MAX_LABELS, Run, RunState};
 pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};

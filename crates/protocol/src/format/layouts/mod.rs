@@ -1,6 +1,7 @@
 //! The binary layouts of the API types that commands, states, the archive and peer messages contain.
 //!
 //! To add a field to one of these types, give it the next tag and the unreleased feature level.
+mod audit;
 mod jobs;
 
 use crate::{
