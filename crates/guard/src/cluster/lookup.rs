@@ -130,6 +130,18 @@ impl Guard {
         position.get()?.clone()
     }
 
+    /// Reads `ringfence.resource_tables` from the store of the lookups. Returns `None` if the store has failed.
+    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+    pub(crate) async fn resource_tables(&self, resource: Option<ResourceId>) -> Option<serde_json::Value> {
+        let tables = Arc::new(OnceLock::new());
+        let task = StoreTask { guard: self.clone(), work: Work::ReadTables(resource, Arc::clone(&tables)) };
+        let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
+        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(%error, "failed to list the tables of a resource");
+        }
+        tables.get()?.clone()
+    }
+
     pub(crate) async fn look_up_as(
         &self,
         account: Option<String>,

@@ -41,6 +41,8 @@ pub(super) enum Work {
     Observe(crate::VerifiedGrant),
     ReadId,
     ReadPosition(Option<ResourceId>, Arc<OnceLock<Option<String>>>),
+    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+    ReadTables(Option<ResourceId>, Arc<OnceLock<Option<serde_json::Value>>>),
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
@@ -76,6 +78,11 @@ impl StoreTask {
             }
             Work::ReadPosition(direct, position) => {
                 position.set(transaction.read_position(direct.as_ref()).await?).ok();
+                transaction.commit().await?;
+            }
+            #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+            Work::ReadTables(resource, tables) => {
+                tables.set(transaction.resource_tables(resource.as_ref()).await?).ok();
                 transaction.commit().await?;
             }
             Work::ReadVersion(resource, version) => {

@@ -27,6 +27,8 @@ mod protected;
 pub(crate) mod query;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod read_position;
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+mod read_tables;
 mod response;
 mod route;
 #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]

@@ -160,14 +160,17 @@ impl ProtectLayer {
             let is_read = head.method.is_safe();
             let is_marked = is_read && self.marks_read(&head).await?;
             let request = Request::from_parts(head, body);
-            let mut response = match (is_read, is_marked) {
-                (true, true) => agent_mark::marked(self.read(request, inner)).await,
-                (true, false) => self.read(request, inner).await,
-                (false, _) => self.write(request, inner).await?,
+            let handler = Box::pin(async {
+                match (is_read, is_marked) {
+                    (true, true) => agent_mark::marked(self.read(request, inner)).await,
+                    (true, false) => self.read(request, inner).await,
+                    (false, _) => self.write(request, inner).await.unwrap_or_else(|rejection| rejection),
+                }
+            });
+            let mut response = match position {
+                Some(position) => position.respond(handler).await,
+                None => handler.await,
             };
-            if let Some(position) = position {
-                position.add_to(&mut response).await;
-            }
             if is_read {
                 caching::restrict(response.headers_mut());
             }

@@ -1,7 +1,8 @@
 //! The read position in the response to an agent's read.
-use crate::Guard;
+use super::read_tables::ResourceTables;
+use crate::{Guard, postgres::statement_log};
 use axum_core::response::Response;
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, StatusCode};
 use ringfence_protocol::{READ_POSITION_HEADER, RESOURCE_HEADER, ResourceId};
 
 /// The content that a read's route declares.
@@ -21,6 +22,8 @@ pub(super) struct ReadPosition {
     position: String,
     /// The header with the version of a `Shown::Resource`.
     with_version: Option<String>,
+    /// Those of a `Shown::Resource`. For `Shown::NamedByResponse`, it is empty if no resource has several.
+    tables: ResourceTables,
     is_get: bool,
 }
 
@@ -35,10 +38,43 @@ impl ReadPosition {
             Some((_, position)) => position.to_owned(),
             None => guard.read_position(None).await?,
         };
-        Some(Self { guard, shown, position, with_version, is_get: method == Method::GET })
+        let tables = match &shown {
+            Shown::Resource(resource) => ResourceTables::of(&guard, Some(resource)).await?,
+            Shown::NamedByResponse => ResourceTables::of(&guard, None).await?,
+            Shown::Part => ResourceTables::default(),
+        };
+        Some(Self { guard, shown, position, with_version, tables, is_get: method == Method::GET })
     }
 
-    pub(super) async fn add_to(self, response: &mut Response) {
+    /// Runs the read's handler, and adds the position to its response.
+    pub(super) async fn respond(mut self, handler: impl Future<Output = Response>) -> Response {
+        let mut response = if self.tables.is_empty() {
+            handler.await
+        } else {
+            let (response, statements) = statement_log::record(handler).await;
+            if response.status() == StatusCode::OK
+                && !self.is_complete(named_resource(&response), &statements).await
+            {
+                self.shown = Shown::Part;
+            }
+            response
+        };
+        self.add_to(&mut response).await;
+        response
+    }
+
+    async fn is_complete(&self, named: Option<ResourceId>, statements: &str) -> bool {
+        match (&self.shown, named) {
+            (Shown::NamedByResponse, Some(resource)) => {
+                let tables = ResourceTables::of(&self.guard, Some(&resource)).await;
+                tables.is_some_and(|tables| tables.are_read_by(statements))
+            }
+            (Shown::NamedByResponse, None) => true,
+            (Shown::Resource(_) | Shown::Part, _) => self.tables.are_read_by(statements),
+        }
+    }
+
+    async fn add_to(self, response: &mut Response) {
         let status = response.status().as_u16();
         let is_missing = self.is_get && matches!(status, 404 | 410);
         if status >= 400 && !is_missing {
@@ -54,7 +90,15 @@ impl ReadPosition {
             Shown::Resource(resource) if is_missing && self.guard.is_absent(resource.clone()).await => {
                 Some(direct(resource))
             }
-            Shown::NamedByResponse if status == 200 => named_resource(response).as_ref().map(direct),
+            Shown::NamedByResponse if status == 200 => {
+                let named = named_resource(response);
+                if named.is_none() {
+                    tracing::warn!(
+                        "a direct read has not named its resource, so it resolves no conflict; set `Ringfence-Resource`"
+                    );
+                }
+                named.as_ref().map(direct)
+            }
             Shown::Part | Shown::Resource(_) | Shown::NamedByResponse => None,
         };
         let value = HeaderValue::try_from(value.unwrap_or(self.position))
@@ -64,11 +108,5 @@ impl ReadPosition {
 }
 
 fn named_resource(response: &Response) -> Option<ResourceId> {
-    let named = response.headers().get(RESOURCE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    if named.is_none() {
-        tracing::warn!(
-            "a direct read has not named its resource, so it resolves no conflict; set `Ringfence-Resource`"
-        );
-    }
-    named
+    response.headers().get(RESOURCE_HEADER)?.to_str().ok()?.parse().ok()
 }

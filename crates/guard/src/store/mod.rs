@@ -99,6 +99,15 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
+    /// Returns the result of `ringfence.resource_tables`: the resources with several tables, or only `resource`.
+    #[doc(hidden)]
+    fn resource_tables(
+        &mut self,
+        _resource: Option<&ResourceId>,
+    ) -> impl Future<Output = Result<Option<serde_json::Value>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
+    }
+
     /// Returns a value that changes when another server or a restored copy takes the store's place.
     #[doc(hidden)]
     fn instance(&mut self) -> impl Future<Output = Result<String, GuardError<Self::Error>>> + Send {

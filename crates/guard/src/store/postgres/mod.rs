@@ -86,6 +86,8 @@ pub(crate) mod session;
 #[cfg(feature = "sqlx")]
 pub mod sqlx;
 pub(crate) mod statement;
+#[cfg(any(feature = "sqlx", all(feature = "axum", feature = "cluster-no-provider", feature = "postgres")))]
+pub(crate) mod statement_log;
 #[cfg(feature = "postgres")]
 mod tokio;
 #[cfg(feature = "postgres")]

@@ -165,6 +165,14 @@ impl<S: Session> Transaction for S {
         Ok(send_one(self, statement).await?.and_then(|position| position.as_str().map(str::to_owned)))
     }
 
+    async fn resource_tables(
+        &mut self,
+        resource: Option<&ResourceId>,
+    ) -> Result<Option<serde_json::Value>, GuardError<S::Error>> {
+        let resource = Value::Text(resource.map(ToString::to_string));
+        send_one(self, Statement::new("SELECT ringfence.resource_tables($1)", [resource])).await
+    }
+
     async fn instance(&mut self) -> Result<String, GuardError<S::Error>> {
         let sql = "SELECT jsonb_build_array(extract(epoch FROM pg_postmaster_start_time()), 'ringfence.marks'::regclass::oid)";
         Ok(send_one(self, Statement::new(sql, [])).await?.unwrap_or_default().to_string())

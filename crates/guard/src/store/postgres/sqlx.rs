@@ -31,6 +31,7 @@ use super::{
     MigrateError, agent_mark, apply_migrations, is_busy, is_commit_uncertain, only_one, protection,
     session::Session,
     statement::{Statement, Value},
+    statement_log,
 };
 use crate::{
     error::GuardError,
@@ -53,7 +54,8 @@ use sqlx::{
 /// Returns the options of a pool on which an agent's request cannot change a protected row outside its guarded write.
 ///
 /// The pool marks each connection that such a request acquires, in `application_name`. That statement replaces the usual
-/// test of an idle connection, so it costs no further round trip. Do not replace `before_acquire` or `after_connect`.
+/// test of an idle connection, so it costs no further round trip. The pool also reports which tables a direct read has
+/// queried. Do not replace `before_acquire`, `after_connect` or `after_release`.
 ///
 /// ```no_run
 /// # async fn connect() -> sqlx::Result<sqlx::PgPool> {
@@ -64,12 +66,16 @@ use sqlx::{
 pub fn pool_options() -> PgPoolOptions {
     PgPoolOptions::new()
         .test_before_acquire(false)
-        .after_connect(|connection, _| {
-            Box::pin(async move { connection.execute(agent_mark::statement()).await.map(drop) })
+        .after_connect(|connection, _| Box::pin(prepare_for_task(connection)))
+        .before_acquire(|connection, _| Box::pin(async { prepare_for_task(connection).await.map(|()| true) }))
+        .after_release(|connection, _| {
+            Box::pin(async { statement_log::hooks::finish(connection).await.map(|()| true) })
         })
-        .before_acquire(|connection, _| {
-            Box::pin(async move { connection.execute(agent_mark::statement()).await.map(|_| true) })
-        })
+}
+
+async fn prepare_for_task(connection: &mut PgConnection) -> Result<(), Error> {
+    connection.execute(agent_mark::statement()).await?;
+    statement_log::hooks::start(connection).await
 }
 
 /// Migrates the `ringfence` schema and commits, leaving other schemas untouched. Idempotent and safe to call

@@ -1,5 +1,6 @@
 //! `GuardedRouter` and `Tx` on PostgreSQL.
 mod commands;
+mod direct_reads;
 mod marks;
 mod routes;
 mod shop;
