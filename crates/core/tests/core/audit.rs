@@ -120,6 +120,20 @@ fn tenant_is_a_namespace_and_not_a_scope_prefix() {
 }
 
 #[test]
+fn an_unencrypted_journal_is_exported_only_while_it_has_one_tenant() {
+    let (mut world, ..) = runs(1);
+    let auditor = world.token("default", "auditor", "reader");
+    let export =
+        |world: &World, is_open| world.state.export_audit(&world.state.subject(&auditor).unwrap(), is_open);
+    assert_eq!(export(&world, true), Ok(None));
+
+    let other = world.token("other", "orchestrator", "planner");
+    world.create_run(other, HOUR);
+    assert!(matches!(export(&world, true), Err(Refusal::Forbidden(_))));
+    assert_eq!(export(&world, false), Ok(Some("default".parse().unwrap())));
+}
+
+#[test]
 fn leases_of_another_tenants_run_are_never_listed() {
     let (mut world, _, runs) = runs(1);
     world.exclusive(runs[0], "svc/secret-project", 5000).unwrap();

@@ -1,4 +1,4 @@
-"""Runs seeded histories of parallel tasks with the Python client, and prints their counts.
+"""Runs seeded histories of parallel tasks with the Python or the Rust client, and prints their counts.
 
 Each edit adds its own word to a note, so a word that is missing at the end is a lost edit. One task runs at a
 time, and yields before each request and before each response. sdk/typescript/test/agents/histories.js has the
@@ -8,6 +8,7 @@ same tasks.
 import asyncio
 import json
 import random
+import subprocess
 import sys
 from collections import Counter
 from uuid import uuid4
@@ -19,6 +20,32 @@ MAX_TRIES = 40
 PEOPLE = httpx.Client(trust_env=False, timeout=60)
 
 
+class RustTransport(httpx.AsyncBaseTransport):
+    """Lets the Rust agent send each request, with one handle for each task."""
+
+    def __init__(self, driver: str, scope: str) -> None:
+        self.agent = subprocess.Popen(
+            [driver, "lease", scope], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        command = {
+            "task": asyncio.current_task().get_name(),
+            "method": request.method,
+            "url": str(request.url),
+            "json": json.loads(request.content or "null"),
+            "if_match": request.headers.get("If-Match"),
+            "with_content": True,
+        }
+        print(json.dumps(command), file=self.agent.stdin, flush=True)
+        reply = json.loads(self.agent.stdout.readline())
+        return httpx.Response(reply["status"], headers=reply.get("headers"), text=reply["body"])
+
+    async def aclose(self) -> None:
+        self.agent.communicate()
+        assert self.agent.returncode == 0
+
+
 class History(httpx.AsyncBaseTransport):
     def __init__(self, seed: int, url: str, store: str, counts: Counter[str]) -> None:
         self.random, self.counts, self.id = random.Random(seed), counts, uuid4().hex
@@ -26,7 +53,7 @@ class History(httpx.AsyncBaseTransport):
         self.words: list[str] = []
         self.turns: list[asyncio.Event] = []
         self.has_yielded = asyncio.Event()
-        self.network = httpx.AsyncHTTPTransport(verify=False)
+        self.network: httpx.AsyncBaseTransport = httpx.AsyncHTTPTransport(verify=False)
 
     async def turn(self) -> None:
         self.turns.append(turn := asyncio.Event())
@@ -110,7 +137,7 @@ class History(httpx.AsyncBaseTransport):
         if is_saved:
             await self.finish(second, await self.write("PUT", text + second))
 
-    async def run(self, auth: ringfence.GuardAuth) -> None:
+    async def run(self, auth: ringfence.GuardAuth | None) -> None:
         self.http = httpx.AsyncClient(auth=auth, transport=self, trust_env=False, timeout=60)
         self.append_as_a_person(".")
         kinds = [self.editor, self.downloader, self.poller, self.blind_retrier]
@@ -137,11 +164,15 @@ class History(httpx.AsyncBaseTransport):
         self.counts["lost"] += sum(word not in text for word in self.words)
 
 
-def main(url: str, store: str, first: str, end: str) -> None:
+def main(url: str, store: str, first: str, end: str, rust_driver: str = "") -> None:
     counts = Counter(finished=0, rejected=0, lost=0, stuck=0)
     with ringfence.Client() as client:
         for seed in range(int(first), int(end)):
             history = History(seed, url, store, counts)
+            if rust_driver:
+                history.network = RustTransport(rust_driver, f"note/{history.id}")
+                asyncio.run(history.run(auth=None))
+                continue
             with client.run("edit") as run, run.lease(f"note/{history.id}") as lease:
                 asyncio.run(history.run(ringfence.GuardAuth(lease)))
     print(json.dumps(counts))

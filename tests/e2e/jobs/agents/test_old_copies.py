@@ -21,6 +21,7 @@ from .shop import Order
 
 HISTORIES = {
     "python": [sys.executable, REPOSITORY / "tests/e2e/jobs/agents/histories.py"],
+    "rust": [sys.executable, REPOSITORY / "tests/e2e/jobs/agents/histories.py"],
     "typescript": ["node", REPOSITORY / "sdk/typescript/test/agents/histories.js"],
     "plain typescript": ["node", REPOSITORY / "sdk/typescript/test/agents/histories.js", "--plain"],
 }
@@ -203,6 +204,8 @@ def test_a_model_must_read_again_between_its_action_and_its_save(take, shop, sto
 )
 def test_no_history_loses_an_edit_and_every_task_finishes(shop, stock, front, language, seeds):
     command = [*HISTORIES[language], stock.url, f"{front}/files", *map(str, seeds)]
+    if language == "rust":
+        command.append(shop.cluster.binaries.example("job-driver"))
     output = subprocess.run(command, env=environment(shop.env), stdout=subprocess.PIPE, check=True).stdout
     counts = json.loads(output)
     print(f"{counts}: {counts['rejected'] / counts['finished']:.2f} rejections per finished write")

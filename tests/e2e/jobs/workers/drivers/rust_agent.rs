@@ -1,4 +1,4 @@
-//! An agent that has no header code, for `tests/e2e/jobs/agents/test_rust_reads.py`. It finds its cluster in the
+//! An agent that has no header code, for `test_rust_reads.py` and `histories.py`. It finds its cluster in the
 //! environment, and reads one command from each line.
 use crate::{reply, text};
 use anyhow::Result;
@@ -20,7 +20,10 @@ fn next_command() -> Option<Value> {
 
 fn request(http: &mut Http, command: &Value) -> Result<RequestBuilder> {
     let method: Method = text(&command["method"]).parse()?;
-    let request = http.request(method, text(&command["url"]));
+    let mut request = http.request(method, text(&command["url"]));
+    if let Some(etag) = command["if_match"].as_str() {
+        request = request.header("if-match", etag);
+    }
     Ok(if command["json"].is_null() { request } else { request.json(&command["json"]) })
 }
 
@@ -34,7 +37,17 @@ pub(crate) async fn under_lease(scope: &str) -> Result<()> {
     while let Some(command) = next_command() {
         let http = tasks.entry(text(&command["task"]).to_owned()).or_insert_with(|| first.clone());
         let response = request(http, &command)?.send().await?;
-        reply(&json!({"status": response.status().as_u16(), "resources": resources_to_read(&response)}));
+        let mut result =
+            json!({"status": response.status().as_u16(), "resources": resources_to_read(&response)});
+        if command["with_content"] == true {
+            for name in ["etag", "location"] {
+                if let Some(value) = response.headers().get(name) {
+                    result["headers"][name] = value.to_str()?.into();
+                }
+            }
+            result["body"] = response.text().await?.into();
+        }
+        reply(&result);
     }
     Ok(run.end().await?)
 }
