@@ -321,7 +321,10 @@ impl<'a> JobWrite<'a> {
             && let Some(statement) = self.job.start_approved(earlier).await
         {
             let result = self.exchange(&with_header(request, APPROVAL_HEADER, &statement)?).await;
-            let Some(finding) = self.finding.as_mut().filter(|it| is_approval_unfit(it)) else {
+            let asks_again =
+                matches!(&result, Err(JobError::Status(it)) if approval::claim_for(request, it).is_some());
+            let Some(finding) = self.finding.as_mut().filter(|it| is_approval_unfit(it) && !asks_again)
+            else {
                 return result;
             };
 
@@ -359,7 +362,9 @@ impl<'a> JobWrite<'a> {
             let wait = self.approval_wait.saturating_sub(started.elapsed());
             match self.job.obtain_approval(&self.entry.key, &claim, wait).await? {
                 Decision::Approved(Some(statement)) => {
-                    return self.exchange(&with_header(request, APPROVAL_HEADER, &statement)?).await;
+                    // The guard asks again if the handler goes on to further changes that need approval.
+                    result = self.exchange(&with_header(request, APPROVAL_HEADER, &statement)?).await;
+                    continue;
                 }
                 Decision::Approved(None) => return self.exchange(request).await,
                 Decision::Outdated => {}

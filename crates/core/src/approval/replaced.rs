@@ -46,7 +46,9 @@ fn cause_of_withdrawal(earlier: &Operation, operation: &Operation) -> UnusedAppr
 impl State {
     /// Adds to the effect of a request what became of the earlier ones for that resource and action.
     pub(super) fn explain_replacement(&self, operation: &Operation, effect: &mut String) {
-        if self.features().explains_replacements() {
+        if self.round_of(operation.summary.as_ref()) > 1 {
+            text::append_extension(effect);
+        } else if self.features().explains_replacements() {
             self.explain_unused_approval(operation, effect);
         }
         if self.features().details_replacements() {

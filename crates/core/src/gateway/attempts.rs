@@ -239,7 +239,7 @@ impl State {
         let is_demanded = report
             .demand
             .filter(|_| report.outcome == AttemptOutcome::NoEffect && is_latest)
-            .is_some_and(|demand| self.take_demand(&mut operation, demand, is_only || is_rejected));
+            .is_some_and(|demand| self.take_demand(&mut operation, demand, is_only || is_rejected, apply));
         // The same request begins again, so the write keeps its operation.
         let effect = if is_demanded { Some(AttemptEffect::Deferred) } else { report.effect };
         self.update_check(id, |record| record.effect = effect.filter(|_| !has_ended));

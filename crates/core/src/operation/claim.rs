@@ -134,7 +134,13 @@ impl State {
         }
         if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
             let mut operation = operation.clone();
-            let has_grown = has_summary && !is_guards_extent && needs_more(&operation, &claim.spec);
+
+            // A write that is sent again without its statement makes its first request, which a later one includes.
+            let round = self.round_of(claim.spec.summary.as_ref());
+            let order = round.cmp(&self.round_of(operation.summary.as_ref()));
+            let is_extended = order.is_gt() && !is_guards_extent;
+            let has_grown =
+                has_summary && !is_guards_extent && order.is_eq() && needs_more(&operation, &claim.spec);
             let moved = update_expected_versions(&mut operation, &claim.spec).or_else(|| {
                 has_grown.then(|| (operation.resource.clone(), operation.expected_version.clone()))
             });
@@ -149,6 +155,7 @@ impl State {
             // accepts none without positions.
             let lacks_positions = operation.read_positions.is_none() && claim.spec.read_positions.is_some();
             if moved.is_some()
+                || is_extended
                 || anothers.is_some()
                 || (lacks_positions && !self.leaves_positions_to_guard(&operation))
                 || !self.has_valid_or_pending_approval(&operation)

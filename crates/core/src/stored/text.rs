@@ -87,6 +87,13 @@ pub(crate) fn append_unused_approval(effect: &mut String, approver: &Principal, 
     effect.extend(["; ", approver.as_str(), " approved an earlier request, but ", cause]);
 }
 
+/// Appends to the effect of an approval that it extends an earlier one.
+pub(crate) fn append_extension(effect: &mut String) {
+    effect.push_str(
+        "; an earlier request was approved, but the write makes further changes that need approval",
+    );
+}
+
 /// Appends the columns and tables in which a request differs from the approved one.
 pub(crate) fn append_differences(effect: &mut String, names: &[String]) {
     const MAX_NAMES: usize = 8;

@@ -6,7 +6,7 @@ use crate::{
 };
 use ringfence_protocol::{
     ErrorCode, Fingerprint, OperationState, Scope,
-    api::Operation,
+    api::{ChangeSummary, Operation},
     gateway::{
         AttemptEffect, AttemptOutcome, GatewayReport, GatewayStatus, GuardDemand, GuardRequest,
         GuardedAttempt,
@@ -26,7 +26,8 @@ const MAX_SCOPES: usize = 64;
 pub(super) struct Demands {
     scopes: Vec<Scope>,
     extensions: u32,
-    has_asked: bool,
+    /// The round of the latest request for approval, or 0.
+    asked_round: u32,
     /// The demand for the next report.
     unreported: Option<GuardDemand>,
     /// Whether a lookup has shown that no earlier copy has had an effect, or can still have one.
@@ -46,12 +47,16 @@ impl Demands {
                 self.extensions += 1;
                 self.scopes.extend_from_slice(scopes);
             }
-            GuardDemand::Approval(_) if self.has_asked => return false,
-            GuardDemand::Approval(_) => self.has_asked = true,
+            GuardDemand::Approval(request) if round_of(request) <= self.asked_round => return false,
+            GuardDemand::Approval(request) => self.asked_round = round_of(request),
         }
         self.unreported = Some(demand);
         true
     }
+}
+
+fn round_of(request: &GuardRequest) -> u32 {
+    request.summary.as_ref().map_or(1, ChangeSummary::round)
 }
 
 /// Returns what a guard's rejection of this write asks for.
@@ -65,10 +70,15 @@ fn demand_in(response: &Buffered, operation: &Operation, is_approved: bool) -> O
     // The statement will name the operation's resource and action.
     let is_same_write =
         problem["resource"] == operation.resource.as_str() && problem["action"] == operation.action.as_str();
-    if problem["error"] != ErrorCode::ApprovalRequired.as_str() || !is_same_write || is_approved {
+    if problem["error"] != ErrorCode::ApprovalRequired.as_str() || !is_same_write {
         return None;
     }
     let mut request = GuardRequest::deserialize(&problem).ok()?;
+
+    // An approved write asks again only for changes that its guard has found since.
+    if is_approved && round_of(&request) <= operation.summary.as_ref().map_or(1, ChangeSummary::round) {
+        return None;
+    }
     request.fingerprint =
         Fingerprint::of(&operation.tenant, &operation.resource, &operation.action, &problem["command"])
             .filter(|_| request.summary.is_some());
@@ -101,7 +111,9 @@ impl Session {
         self.with_demands(|demands| {
             demands.is_met = is_queued;
             // A resend can get the same rejection, and the cluster may take it then.
-            demands.has_asked &= is_queued;
+            if !is_queued {
+                demands.asked_round = 0;
+            }
         });
     }
 }

@@ -232,6 +232,19 @@ impl ChangeSummary {
         self.0.as_str().len()
     }
 
+    /// Returns the number of this request among those of its write. From 2 on, the write was approved, and its guard has
+    /// then found further changes that need approval. Such a request includes the earlier ones.
+    ///
+    /// `apply` uses the result, so a change of this rule needs a new level.
+    #[must_use]
+    pub fn round(&self) -> u32 {
+        self.content()
+            .seal
+            .split(';')
+            .find_map(|field| field.strip_prefix("round=")?.parse().ok())
+            .unwrap_or(1)
+    }
+
     /// Whether this counts a row or names an unprotected table that `earlier` does not.
     ///
     /// `apply` uses the result, so a change of this rule needs a new level.

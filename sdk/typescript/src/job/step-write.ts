@@ -62,7 +62,9 @@ export class StepWrite {
 
     for (;;) {
       const response = await this.#sendUntilAnswered(adapter, request);
-      if (this.#rejectsEarlierStatement(response) && this.finding?.kind === "rejected") {
+      const isRejected = this.finding?.kind === "rejected";
+      const claim = isRejected && roundsLeft > 0 && (await claimFor(request, response));
+      if (this.#rejectsEarlierStatement(response) && isRejected && !claim) {
         // A 412 would end the approval. The dry run shows first whether a larger request must replace it.
         this.finding = findingOf(this.entry!, "rejected");
         this.#hasEarlierStatement = false;
@@ -70,9 +72,12 @@ export class StepWrite {
         await response.arrayBuffer().catch(() => undefined);
         continue;
       }
-      const claim =
-        roundsLeft-- > 0 && this.finding?.kind === "rejected" && (await claimFor(request, response));
       if (!claim) return response;
+
+      // An approved write asks again if its handler goes on to further changes that need approval.
+      roundsLeft--;
+      this.#hasEarlierStatement = false;
+      headers.delete(STATEMENT);
 
       // A guard that skips its dry run does not find the actions that depend on the rows.
       if (headers.has(DENIED) && !claim.summary)
@@ -87,8 +92,8 @@ export class StepWrite {
       debugJob(lease, "the request to approve write %d is %s", this.entry!.number, kind);
 
       if (kind === "spent") await this.#spendKey();
-      if (kind === "approved") roundsLeft = 0;
       if (statement) headers.set(STATEMENT, statement);
+      else if (kind === "approved") roundsLeft = 0;
     }
   }
 

@@ -221,7 +221,8 @@ def test_a_handler_asks_again_for_each_further_kind_of_held_change(inventory, ag
         first, second, third = requests_until_done(inventory, attempt, handler)
     assert titles([second, third]) == [
         "Delete port/1, and edit device/1, device/2, device/3, and possibly more of the same kind",
-        "Delete device/3 and port/1, port/2, port/3, and edit device/1, device/2, and possibly more of the same kind",
+        "Delete device/3 and port/1, port/2, port/3, and edit device/1, device/2, "
+        "and possibly more of the same kind",
     ]
     assert second["covers"] == third["covers"] == ["device/**", "port/**"]
     assert ";round=" not in first["summary"]["seal"] and ";round=3;" in third["summary"]["seal"]

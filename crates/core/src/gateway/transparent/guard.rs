@@ -8,12 +8,12 @@
 //! If that rejection is lost, the copy may still arrive, and meet other rows. A resend has the same lease, so it cannot fence
 //! that copy out. Each copy's grant therefore has a private scope, which a lookup with a fence of its own takes over.
 use super::Step;
-use crate::state::{State, gateway::calls::GuardRecord};
+use crate::state::{ApplyContext, State, gateway::calls::GuardRecord, operations::tables::ApprovalRecord};
 use alloc::{boxed::Box, vec::Vec};
 use core::iter::once;
 use ringfence_protocol::{
     Action, OperationId, Scope,
-    api::{Json, Operation},
+    api::{ApprovalState, Json, Operation},
     gateway::{GuardDemand, GuardRequest, GuardedAttempt, GuardedRoute},
 };
 use serde_json::Value;
@@ -110,9 +110,17 @@ impl State {
         operation: &mut Operation,
         demand: GuardDemand,
         is_conclusive: bool,
+        apply: &mut ApplyContext,
     ) -> bool {
         if self.write_record(operation.id).is_none() {
             return false;
+        }
+
+        if let GuardDemand::Approval(request) = &demand
+            && is_conclusive
+            && self.round_of(request.summary.as_ref()) > self.round_of(operation.summary.as_ref())
+        {
+            self.give_up_approval(operation, apply);
         }
 
         // With a larger lease, a resend can succeed, and that decides the outcome of every copy.
@@ -120,6 +128,16 @@ impl State {
             self.meet_demand(operation, demand);
         }
         is_conclusive
+    }
+
+    /// Ends the approval of a copy that has met further held changes, so that the next step requests one that includes them.
+    fn give_up_approval(&mut self, operation: &mut Operation, apply: &mut ApplyContext) {
+        if let Some(id) = operation.approval.take()
+            && let Some(record) = self.operations.approval(id)
+        {
+            let record = ApprovalRecord { state: ApprovalState::Superseded, ..record.as_ref().clone() };
+            self.store_approval(id, record, apply);
+        }
     }
 
     /// The grant of a held copy requires approval everywhere, so its summary covers rows that no rule holds. The statement

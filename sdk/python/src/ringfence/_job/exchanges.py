@@ -410,7 +410,8 @@ class StepExchange(_RecordedExchange):
         # A truncated body counts as a lost response, so that the caller can send the request again.
         await self._read(response)
         kind = evidence_in(response)
-        if self._has_earlier_statement and kind == "rejected" and response.status_code in (409, 412):
+        is_unfit = kind == "rejected" and response.status_code in (409, 412)
+        if self._has_earlier_statement and is_unfit and not claim_for(request, response):
             await self._drop_earlier_statement(request, send)
             return True
         if (self._resend and self._resend(request, response)) or self._add_positions(request, response):
@@ -462,6 +463,9 @@ class StepExchange(_RecordedExchange):
         """
         step, session = self._step, self._session
         self._approval_rounds_left -= 1
+        # An approved write asks again if its handler goes on to further changes that need approval.
+        self._has_earlier_statement = False
+        request.headers.pop(STATEMENT, None)
         # A guard that skips its dry run does not find the actions that depend on the rows.
         if request.headers.pop(DENIED, None) and self._denied and "summary" not in claim:
             claim["further_actions"] = self._denied.get("further_actions", [])
@@ -475,10 +479,10 @@ class StepExchange(_RecordedExchange):
             raise
         self._job.debug("the request to approve write %d is %s", self._entry.number, decision.kind)
 
-        if decision.kind == "approved":
+        if decision.statement:
+            request.headers[STATEMENT] = decision.statement
+        elif decision.kind == "approved":
             self._approval_rounds_left = 0
-            if decision.statement:
-                request.headers[STATEMENT] = decision.statement
         elif decision.kind == "spent":
             # An approved copy under this key may still be on its way.
             entry = await step.settle(session)
