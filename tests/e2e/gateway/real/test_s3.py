@@ -77,7 +77,7 @@ def connect(moto, make_gateway, tenant, tmp_path):
             mode = "explicit"
             url = "{moto.base_url}"
             auth = {aws_auth()}
-            version.source = "header"
+            version = {{ source = "header", required = false }}
             headers = {json.dumps(headers)}
             {ROUTES}"""
         gateway = make_gateway(config, {"secret": SECRET, **AWS_FILES})
