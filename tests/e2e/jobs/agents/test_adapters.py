@@ -385,3 +385,31 @@ def test_the_ai_sdk_does_not_finish_with_the_original_tools(shop, order):
     with Workers(shop, "ai") as workers:
         workers.model = lambda calls, results: next(replies)
         assert workers.attempt(order, bypassed=True) == "StepError"
+
+
+@pytest.mark.parametrize("declaration", ["none", "no_effect", "guarded"])
+def test_an_interrupt_may_follow_an_effect_unless_the_program_declares_otherwise(lease, order, declaration):
+    from langgraph.checkpoint.memory import InMemorySaver
+    from langgraph.errors import GraphInterrupt
+    from langgraph.types import Command, interrupt
+    from ringfence.agents.langgraph import AgentJob
+
+    runs, config = [], {"configurable": {"thread_id": "1"}}
+
+    def page() -> str:
+        """Page the engineer on call."""
+        runs.append("page")
+        return str(interrupt("Escalate?"))
+
+    options = {"none": {}, "no_effect": {"no_effect": GraphInterrupt}, "guarded": {"guarded": True}}
+    job = AgentJob(lease, **options[declaration])
+    graph = graph_of(job.tool_node([page]), checkpointer=InMemorySaver())
+    assert graph.invoke(reply_with("page"), config)["__interrupt__"]
+
+    if declaration == "none":
+        with pytest.raises(ringfence.OutcomeUnknown, match="`no_effect`"):
+            graph.invoke(Command(resume="yes"), config)
+        assert runs == ["page"]
+    else:
+        job.finish(graph.invoke(Command(resume="yes"), config))
+        assert runs == ["page"] * 2 and order.is_finished

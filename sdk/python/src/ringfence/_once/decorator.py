@@ -119,7 +119,7 @@ class RunsOnce(ABC):
         """
         if store is not None:
             raise store_removed()
-        listed = () if no_effect is None else _exception_classes(no_effect)
+        listed = () if no_effect is None else exception_classes(no_effect)
         options = Options(
             lease_fields=millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall),
             wait_s=seconds("wait", wait),
@@ -195,7 +195,7 @@ def _in_takeover(owner: Owner, resource: str) -> Owner:
     return Owner(owner.session, taken.run, taken if taken.covers(resource) else None)
 
 
-def _exception_classes(given: Any) -> tuple[type[BaseException], ...]:
+def exception_classes(given: Any) -> tuple[type[BaseException], ...]:
     classes = tuple(given) if isinstance(given, tuple | list) else (given,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
         raise InvalidRequest(f"no_effect must be an exception class or a tuple of them, not {given!r}")

@@ -5,6 +5,7 @@ from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from .._common.dual import block
 from .._handles import AsyncTakenLease, TakenLease
+from .._once.decorator import exception_classes
 from ..errors import InvalidRequest
 from ._checks.decisions import Roles
 from ._common.calls import Dismiss, Ending, FailedCall, Framework, UnappliedCall
@@ -23,6 +24,7 @@ class BaseAgentJob(Generic[L]):
         reads: Collection[str] = (),
         delegates: Collection[str] = (),
         guarded: bool | Collection[str] = False,
+        no_effect: type[BaseException] | tuple[type[BaseException], ...] = (),
         allow_unapplied: bool = True,
     ) -> None:
         """Take charge of a job, which only `finish` can then finish.
@@ -34,6 +36,8 @@ class BaseAgentJob(Generic[L]):
             guarded: The names of the tools that write only through a guard, the gateway or a run-once
                 function, or `True` for all. If any other tool fails before such a request, its outcome is
                 unknown unless it raises `NoEffect`.
+            no_effect: Exceptions that a tool raises only before it has had any effect. List LangGraph's
+                `GraphInterrupt` or Pydantic AI's `ApprovalRequired` if each tool asks before it acts.
             allow_unapplied: Must be true. A job can finish without a call that was refused or denied, or that
                 the model has given up.
         """
@@ -44,7 +48,7 @@ class BaseAgentJob(Generic[L]):
         if any(isinstance(names, str) for names in (reads, delegates, guarded)):
             raise InvalidRequest("`reads`, `delegates` and `guarded` take a list of names, and not a string")
         self._is_blocking: bool = lease._state.blocking
-        roles = Roles(reads, delegates, guarded)
+        roles = Roles(reads, delegates, guarded, exception_classes(no_effect))
         self._rule: Rule = Rule(lease._state.strict_job, roles, self._framework)
 
     def _has_ended(self, result: Any) -> bool:

@@ -10,12 +10,15 @@ from ...errors import OutcomeUnknown
 from .._common.calls import Call, ToolCall
 from .._history.ledger import Ledger, Record
 
+_IF_ASKED = "If it has only stopped to ask a person, before any effect, list that exception in `no_effect`"
+
 
 @dataclass(frozen=True)
 class Roles:
     reads: Collection[str]
     delegates: Collection[str]
     guarded: bool | Collection[str]
+    no_effect: tuple[type[BaseException], ...] = ()
 
     def writes(self, tool: str) -> bool:
         return tool not in self.reads and tool not in self.delegates
@@ -92,7 +95,7 @@ def unguarded_failure(ledger: Ledger, roles: Roles, state: AttemptState) -> Outc
         if record.is_cut_off and not (had_no_effect or roles.is_guarded(record.call.tool)):
             return OutcomeUnknown(
                 f"{_needs_person(ledger, record.entry)}. If {record.call.tool!r} writes only through a "
-                "guard, the gateway or a run-once function, list it in `guarded` instead"
+                f"guard, the gateway or a run-once function, list it in `guarded` instead. {_IF_ASKED}"
             )
     return None
 
@@ -104,7 +107,8 @@ def unknown_write(ledger: Ledger, entry: Entry, state: AttemptState) -> OutcomeU
             f"the call {entry.name!r} may have taken effect, so this attempt cannot write or finish; "
             "retry the job, whose next attempt finds that out"
         )
-    return _needs_person(ledger, entry)
+    error = _needs_person(ledger, entry)
+    return error if entry.target else OutcomeUnknown(f"{error}. {_IF_ASKED}")
 
 
 def _needs_person(ledger: Ledger, entry: Entry) -> OutcomeUnknown:

@@ -84,7 +84,7 @@ class Rule:
         self._fatal: Error | None = None
 
         self._reads = Reads(job, self._turns, roles.reads)
-        self._steps = Steps(job, framework)
+        self._steps = Steps(job, framework, roles.no_effect)
         self._holds = Holds(job, self._steps, self._reads)
         self._finishing = Finishing(self._state, self._reads.conflicts)
 
@@ -251,7 +251,7 @@ class Rule:
         try:
             outcome = await self._steps.run(session, call, record, start, is_guarded, writing)
         except Exception as error:
-            if self._steps.had_no_effect(error):
+            if self._steps.had_no_effect(error, is_guarded):
                 self._state.without_effect.add(call.id)
             if repetition := await self._close_repetition(session, call, error):
                 return repetition

@@ -74,8 +74,10 @@ def _failure_of(error: Exception, writing: Writing) -> Failure | None:
 
 
 class Steps:
-    def __init__(self, job: StrictJob, framework: Framework) -> None:
-        self._job, self._framework = job, framework
+    def __init__(
+        self, job: StrictJob, framework: Framework, no_effect: tuple[type[BaseException], ...]
+    ) -> None:
+        self._job, self._framework, self._no_effect = job, framework, no_effect
         self._results: dict[str, Stored] = {}
         """The results of finished calls, by receipt."""
         self._secret = secrets.token_hex(16)
@@ -141,10 +143,9 @@ class Steps:
             return Stored("", tool.value, writing.advances, is_lost, writing.written, resource)
 
         run = (lambda: block(work())) if session.blocking else work
+        no_effect = partial(self.had_no_effect, guarded=guarded)
         try:
-            result = await call_step(
-                self._job, session, begin, run, encode=self._encode, no_effect=self.had_no_effect
-            )
+            result = await call_step(self._job, session, begin, run, encode=self._encode, no_effect=no_effect)
         except Exception as error:
             if isinstance(error, (StepError, *self._framework.interrupts)):
                 raise
@@ -331,9 +332,10 @@ class Steps:
             self._results[record.receipt] = Stored.parse(result.text)
         return self._results[record.receipt]
 
-    def had_no_effect(self, error: BaseException) -> bool:
-        is_interrupt = isinstance(error, self._framework.interrupts)
-        return is_interrupt or any(isinstance(each, NoEffect) for each in causes(error))
+    def had_no_effect(self, error: BaseException, guarded: bool) -> bool:
+        """An interrupt can follow an effect, which the history shows only for a guarded tool."""
+        is_declared = isinstance(error, self._no_effect + (self._framework.interrupts if guarded else ()))
+        return is_declared or any(isinstance(each, NoEffect) for each in causes(error))
 
     def _describe(self, value: Any, limit_bytes: int) -> str:
         with suppress(Exception):
