@@ -157,7 +157,7 @@ BEGIN
 END $$;
 
 -- Completes the fast path in a database with protected tables. Returns a rejection, a `passed` verdict with the members of
--- `compare_version`, or null for a guard that does not send `compare`.
+-- `compare_version`, or null for a guard that sends neither `compare` nor `check_tables`.
 CREATE FUNCTION ringfence.track_passed(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     protection jsonb := ringfence.compare_reads(attempt);
@@ -167,7 +167,7 @@ BEGIN
         RETURN protection;
     END IF;
     ignored := ringfence.resume(attempt, protection);
-    RETURN CASE WHEN attempt->'compare' = 'true' THEN protection || '{"verdict": "passed"}' END;
+    RETURN CASE WHEN attempt->'compare' = 'true' OR attempt ? 'check_tables' THEN protection || '{"verdict": "passed"}' END;
 END $$;
 
 -- Returns whether a scope in one of the ranges has a conflicting mark above the fence. The parameters are those of `pass`.

@@ -528,6 +528,7 @@ DECLARE
     -- This reads the notes before the loop deletes them. It is raised last, because reading again does not help a write outside its grant.
     conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
     by_rules jsonb := CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => false) END;
+    ignored boolean := ringfence.note_written();
     state jsonb := ringfence.current_write();
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
@@ -634,6 +635,7 @@ END $$;
 
 -- Ends a successful write: checks its changes and compares the version again. Raises a rejection, or returns `protected` and the `version`
 -- for the ETag. `created` names the new resource if the version is not the subject's, and `unchanged` means that it has not advanced.
+-- Section 29 describes `written`.
 CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -691,6 +693,7 @@ BEGIN
         PERFORM ringfence.reject(ringfence.check_summary(state));
         PERFORM ringfence.end_summary(is_settled => true);
     END IF;
+    result := result || jsonb_build_object('written', ringfence.written(state));
     ignored := ringfence.end_write() IS NULL;
     RETURN result;
 END $$;

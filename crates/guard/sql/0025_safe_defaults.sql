@@ -368,6 +368,18 @@ BEGIN
         fence = excluded.fence, until_unix_ms = greatest(known.until_unix_ms, excluded.until_unix_ms);
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.track_passed(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    protection jsonb := ringfence.compare_reads(attempt);
+    ignored boolean;
+BEGIN
+    IF protection->>'verdict' = 'refused' THEN
+        RETURN protection;
+    END IF;
+    ignored := ringfence.resume(attempt, protection);
+    RETURN CASE WHEN attempt->'compare' = 'true' OR attempt ? 'check_tables' THEN protection || '{"verdict": "passed"}' END;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
@@ -844,6 +856,7 @@ LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan =
 DECLARE
     conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
     by_rules jsonb := CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => false) END;
+    ignored boolean := ringfence.note_written();
     state jsonb := ringfence.current_write();
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
@@ -968,6 +981,7 @@ BEGIN
         PERFORM ringfence.reject(ringfence.check_summary(state));
         PERFORM ringfence.end_summary(is_settled => true);
     END IF;
+    result := result || jsonb_build_object('written', ringfence.written(state));
     ignored := ringfence.end_write() IS NULL;
     RETURN result;
 END $$;
@@ -2347,7 +2361,7 @@ DECLARE
     can_wait boolean := is_stopped AND (attempt @> '{"summary": true}' OR attempt @> '{"atomic": true}');
     item record;
     unleased text[] := '{}';
-    held text[] := '{}';
+    held jsonb := '{}';
     row_actions text[] := '{}';
     uses_statement boolean := false;
     rejection jsonb;
@@ -2365,7 +2379,8 @@ BEGIN
             INSERT INTO ringfence.postponed_checks VALUES (txid_current(), current_setting('ringfence.depth')::integer,
                 CASE WHEN item.held_action = ANY (ringfence.actions_of(attempt)) THEN 'own_action' ELSE item.held_action END, item.resources);
         ELSE
-            held := held || item.resources;
+            SELECT held || jsonb_object_agg(resource, coalesce(held->resource, '[]') || to_jsonb(item.held_action)) INTO held
+            FROM unnest(item.resources) AS resource;
             row_actions := row_actions || ARRAY(SELECT item.held_action WHERE item.held_action <> ALL (ringfence.actions_of(attempt) || row_actions));
         END IF;
     END LOOP;
@@ -2383,21 +2398,25 @@ BEGIN
     RETURN ringfence.lack_of_resource_approval(state, changes, held, row_actions, is_stopped, is_trial);
 END $$;
 
+CREATE FUNCTION ringfence.change_key(action text, held_action text, name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT action || ' ' || held_action || ' ' || name
+$$;
+
 CREATE FUNCTION ringfence.lack_of_resource_approval(
-    state jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean, is_trial boolean
+    state jsonb, changes ringfence.resource_change[], held jsonb, row_actions text[], is_stopped boolean, is_trial boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     max_stops constant integer := 8;
     attempt jsonb := state->'attempt';
     passed_stops integer := coalesce((state->>'passed_stops')::integer, 0);
     stop text := (string_to_array(ringfence.sealed_field(attempt, 'resources'), ','))[passed_stops + 1];
-    is_held jsonb := jsonb_object(held, held);
     approved jsonb := coalesce(state->'approved', '{}');
     first ringfence.resource_change;
     is_whole boolean;
 BEGIN
-    SELECT * INTO first FROM unnest(changes) WHERE is_held ? resource
-        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)]
+    SELECT * INTO first FROM unnest(changes) WHERE EXISTS (SELECT FROM jsonb_array_elements_text(held->resource) AS held_action
+        WHERE NOT approved ?| ARRAY[ringfence.change_key(action, held_action, resource),
+            ringfence.change_key(action, held_action, ringfence.collection_of(resource, family))])
     ORDER BY resource <> attempt->>'resource', resource LIMIT 1;
     IF NOT FOUND THEN
         RETURN NULL;
@@ -2421,8 +2440,8 @@ BEGIN
             'the write changes other resources than its approval names');
     END IF;
 
-    SELECT approved || jsonb_object_agg(action || ' ' || name, true) INTO approved
-    FROM unnest(changes), LATERAL (VALUES (resource), (CASE WHEN is_held ? resource AND resource <> attempt->>'resource'
+    SELECT approved || jsonb_object_agg(ringfence.change_key(action, held_action, name), true) INTO approved
+    FROM unnest(changes), jsonb_array_elements_text(held->resource) AS held_action, LATERAL (VALUES (resource), (CASE WHEN resource <> attempt->>'resource'
         AND split_part(stop, ':', 2) = 'open' THEN ringfence.collection_of(resource, family) END)) AS names (name)
     WHERE name IS NOT NULL;
     PERFORM set_config('ringfence.write',
@@ -2481,11 +2500,10 @@ BEGIN
 END $$;
 
 CREATE FUNCTION ringfence.request_for_resources(
-    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_open boolean
+    attempt jsonb, changes ringfence.resource_change[], held jsonb, row_actions text[], is_open boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     change_names constant jsonb := '{"create": "inserted", "edit": "updated", "delete": "deleted"}';
-    is_held jsonb := jsonb_object(held, held);
     stops text := concat_ws(',', ringfence.sealed_field(attempt, 'resources'),
         ringfence.resources_digest(attempt, changes) || CASE WHEN is_open THEN ':open' ELSE '' END);
     known_covers jsonb := (SELECT coalesce(jsonb_agg(DISTINCT scope), '[]')
@@ -2499,7 +2517,7 @@ BEGIN
         WHERE action = ANY (row_actions) OR ringfence.sealed_field(attempt, action || 's') IS NOT NULL);
     covers := ringfence.covers_for(jsonb_build_object('covers', known_covers), ARRAY(
         SELECT DISTINCT coalesce(CASE WHEN is_open AND resource <> attempt->>'resource' THEN ringfence.collection_of(resource, family) END, resource)
-        FROM unnest(changes) WHERE is_held ? resource), ringfence.as_written(attempt, changes));
+        FROM unnest(changes) WHERE held ? resource), ringfence.as_written(attempt, changes));
     summary := jsonb_strip_nulls(jsonb_build_object(
         'title', ringfence.resources_title(attempt, changes, strpos(stops, ':open') > 0), 'account', nullif(left(attempt->>'account', 256), ''),
         'tables', (SELECT jsonb_agg('{"inserted": 0, "updated": 0, "deleted": 0}' || counts || jsonb_build_object('table', table_name) ORDER BY table_name COLLATE "C")
@@ -3355,6 +3373,116 @@ BEGIN
         (rejection->>'detail') || '; if a resource has no such URL, repeat all reads in a new run'), attempt, header, shared);
 END $$;
 
+CREATE FUNCTION ringfence.note_written() RETURNS boolean
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    earlier jsonb;
+    noted jsonb;
+BEGIN
+    IF NOT EXISTS (SELECT FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth AND needs_grant) THEN
+        RETURN false;
+    END IF;
+
+    earlier := coalesce(ringfence.current_write()->'noted', '{"count": 0, "rows": [], "ranges": []}');
+    WITH by_table AS MATERIALIZED (
+        SELECT resource, table_number, sum(added_rows) AS added_rows FROM ringfence.unchecked_changes
+        WHERE transaction_id = own_id AND depth = of_depth AND needs_grant AND resource IS NOT NULL GROUP BY 1, 2),
+    known AS (SELECT ARRAY(SELECT item->>'resource' FROM jsonb_array_elements(earlier->'rows') AS item) AS names),
+    added AS MATERIALIZED (SELECT DISTINCT resource FROM by_table, known WHERE resource <> ALL (names)),
+    listed AS (SELECT names || ARRAY(SELECT resource COLLATE "default" FROM added ORDER BY added.resource LIMIT 64) AS names FROM known)
+    SELECT jsonb_build_object('count', (earlier->>'count')::bigint + (SELECT count(*) FROM added),
+        'rows', earlier->'rows' || (SELECT coalesce(jsonb_agg(by_table), '[]') FROM by_table, listed WHERE resource = ANY (names)),
+        'ranges', earlier->'ranges' || (SELECT coalesce(jsonb_agg(range), '[]') FROM (
+            SELECT jsonb_build_array(min(resource), max(resource)) AS range FROM by_table
+            GROUP BY table_number, split_part(resource, '/', 1) LIMIT 256) AS ranges))
+    INTO noted;
+    RETURN set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{noted}', noted)::text, true) IS NOT NULL;
+END $$;
+
+CREATE FUNCTION ringfence.written_entry(of_resource text, table_numbers integer[], added_rows bigint[]) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    families text[] := ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number = ANY (table_numbers));
+    version bigint := (ringfence.sum_changes(of_resource, families)).version;
+    kind text := 'edited';
+    own record;
+    present record;
+    added bigint;
+    columns jsonb := '{}';
+BEGIN
+    IF 0 <> ANY (added_rows) THEN
+        present := ringfence.find_rows(of_resource, needs_count => 0 < ANY (added_rows));
+        added := (SELECT sum(gained) FROM unnest(table_numbers, added_rows) AS change (number, gained)
+            WHERE number = ANY (present.numbers) OR ringfence.is_parentless(of_resource));
+        kind := CASE WHEN added > 0 AND present.row_count <= added THEN 'created' WHEN added < 0 AND present.row_count = 0 THEN 'deleted' ELSE kind END;
+    END IF;
+
+    SELECT sum(weight) FILTER (WHERE coalesce(place, 1) = 1) AS weight, bool_and(is_independent IS TRUE) AS is_independent,
+        array_agg(DISTINCT coalesce(item, 'unknown')) AS items
+    INTO own FROM ringfence.changes LEFT JOIN unnest(changed) WITH ORDINALITY AS items (item, place) ON true
+    WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL;
+
+    IF kind = 'edited' THEN
+        columns := ringfence.describe_items(own.items);
+        IF ringfence.lacks_columns(families) THEN
+            columns := columns || '{"is_incomplete": true}';
+        END IF;
+    END IF;
+    RETURN columns || jsonb_strip_nulls(jsonb_build_object('resource', of_resource, 'kind', kind, 'is_independent', nullif(own.is_independent, false),
+        'replaced_version', CASE WHEN kind <> 'created' THEN (version - own.weight)::text END,
+        'version', CASE WHEN kind <> 'deleted' THEN version::text END));
+END $$;
+
+CREATE FUNCTION ringfence.written(state jsonb) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET jit = off AS $$
+DECLARE
+    earlier jsonb := nullif(ringfence.earlier_commit() #> '{result,written}', 'null');
+    changes jsonb := coalesce(earlier->'changes', '[]');
+    total bigint := coalesce((earlier->>'change_count')::bigint, jsonb_array_length(changes)) + coalesce((state #>> '{noted,count}')::bigint, 0);
+    subject text := CASE WHEN current_setting('ringfence.subject_state') <> '' THEN current_setting('ringfence.subject') END;
+    item record;
+    entry jsonb;
+    result jsonb;
+BEGIN
+    IF subject IS NULL AND NOT state ? 'noted' THEN
+        RETURN earlier;
+    END IF;
+    total := total + (subject IS NOT NULL)::integer;
+
+    FOR item IN
+        SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows FROM (
+            SELECT * FROM jsonb_to_recordset(state #> '{noted,rows}') AS noted (resource text, table_number integer, added_rows bigint)
+            UNION ALL SELECT subject, key::integer, value::bigint FROM jsonb_each_text(current_setting('ringfence.subject_rows')::jsonb)) AS by_table
+        WHERE octet_length(resource) <= 512 AND cardinality(string_to_array(resource, '/')) <= 16
+        GROUP BY resource ORDER BY resource IS DISTINCT FROM subject, resource COLLATE "C" LIMIT 64 - jsonb_array_length(changes)
+    LOOP
+        entry := ringfence.written_entry(item.resource, item.table_numbers, item.added_rows);
+        EXIT WHEN pg_column_size(changes || entry) > 32768;
+        changes := changes || entry;
+    END LOOP;
+
+    result := jsonb_strip_nulls(jsonb_build_object('changes', changes, 'writer', nullif(current_setting('ringfence.writer'), ''),
+        'transaction', coalesce(earlier->>'transaction', ringfence.epoch() || '.' || to_hex(txid_current()))));
+    IF total = jsonb_array_length(changes) THEN
+        RETURN result;
+    END IF;
+
+    RETURN result || jsonb_build_object('change_count', total, 'change_scopes', ARRAY(
+        SELECT DISTINCT scope COLLATE "C" FROM (
+            SELECT ringfence.scope_of_range(range->>0, range->>1) FROM jsonb_array_elements(state #> '{noted,ranges}') AS range
+            UNION ALL SELECT jsonb_array_elements_text(earlier->'change_scopes')
+            UNION ALL SELECT ringfence.scope_of_range(resource, resource)
+            FROM (SELECT subject UNION SELECT jsonb_array_elements(earlier->'changes')->>'resource') AS others (resource) WHERE resource IS NOT NULL
+        ) AS scopes (scope) ORDER BY 1 LIMIT 64));
+END $$;
+
+CREATE FUNCTION ringfence.settle_written(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE WHEN current_setting('ringfence.open_key', true) = attempt->>'key' THEN ringfence.settle(attempt)->'written' END;
+END $$;
+
 CREATE FUNCTION ringfence.denial_of(resource text, action text) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
         format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
@@ -3464,6 +3592,11 @@ CREATE FUNCTION ringfence.edits_in(records ringfence.changes[], seen txid_snapsh
     SELECT jsonb_build_object('edits', coalesce(jsonb_agg(edit ORDER BY place) FILTER (WHERE place <= 8), '[]'), 'is_incomplete',
         count(*) NOT BETWEEN 1 AND 8 OR EXISTS (SELECT FROM items WHERE item = 'unknown' OR place > 32))
     FROM edits
+$$;
+
+CREATE FUNCTION ringfence.scope_of_range(first text, last text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT scope FROM unnest((ringfence.covering(first))[:3]) WITH ORDINALITY AS above (scope, depth)
+    WHERE depth = 1 OR first = last OR (starts_with(first, left(scope, -2)) AND starts_with(last, left(scope, -2))) ORDER BY depth DESC LIMIT 1
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.earlier(

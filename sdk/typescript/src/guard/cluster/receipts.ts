@@ -45,6 +45,12 @@ const EXACT_CLAIMS = [
   "from_state",
   "to_state",
   "status",
+  "changes",
+  "change_count",
+  "change_scopes",
+  "conflicts",
+  "writer",
+  "transaction",
 ];
 const TEXT_CLAIMS = [
   "method",
@@ -66,6 +72,10 @@ export interface Decision {
   headers?: [string, string][];
   state?: string;
   changed?: string[];
+  /** The claims that list the changed resources, from `ringfence.settle`. */
+  written?: object | null;
+  /** The `changes` of a 412. */
+  conflicts?: unknown;
   error?: string;
 }
 
@@ -77,7 +87,9 @@ export type Subject = Pick<Attempt, "grant" | "key" | "resource" | "action" | "f
   };
 
 export function rejected(rejection: Rejection | undefined): Decision {
-  return { stage: "rejected", status: rejection?.status ?? 500, error: rejection?.code ?? "internal" };
+  const { status = 500, code: error = "internal", members } = rejection ?? {};
+  const conflicts = error === "stale_version" ? members?.changes : undefined;
+  return { stage: "rejected", status, error, conflicts };
 }
 
 /** Adds a receipt to the outbox, in the format of the Rust guard. Does nothing without a key. */
@@ -123,7 +135,7 @@ export function receiptStep(key: KeyObject, attempt: Subject, decision: Decision
     key_warning: attempt.keyWarning,
   };
   const withNulls = Object.fromEntries(Object.entries(claims).map(([name, value]) => [name, value ?? null]));
-  const body = signToken(TOKEN_TYPE, withNulls, key);
+  const body = signToken(TOKEN_TYPE, { ...withNulls, ...decision.written, conflicts: decision.conflicts }, key);
   const values = [attempt.journal ?? grant.iss, grant.tenant, TOPIC, sha256(body).slice(0, 32), body];
   return [
     "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body) VALUES ($1, $2, $3, $4, $5)",

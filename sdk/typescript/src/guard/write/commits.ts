@@ -30,6 +30,8 @@ export function prepareTransaction(db: ClientBase, { prepare }: Settings, { requ
 export class HandlerCommits implements Committer {
   /** Whether a commit has been sent. */
   hasCommitted = false;
+  /** The claims of a receipt that list what the confirmed commits have changed. */
+  #written?: object;
 
   constructor(
     private readonly db: ClientBase,
@@ -51,6 +53,7 @@ export class HandlerCommits implements Committer {
       this.hasCommitted = true;
       // With `CHAIN`, a pooler leaves the connection to this write.
       await this.db.query("COMMIT AND CHAIN");
+      this.#written = (JSON.parse(state) as { result?: { written?: object } }).result?.written;
       await prepareTransaction(this.db, this.settings, this.attempt);
       await this.record.continueWrite(state);
     };
@@ -76,7 +79,7 @@ export class HandlerCommits implements Committer {
       state === "failed"
         ? ({ stage: "completed", state, status } as const)
         : ({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" } as const);
-    await queueReceipt(db, this.settings.receiptKey, this.attempt, decision);
+    await queueReceipt(db, this.settings.receiptKey, this.attempt, { ...decision, written: this.#written });
     if (rejection) return { error: this.halfApplied(rejection) };
     return response && status ? { response: withOutcome(response, "created"), stored: true } : failure;
   }

@@ -254,7 +254,8 @@ export class Execution {
   async #finish(completion: Completion): Promise<Outcome> {
     const { state, response, changed } = completion;
     if (this.attempt.protection && state === "succeeded") return this.#conclude(completion);
-    const decision: Decision = { stage: "completed", state, changed, ...response };
+    if (state === "succeeded") await this.#record.settleWritten();
+    const decision: Decision = { stage: "completed", state, changed, written: this.#record.written, ...response };
     this.#checkFloor(response);
     if (this.#record.isDeferred) await this.#complete(completion, decision);
     else if (await this.#record.finish(completion)) await this.#receipt(decision);
@@ -264,7 +265,8 @@ export class Execution {
 
   async #conclude(completion: Completion): Promise<Outcome> {
     const response = await this.#record.conclude(completion);
-    await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, ...response });
+    const { written } = this.#record;
+    await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, written, ...response });
     return { response: withOutcome(response, "created"), stored: true };
   }
 

@@ -39,6 +39,7 @@ export async function performProtected(
     await queueReceipt(db, settings.receiptKey, attempt, {
       stage: "completed",
       fromState: "running",
+      written: record.written,
       ...ending,
       ...response,
     });

@@ -37,6 +37,7 @@ interface Conclusion {
   version: number | null;
   /** The new resource, if the version is that of a row whose ID the handler chose. */
   created?: string;
+  written?: object | null;
 }
 
 /** The guard's options for stored responses and expiry. */
@@ -67,6 +68,8 @@ export class OperationRecord {
   isDeferred = false;
   /** The role of `enter`. */
   role = "none";
+  /** The claims of a receipt that list the changed resources, once those have been checked. */
+  written?: object | null;
   #entered: string | undefined;
 
   constructor(
@@ -142,6 +145,14 @@ export class OperationRecord {
     await new Batch([this.roleReset(), ["SELECT ringfence.settle($1)", [this.#argument()]]]).run(this.db);
   }
 
+  /** Does the same for a route that keeps its own version, if its database has protected tables. */
+  async settleWritten(): Promise<void> {
+    if (!this.permit?.tracked) return;
+    const settle: Step = ["SELECT ringfence.settle_written($1)::text", [this.#argument()]];
+    const rows = await new Batch([this.roleReset(), settle]).run(this.db);
+    this.written = JSON.parse(rows.at(-1)![0] ?? "null") as object | null;
+  }
+
   /** Checks the changes in the same way, stores the record, and returns the response with the final version. */
   async conclude(ending: Ending & { response: GuardResponse }): Promise<GuardResponse> {
     // The database replaces the resource by the one that the handler has created, if any.
@@ -161,6 +172,7 @@ export class OperationRecord {
     const result = await evaluate<Conclusion>(this.db, CONCLUDE, values);
     if (!result.finished)
       throw new Error("the operation was claimed again or has ended while its handler ran");
+    this.written = result.written;
     if (!result.protected) return ending.response;
     return withVersion(ending.response, result.version, result.created ?? this.attempt.resource);
   }

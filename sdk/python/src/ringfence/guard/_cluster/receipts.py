@@ -26,6 +26,7 @@ _INSERT = """
     INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body)
     VALUES (%s, %s, %s, %s, %s) RETURNING 1"""
 _EXACT_FIELDS = ("stage", "resource", "action", "run", "lease", "fence", "from_state", "to_state", "status")
+_CHANGE_FIELDS = ("changes", "change_count", "change_scopes", "conflicts", "writer", "transaction")
 _TEXT_FIELDS = (
     "method",
     "route",
@@ -81,7 +82,7 @@ def claims_of_record(record: Json, stage: str) -> Json:
 def for_cluster(signed: str) -> Json:
     """Convert a signed receipt to the body of `POST /v1/audit`."""
     claims = json.loads(decode(signed.split(".")[1]))
-    receipt = {name: claims.get(name) for name in _EXACT_FIELDS}
+    receipt = {name: claims.get(name) for name in _EXACT_FIELDS + _CHANGE_FIELDS}
     receipt |= {name: _line(claims[name]) for name in _TEXT_FIELDS if claims.get(name)}
     # The key itself never leaves the database. The journal finds a record by either form.
     receipt["idempotency_key"] = claims.get("key_hash")

@@ -1,5 +1,6 @@
 """A handler's own commits, for every driver. The SQL functions check them, and record the write's key."""
 
+import json
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
@@ -59,6 +60,8 @@ class Commits:
     """The application's after-commit hooks that are due even if the rest of the write fails."""
     is_confirmed: bool = False
     """Whether the database has confirmed a commit."""
+    written: Json = field(default_factory=dict)
+    """The members of a receipt that list what the confirmed commits have changed."""
     _prepared: tuple[str, list[str]] | None = None
 
     async def prepare(self, sql: Statements, is_block: bool = False) -> bool:
@@ -99,6 +102,7 @@ class Commits:
             # This keeps the connection, also behind a pooler, and the driver's state of its transaction.
             await sql.run("COMMIT AND CHAIN")
             self.is_confirmed = True
+            self.written = (json.loads(state)["result"] or {}).get("written") or {}
             for name in savepoints:
                 await sql.run(f"SAVEPOINT {name}")
             own_role = None if handlers_role == role else await sql.value(_RETAKE_ROLE, role)

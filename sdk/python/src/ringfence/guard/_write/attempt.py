@@ -228,8 +228,11 @@ class Attempt:
 
     def claim_members(self) -> Json:
         """Return the members that a client copies from a preview or a rejection to request an approval."""
-        has_positions = self.route.positions and self.positions
-        return self.further.members() | ({"read_positions": self.positions} if has_positions else {})
+        if not (self.route.positions and self.positions):
+            return self.further.members()
+        # Without this item, the receipt of any change would supersede the approval.
+        mark = ",disregards=independent" if self.disregards_independent else ""
+        return self.further.members() | {"read_positions": self.positions + mark}
 
     def document(self, uses_positions: bool = False) -> Json:
         """Return the `attempt` argument of the SQL functions."""

@@ -105,7 +105,7 @@ class EffectExecution(Execution):
         if not await self._store_success(response, fields, reference):
             raise superseded()
         result = result_fields(response, "succeeded") | {"from_state": "running", "changed_fields": fields}
-        await self._add_receipt(db, "completed", provider_reference=reference, **result)
+        await self._add_receipt(db, "completed", provider_reference=reference, **result, **self._written)
 
     def _failure(self) -> Failure:
         claim = self._write._claim

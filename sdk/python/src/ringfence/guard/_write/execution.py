@@ -142,6 +142,7 @@ class Execution:
         self._write = Write(attempt, db.native)
         self._verdict: Json | None = None
         self._finished = False
+        self._written: Json = {}
         self._replay_fields: Json = {}
         self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
         self._outer: Execution | None = current_write()
@@ -498,9 +499,8 @@ class Execution:
     async def _finish(self, response: Response, fields: list[str]) -> None:
         if not await self._store_success(response, fields):
             raise transaction_ended()
-        await self._add_receipt(
-            self._db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
-        )
+        result = result_fields(response, "succeeded") | self._written
+        await self._add_receipt(self._db, "completed", changed_fields=fields, **result)
 
     async def _store_success(
         self, response: Response, fields: list[str], reference: str | None = None
@@ -514,12 +514,15 @@ class Execution:
             response.headers.setdefault("cache-control", "no-transform")
             stored = _stored(document, response)
             result = await protection.conclude(db, document, stored, is_deferred, reference)
+            self._written = result.get("written") or {}
             if result["protected"]:
                 protection.report_version(response, result["version"])
             if created := result.get("created"):
                 response.headers[RESOURCE_HEADER] = created
             return bool(result["finished"])
 
+        if self._verdict.get("tracked"):
+            self._written = await protection.settle_written(db, document)
         if is_deferred:
             await db.value(_COMPLETE, document, *_stored(document, response), "succeeded", version, fields)
             return True
@@ -597,10 +600,12 @@ class Execution:
         refusal = response if response and 400 <= response.status < 500 else None
         _, headers, body = _stored(self._document, refusal)
         state = await db.value(_FAIL_COMMITTED, self._document, refusal and refusal.status, headers, body)
+        written = self._own_commits.written
         if state == "failed" and refusal:
-            await self._add_receipt(db, "completed", **result_fields(refusal, "failed"))
+            await self._add_receipt(db, "completed", **result_fields(refusal, "failed"), **written)
         elif state == "unknown":
-            await self._add_receipt(db, "accepted", to_state="unknown", status=409, error="outcome_unknown")
+            unknown = {"to_state": "unknown", "status": 409, "error": "outcome_unknown"}
+            await self._add_receipt(db, "accepted", **unknown, **written)
         return state
 
     async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
@@ -633,7 +638,10 @@ class Execution:
             await self._add_details(db, error)
             if columns := error.problem.get("columns"):
                 await db.value(_NOTE_FAILED_APPROVAL, self._document, columns)
-            await self._add_receipt(db, "rejected", status=error.status, error=error.code)
+            conflicts = error.problem.get("changes") if error.code == "stale_version" else None
+            await self._add_receipt(
+                db, "rejected", status=error.status, error=error.code, conflicts=conflicts
+            )
         else:
             status = getattr(error, "status_code", None)
             await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)

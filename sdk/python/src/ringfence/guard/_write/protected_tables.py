@@ -10,6 +10,7 @@ from .._database.commit_check import NOTE_ROLE
 from .._database.database import Database
 from .attempt import Attempt
 
+_SETTLE_WRITTEN = "SELECT ringfence.settle_written(CAST(%s AS jsonb))::text"
 _CONCLUDE = """
     SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
@@ -48,6 +49,11 @@ async def conclude(
 ) -> Json:
     result = await db.value(_CONCLUDE, document, *stored, is_deferred, reference, document.get("begun"))
     return dict(json.loads(result))
+
+
+async def settle_written(db: Database, document: Json) -> Json:
+    """Check the protected rows of a route that keeps its own version, and return its receipt's members."""
+    return dict(json.loads(await db.value(_SETTLE_WRITTEN, document) or "{}") or {})
 
 
 def report_version(response: Response, version: int | None) -> None:
