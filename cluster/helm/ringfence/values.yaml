@@ -187,7 +187,7 @@ restore:
   stopNodes: false
   # Name of a file on the backup volume. While it is set, no node runs, and a Job restores it for pod 0.
   file: ""
-  # Starts the restored cluster with every tenant's gateway calls frozen, until `ringfence gateway unfreeze`.
+  # Starts the restored cluster with every tenant's agents frozen, until `ringfence unfreeze`.
   freeze: true
   # Highest fencing token known to have been issued. Put it in quotes, because Helm rounds large numbers.
   fenceAbove: ""
