@@ -13,6 +13,7 @@ from ._job.assignment import current_takeover
 from ._job.exchanges import JobExchange, exchange_for
 from ._job.observer import OBSERVER, note_read, note_request
 from ._lease.evidence import CURRENT_WRITES
+from ._lease.freeze import wait_while_frozen
 from ._lease.lease import LeaseState
 from ._lease.step_context import RUNNING_STEPS, current_step, refuse_unnamed, step_of, unnamed
 from ._lease.view import LeaseView
@@ -235,7 +236,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Authorize a request of an httpx `Client`."""
-        return ahead_of_hooks(with_renewals(self._sync_flow(request), self._current_lease))
+        flow = self._sync_flow(request)
+        return ahead_of_hooks(flow if self._is_read(request) else with_renewals(flow, self._current_lease()))
 
     def _sync_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         request.extensions["trace"] = RedirectTrace(request).blocking
@@ -251,7 +253,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         """Authorize a request of an httpx `AsyncClient`."""
-        return async_ahead_of_hooks(async_with_renewals(self._async_flow(request), self._current_lease))
+        flow = self._async_flow(request)
+        if not self._is_read(request):
+            flow = async_with_renewals(flow, self._current_lease())
+        return async_ahead_of_hooks(flow)
 
     async def _async_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         request.extensions["trace"] = RedirectTrace(request).awaiting
@@ -281,6 +286,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     def __call__(self, request: Any) -> Any:
         note_request()
         if not self._is_read(request):
+            block(wait_while_frozen(self._current_lease(), blocking=True))
             self._authorize(request).follow_prepared(request)
         else:
             self._mark_read(request)

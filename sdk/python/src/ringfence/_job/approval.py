@@ -15,6 +15,7 @@ from .._common.types import Json, present
 from .._lease.lease import RETRY_S
 from .._request.responses import field_of
 from .._transport.api import wait_for_approval
+from .._transport.freeze import is_freeze, wait_until_lifted
 from .._transport.operations import find
 from .._transport.session import Session
 from ..errors import ApprovalDenied, ApprovalPending, Error, Forbidden, Stale, Unauthorized
@@ -85,6 +86,9 @@ async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadli
     except Error as error:
         if error.code in ("fingerprint_conflict", "key_retired"):
             return Decision("spent")
+        if is_freeze(error):
+            await wait_until_lifted(session, error, job.lease.grant)
+            return Decision("outdated")
         if isinstance(error, Stale):
             return Decision("outdated")
         if isinstance(error, Forbidden) and error.problem.get("field") == "policy":

@@ -13,8 +13,10 @@ from .._common.log import warn_once
 from .._common.time import now
 from .._common.types import Json
 from .._keys.route import Route, parts_of
+from .._lease.freeze import replace_grant, wait_while_frozen
 from .._lease.lease import RETRY_S
 from .._lease.step_context import refuse, refuse_unnamed, unnamed
+from .._request.bodies import is_repeatable
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._request.header_budget import fit_headers
 from .._request.redirects import trace_of
@@ -100,9 +102,27 @@ class JobExchange(Exchange):
     async def receive(self, request: Any, response: Any) -> bool:
         note_read(request, response, self._is_gateway)
         if self._is_gateway and "Ringfence-Error" in response.headers:
-            await self._read(response)
+            if await self._outlast_freeze(request, response):
+                return True
             self._raise_refusal(response)
         return False
+
+    async def _outlast_freeze(self, request: Any, response: Any) -> bool:
+        """Return whether a freeze has stopped a gateway request, which can now be resent."""
+        await self._read(response)
+        # A preset's error has no field, so only a new grant shows whether the lease is frozen.
+        is_named = field_of(response, "field") == "freeze"
+        may_be_freeze = is_named or not field_of(response, "category")
+        if response.headers.get("Ringfence-Error") != "forbidden" or not may_be_freeze:
+            return False
+
+        lease, blocking = self._job.lease, self._session.blocking
+        await replace_grant(lease, lease.hold.grant, blocking)
+        if not await wait_while_frozen(lease, blocking):
+            return False
+        lease.grant()
+        self.expect_resend()
+        return is_repeatable(request)
 
     async def _read(self, response: Any) -> bytes:
         if self._is_async:
@@ -134,6 +154,8 @@ class McpExchange(JobExchange):
     """A message of an MCP client. Its task lacks the step's context, so the cluster finds the step."""
 
     async def start(self, request: Any) -> None:
+        # The model would get the gateway's rejection as the result of its call.
+        await wait_while_frozen(self._job.lease, self._session.blocking)
         await self._job.adopt(self._session)
         self._set_key(request, new_key())
 
@@ -409,6 +431,8 @@ class StepExchange(_RecordedExchange):
 
         # A truncated body counts as a lost response, so that the caller can send the request again.
         await self._read(response)
+        if self._is_gateway and await self._outlast_freeze(request, response):
+            return True
         kind = evidence_in(response)
         is_unfit = kind == "rejected" and response.status_code in (409, 412)
         if self._has_earlier_statement and is_unfit and not claim_for(request, response):

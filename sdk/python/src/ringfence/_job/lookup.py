@@ -14,6 +14,7 @@ import httpx
 from .._common.green import has_green_threads
 from .._common.time import now
 from .._keys.route import Parts, RoutingNames, parts_of
+from .._lease.freeze import wait_while_frozen
 from .._lease.lease import RETRY_S, LeaseState
 from .._request.responses import field_of, guard_of
 from .._transport.session import TLS_FAILURE, Session
@@ -116,6 +117,9 @@ class Lookups:
     ) -> Any:
         """Return the response, or `None` after a TLS failure, which no retry can fix."""
         while True:
+            # A guard accepts no lookup with the grant of a frozen lease.
+            if await wait_while_frozen(self._lease, session.blocking):
+                deadline = now() + PATIENCE_S
             try:
                 response = await self._send(session, url, parts, lookup)
             except Exception as error:

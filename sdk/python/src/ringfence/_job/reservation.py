@@ -57,19 +57,26 @@ async def _send(session: Session, path: str, request: Json, deadline: float, hea
 
 async def _poll(session: Session, reservation: str, deadline: float) -> Json | None:
     with poller_of(session).polling(reservation, session.blocking, leaves_by_closing=True) as waiter:
-        while not waiter.is_done and now() < deadline + LATE_S:
-            await waiter.sleep(until=deadline + LATE_S)
-        if waiter.is_done:
-            return waiter.result
+        while True:
+            while not waiter.is_done and now() < deadline + LATE_S:
+                await waiter.sleep(until=deadline + LATE_S)
+            if waiter.is_done:
+                return waiter.result
 
-        # The request has continued the longer wait of an earlier one, or the cluster is down.
-        try:
-            call = Call("POST", POLL_PATH, {"leases": [reservation], "describe": True}, read_only=True)
-            return dict((await session.send(call)).body["results"][0])
-        except Unavailable as error:
-            raise OutcomeUnknown(
-                f"the job may have got its write set; retry the request ({error})"
-            ) from error
+            # A freeze has extended the wait, it continues the longer one of an earlier request, or the
+            # cluster is down.
+            result = await _describe(session, reservation)
+            if not result.get("is_extended"):
+                return result
+            deadline = now() + POLL_S
+
+
+async def _describe(session: Session, reservation: str) -> Json:
+    try:
+        call = Call("POST", POLL_PATH, {"leases": [reservation], "describe": True}, read_only=True)
+        return dict((await session.send(call)).body["results"][0])
+    except Unavailable as error:
+        raise OutcomeUnknown(f"the job may have got its write set; retry the request ({error})") from error
 
 
 def _still_waiting(job: str, result: Json) -> Conflict:

@@ -14,6 +14,7 @@ from .._lease.run import RunState
 from .._lease.step_context import current_step
 from .._request.nesting import check_not_nested
 from .._transport.api import wait_for_approval
+from .._transport.freeze import is_freeze, is_voided_by_freeze, wait_until_lifted
 from .._transport.operations import error_about
 from .._transport.session import Session, new_key
 from .._values.results import Unreadable, failure_of, value_of
@@ -70,7 +71,15 @@ class Execution:
 
     async def _send_claim(self) -> None:
         own_lease = self._owner.lease.hold.id if self._owner.lease else None
-        self._claim = await claim(self._session, self._intent, self._key, own_lease)
+        while True:
+            try:
+                self._claim = await claim(self._session, self._intent, self._key, own_lease)
+                break
+            except Error as error:
+                if not is_freeze(error):
+                    raise
+                await wait_until_lifted(self._session, error)
+            self._deadline = now() + self._options.wait_s
         self._preempt_at = math.inf
 
     async def _refresh(self) -> str:
@@ -161,7 +170,9 @@ class Execution:
         try:
             await wait_for_approval(self._session, approval, self._options.approval_wait)
         except Stale:
-            if await self._refresh() != "canceled":
+            if await is_voided_by_freeze(self._session, self._operation):
+                await self._send_claim()
+            elif await self._refresh() != "canceled":
                 raise
         else:
             await self._refresh()

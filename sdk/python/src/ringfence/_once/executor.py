@@ -18,6 +18,7 @@ from .._lease.view import LeaseView
 from .._request.attempt import CURRENT, Attempt
 from .._request.nesting import enclosing
 from .._request.responses import evidence_in
+from .._transport.freeze import is_freeze, is_voided_by_freeze, wait_until_lifted
 from .._transport.session import Call, Session, is_transient, new_key
 from .._transport.uninterrupted import uninterrupted
 from .._values.results import NOT_STORED, result_of
@@ -83,7 +84,7 @@ class Executor:
         pid = os.getpid()
         self._lease.grant()
         try:
-            if not await (self._resume() if self._state is State.RESUMED else self._start(self._session)):
+            if not await self._begin():
                 return None
             ending = await self._call()
         except BaseException as error:
@@ -96,6 +97,18 @@ class Executor:
         if self._existing_object is not None:
             raise rejection_error(self._intent, self._existing_object, may_run_again=False)
         return ending
+
+    async def _begin(self) -> bool:
+        """Start or resume the operation. It awaits a freeze under its lease, so callers keep their order."""
+        while True:
+            try:
+                return await (self._resume() if self._state is State.RESUMED else self._start(self._session))
+            except Error as error:
+                if error.status == 409 and await is_voided_by_freeze(self._session, self._operation):
+                    return False
+                if not is_freeze(error):
+                    raise
+                await wait_until_lifted(self._session, error, self._lease.grant)
 
     async def _start(self, session: Session) -> bool:
         try:
@@ -129,7 +142,7 @@ class Executor:
             body = {"lease": self._lease.hold.id}
             self._operation = await self._session.post(f"{self._path}/resume", body, self._key)
         except Error as error:
-            if error.status not in (403, 409) or error.code == "lease_ended":
+            if error.status not in (403, 409) or error.code == "lease_ended" or is_freeze(error):
                 raise
             if await self._read_operation_state(self._session) != "unknown":
                 return False

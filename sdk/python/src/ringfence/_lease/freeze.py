@@ -1,0 +1,46 @@
+"""Waits for a grant that permits writes. During a freeze, renewals keep a lease, but bring no such grant."""
+
+import base64
+import json
+from dataclasses import replace
+
+from .._common.log import log
+from .._common.time import now
+from .._transport.freeze import POLL_S
+from .lease import LeaseState
+
+_MAX_RENEWAL_WAIT_S = 5
+_CHECK_S = 0.02
+
+
+def freeze_of(grant: str) -> str | None:
+    """Return the reason for the freeze during which a grant was signed."""
+    try:
+        claims = json.loads(base64.urlsafe_b64decode(grant.split(".")[1] + "=="))
+        reason: str | None = claims.get("frozen")
+    except (ValueError, IndexError, AttributeError):
+        return None
+    return reason
+
+
+async def replace_grant(lease: LeaseState, outdated: str, blocking: bool) -> None:
+    """Renew the lease now, unless it has a newer grant already, and wait briefly for the result."""
+    hold, deadline = lease.hold, now() + _MAX_RENEWAL_WAIT_S
+    if hold.grant == outdated:
+        hold.renew_at = now()
+    while hold.grant == outdated and not hold.reason and now() < deadline:
+        await replace(lease.run.session, blocking=blocking).io.sleep(_CHECK_S)
+
+
+async def wait_while_frozen(lease: LeaseState, blocking: bool) -> bool:
+    """Wait until the lease can write, or is lost. Return whether it was frozen."""
+    hold = lease.hold
+    if not (reason := freeze_of(hold.grant)):
+        return False
+
+    log.warning("%s waits for `ringfence unfreeze`, because agents are frozen (%s)", hold.id, reason)
+    while freeze_of(hold.grant) and not hold.reason:
+        # With a long TTL, the next renewal can be minutes away.
+        hold.renew_at = min(hold.renew_at, now() + POLL_S)
+        await replace(lease.run.session, blocking=blocking).io.sleep(POLL_S / 10)
+    return True
