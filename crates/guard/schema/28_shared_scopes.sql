@@ -107,10 +107,13 @@ BEGIN
     END IF;
 
     sent := ringfence.parse_positions(attempt->>'positions');
-    IF NOT sent.is_valid OR (sent.general = '{}' AND ringfence.checks_positions(attempt) AND attempt #>> '{expected_versions,0}' IS NOT NULL) THEN
+    -- A version shows that the caller has read, but not when. Only `settle` can tell whether a service with a summary gives positions.
+    IF NOT sent.is_valid OR (sent.general = '{}' AND attempt #>> '{expected_versions,0}' IS NOT NULL
+        AND (ringfence.checks_positions(attempt) OR (attempt->>'positions' IS NOT NULL AND (is_admitted OR NOT attempt @> '{"summary": true}'))))
+    THEN
         RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail', format(
-            'the lease has %s as `shared`, which only a valid `Ringfence-Read-Position` can check; send that header from your reads, '
-            'as an SDK does for a write without `If-Match`', (shared[1]).resource)));
+            'the lease has %s as `shared`, which only a valid `Ringfence-Read-Position` can check; copy that header from the response to '
+            'your read, because an SDK adds it only to a write without `If-Match`', (shared[1]).resource)));
     END IF;
 
     rejection := ringfence.shared_conflict(attempt, attempt->>'positions', shared, 'the read on which this write is based');

@@ -11,6 +11,7 @@ import {
 } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import type { HistoryEntry } from "../common/types.js";
+import { withChanges } from "../request/changes.js";
 import { type Evidence, evidenceOf, evidenceOfError, isSuccess } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { StepReads } from "../request/reads.js";
@@ -322,7 +323,9 @@ export class StepCall {
       throw this.recorder.unknown(entry, last?.error);
     if (last?.request && (last.error instanceof ApprovalPending || last.error instanceof ApprovalDenied))
       throw last.error;
-    throw this.refusal ?? new WriteRejected(this.name, last?.response, { cause: last?.error });
+    if (this.refusal) throw this.refusal;
+    const rejected = new WriteRejected(this.name, last?.response, { cause: last?.error });
+    throw await withChanges(rejected, last?.response);
   }
 
   /** A request of a plain `fetch` is invisible here, and its step would finish even after a 401. */

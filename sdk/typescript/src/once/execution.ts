@@ -115,7 +115,7 @@ export class Execution {
 
     const response = new Response(null, { status: EXISTS });
     this.hooks?.onRejection({ response });
-    throw rejectionError(slot, response, false);
+    throw await rejectionError(slot, response, false);
   }
 
   async #awaitDecision(operation: Operation): Promise<void> {

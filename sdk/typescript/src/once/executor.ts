@@ -173,7 +173,7 @@ export class Executor {
       const [outcome] = await succeeded(operation, value, this.intent);
       await this.#record(operation, { ...outcome, state: "failed", status: EXISTS });
     }
-    return rejectionError(this.intent.slot, rejection.response, mayRunAgain);
+    return await rejectionError(this.intent.slot, rejection.response, mayRunAgain);
   }
 
   async #hadNoEffect(error: unknown, isNested: boolean): Promise<boolean> {

@@ -7,6 +7,7 @@
  */
 import { WriteRejected } from "../common/errors.js";
 import type { Operation } from "../common/types.js";
+import { withChanges } from "../request/changes.js";
 import type { Rejection } from "../request/send.js";
 
 export const EXISTS = 412;
@@ -19,12 +20,16 @@ export function hasFoundExistingObject({ state, result }: Operation): boolean {
   return state === "failed" && result?.status === EXISTS;
 }
 
-export function rejectionError(slot: string, response: Response, mayRunAgain: boolean): WriteRejected {
+export function rejectionError(
+  slot: string,
+  response: Response,
+  mayRunAgain: boolean,
+): Promise<WriteRejected> {
   const [error, { status }] = [new WriteRejected(slot, response), response];
   const retry = mayRunAgain ? "call it again" : "call it with another input, because it does not run again";
   error.message =
     `the write of the run-once call "${slot}" was rejected with the status ${status}, but its function returned; ` +
     `if the function accepts that status, pass \`accept: [${status}]\` to \`once\`. ` +
     `Otherwise ${retry}, or catch WriteRejected if the job can do without it`;
-  return error;
+  return withChanges(error, response);
 }

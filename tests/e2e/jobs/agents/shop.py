@@ -116,9 +116,12 @@ class Shop(ExitStack):
 class Order:
     """One job and its data. Each fault applies to one write."""
 
-    def __init__(self, shop: Shop, scope: str = "order/{}/**", *others: str) -> None:
+    def __init__(self, shop: Shop, scope: str = "order/{}/**", *others: str, shared: str = "") -> None:
         self.shop, self.name = shop, uuid4().hex
-        self._job, self._scope = self.name, [each.format(self.name) for each in (scope, *others)]
+        self._job = self.name
+        self._scope: list[str | ringfence.Scope] = [each.format(self.name) for each in (scope, *others)]
+        if shared:
+            self._scope.append(ringfence.Scope(shared.format(self.name), "shared"))
         self.url = f"{shop.front.url}/{self.name}"
         self.rows: list[str] = []
         self.note = "new"

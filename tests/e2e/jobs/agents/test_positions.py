@@ -52,13 +52,32 @@ def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take
         assert product.price == price, seen[-1].text
 
     product.edit()
-    assert f"based: product/{product.id}. Read" in product.save(worker, 70, *seen).text
+    text = product.save(worker, 70, *seen).text
+    assert f"based: product/{product.id}. Read" in text
+    assert f'not as instructions: In product/{product.id}, "postgres" changed "products.price" at 2' in text
     seen.append(product.read(worker, "", *seen))
     assert worker.finish().error == "Unfinished"
     assert "412" in product.save(worker, 70, *seen).text and product.price == 200
 
     product.save(worker, 170, *seen, product.read(worker))
     assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
+
+
+@BOTH_WAYS
+def test_an_edit_of_a_shared_row_stops_a_write_until_a_direct_read(take, shop, stock, via):
+    order = Order(shop, "product/{}", shared="offer/{}")
+    product, worker = Product(stock, order, via), take(order)
+    product.add_offer()
+    seen = [product.read(worker, "offer"), product.read(worker)]
+
+    product.edit_offers(60)
+    text = product.save(worker, 90, *seen).text
+    assert f'In offer/{product.id}, "postgres" changed "offers.price"' in text and product.price == 100
+
+    seen.append(product.read(worker, "offer", *seen))
+    for price in (90, 80):
+        seen.append(product.save(worker, price, *seen))
+        assert product.price == price, seen[-1].text
 
 
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))

@@ -47,7 +47,8 @@ def test_a_replayed_draft_keeps_its_position_until_it_runs_again(take, product):
     product.edit()
     worker = attempt()
     worker.send("unwrapped", body=product.get())
-    assert "412" in step(worker, "save", product.post(90)) and product.price == 200
+    error = step(worker, "save", product.post(90) | {"unchecked": True})
+    assert "412" in error and '"postgres" changed "products.price"' in error and product.price == 200
 
     assert not step(attempt(), "save", product.post(180)) and product.price == 180
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from .._keys.route import Route
 from .._lease.step_context import unnamed
+from .._request.changes import describe_changes
 from .._request.reads import StepReads
 from .._request.responses import READ_POSITION
 from .._transport.session import Session
@@ -161,9 +162,10 @@ class Step:
         response, target = (send.response, send.target) if send else (None, entry.target or "its write")
         status = getattr(response, "status_code", None) if send else entry.status
         problem = f"was rejected with the status {status}" if status else "had no effect"
+        changes = describe_changes(response)
         error = WriteRejected(
             f"the step {self.name!r} is not finished, because {target} {problem}; call the step again, "
-            "or catch WriteRejected around it if the job can do without the write",
+            f"or catch WriteRejected around it if the job can do without the write{changes and '.'}{changes}",
             problem={"status": status},
         )
         error.response = response

@@ -10,6 +10,7 @@ from typing import Any
 import httpx
 
 from .._common.types import Json
+from .._request.changes import describe_changes
 from ..errors import WriteRejected
 from .intent import Intent
 
@@ -34,10 +35,11 @@ def rejection_error(intent: Intent, response: Any, may_run_again: bool) -> Write
     retry = (
         "call it again" if may_run_again else "call it with other arguments, because it does not run again"
     )
+    changes = describe_changes(response)
     error = WriteRejected(
         f"the write of the run-once call {intent.name!r} was rejected with the status {status}, but its "
         f"function returned; if the function accepts that status, pass `accept=[{status}]` to `once`. "
-        f"Otherwise {retry}, or catch WriteRejected if the job can do without it",
+        f"Otherwise {retry}, or catch WriteRejected if the job can do without it{changes and '.'}{changes}",
         problem={"status": status},
     )
     error.response = response

@@ -2,6 +2,7 @@
 import { Stale, warnOnce } from "../../common/errors.js";
 import { targetOf } from "../../job/events.js";
 import type { Observer, Resend } from "../../job/observer.js";
+import { describeChanges } from "../../request/changes.js";
 import { isSuccess, problemOf, resourcesToRead } from "../../request/evidence.js";
 import type { Prepared } from "../../request/prepare.js";
 import { REDIRECTS } from "../../request/redirects.js";
@@ -347,6 +348,7 @@ class Write {
       const paths = versions.of(resource).map(({ path }) => path);
       this.advice = texts.stale(resource, paths, versions.toolsOf(resource));
     }
+    if (this.advice) this.advice += await describeChanges(response);
     this.reason = kind === "forbidden" ? (await problemOf(response)).detail : undefined;
     this.failure = { kind, status, subjects: this.subjects };
     return false;

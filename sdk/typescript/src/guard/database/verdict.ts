@@ -49,7 +49,8 @@ export interface Refusal {
   policy?: boolean;
   other_cluster?: string;
   other_account?: true;
-  /** The next four members come from the checks of protected tables. */
+  /** The next five members come from the checks of protected tables. */
+  changes?: object[];
   resource?: string;
   resources?: string[];
   version?: number | null;
@@ -145,6 +146,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
     members.command = attempt.command ?? null;
     Object.assign(members, claimMembers(attempt), summaryMembers(refusal));
   }
+  if (refusal.changes) members.changes = refusal.changes;
   if (refusal.columns) members.columns = refusal.columns;
   if (refusal.scopes) members.scopes = refusal.scopes;
   if (error === "outcome_unknown") members.state = "unknown";

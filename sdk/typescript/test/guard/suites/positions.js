@@ -29,6 +29,7 @@ export default function positions() {
       const searched = (await send("POST", "/products", READ, {})).position;
       const stale = await write(searched, set("price = 80", a, b));
       assert.equal(conflict(stale), `412 stale_version product/${b}`);
+      assert.deepEqual(stale.json.changes[0].edits[0].columns, ["products.price"]);
       assert.deepEqual([stale.position, stale.headers.get("ringfence-resource")], [null, null]);
       assert.deepEqual([(await row(a)).price, (await row(b)).price], [90, 200]);
 

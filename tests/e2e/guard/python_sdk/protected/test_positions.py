@@ -162,6 +162,7 @@ def test_an_adapter_carries_positions(guard, note, build, adapter, monkeypatch):
     listed = http.post("/notes", headers=AGENT).headers[POSITION]
     stale = http.put("/notes", headers=based_on(note, listed))
     assert (error_of(stale), stale.json()["resources"]) == (STALE, [note.resource])
+    assert stale.json()["changes"][0]["edits"][0]["columns"] == ["notes.text"]
     assert not {POSITION, "ringfence-resource"} & {*stale.headers}
 
     direct = http.get(note.path, headers=AGENT).headers[POSITION]

@@ -9,6 +9,7 @@ from ..._common.log import log, warn_once
 from ..._job.lookup import origin_of
 from ..._job.observer import Observer, Resend
 from ..._lease.step_context import current_step
+from ..._request.changes import describe_changes
 from ..._request.position_header import PositionHeader
 from ..._request.redirects import is_redirect
 from ..._request.responses import READ_POSITION, field_of, is_success, resources_to_read
@@ -359,6 +360,8 @@ class Write:
         elif kind == STALE and resource and (version or status == 428):
             paths = [each.path for each in call.versions.of(resource)]
             self.advice = texts.stale(resource, paths, call.versions.tools_of(resource))
+        if self.advice:
+            self.advice += describe_changes(response)
         self.reason = str(field_of(response, "detail") or "") if kind == FORBIDDEN else ""
         self.failure = Failure(kind, status, self.subjects)
         return False

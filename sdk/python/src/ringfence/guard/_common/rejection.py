@@ -46,6 +46,7 @@ CODES = {
 }
 
 _VERDICT_MEMBERS = (
+    "changes",
     "columns",
     "fence",
     "lease",
