@@ -173,10 +173,11 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 | WriteCause::Unseen(_)
                 | WriteCause::Unread
                 | WriteCause::NotAsApproved
-                | WriteCause::NeverRead(_)
+                | WriteCause::NeverRead(..)
                 | WriteCause::OwnChange(_)
                 | WriteCause::OtherResponse(_)
-                | WriteCause::SameBody
+                | WriteCause::EarlierCopy(_)
+                | WriteCause::SameBody(_)
                 | WriteCause::Identical(_) => {}
             }
         }

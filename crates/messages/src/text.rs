@@ -2,6 +2,7 @@
 use alloc::{
     format,
     string::{String, ToString},
+    vec::Vec,
 };
 use ringfence_protocol::{
     LeaseId, OperationState, Reason, ResourceId, RunId, Scope,
@@ -344,6 +345,11 @@ fn of_approval(refusal: &ApprovalRefusal) -> String {
 /// States who changed an object, when and in which fields.
 #[must_use]
 pub fn of_unseen(change: &UnseenChange) -> String {
+    of_change(change, "has not seen that change")
+}
+
+/// `relation` states what the run knows of the change.
+fn of_change(change: &UnseenChange, relation: &str) -> String {
     let UnseenChange { resource, origin, written, .. } = change;
     let at = change.at.map(|at| format!(" at {at}")).unwrap_or_default();
     let mut text = match change.run.zip(change.operation) {
@@ -352,17 +358,18 @@ pub fn of_unseen(change: &UnseenChange) -> String {
             let verb = if *origin == ChangeOrigin::FailedCall { "may have written" } else { "wrote" };
             let part = written.as_ref().map(|_| format!(" to {resource}")).unwrap_or_default();
             let written = written.as_ref().unwrap_or(resource);
-            format!(
-                "{run}{name} {verb} {written}{at} ({operation}), and this run has not seen that change{part}"
-            )
+            format!("{run}{name} {verb} {written}{at} ({operation}), and this run {relation}{part}")
         }
         None if *origin == ChangeOrigin::Outside => {
-            format!("{resource} was changed outside ringfence{at}, and this run has not seen that change")
+            format!("{resource} was changed outside ringfence{at}, and this run {relation}")
         }
         None => format!("{resource} may have changed since this run read it, if it did"),
     };
-    if !change.fields.is_empty() {
-        text += &format!(" (fields: {})", change.fields.join(", ").replace(char::is_control, " "));
+    // A name in parentheses stands for the whole object.
+    let fields =
+        Vec::from_iter(change.fields.iter().map(String::as_str).filter(|name| !name.starts_with('(')));
+    if !fields.is_empty() {
+        text += &format!(" (fields: {})", fields.join(", ").replace(char::is_control, " "));
     }
     if change.further_objects > 0 {
         text += &format!(" (also changed: {} more of this request's objects)", change.further_objects);
@@ -372,6 +379,10 @@ pub fn of_unseen(change: &UnseenChange) -> String {
 
 fn of_write(refusal: &WriteRefusal) -> String {
     const REREAD: &str = "read it again and redo the change";
+    let reread = |change: &UnseenChange| match &change.tools[..] {
+        [] => REREAD.into(),
+        tools => format!("call `{}` again and redo the change", tools.join("` and `")),
+    };
     let resource = &refusal.resource;
     match &refusal.cause {
         WriteCause::StaleRead(Some(Change { operation, run, at }), written) => {
@@ -385,29 +396,27 @@ fn of_write(refusal: &WriteRefusal) -> String {
         WriteCause::StaleRead(None, _) => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }
-        WriteCause::Unseen(change) if change.tools.is_empty() => format!("{}; {REREAD}", of_unseen(change)),
-        WriteCause::Unseen(change) => {
-            format!(
-                "{}; call `{}` again and redo the change",
-                of_unseen(change),
-                change.tools.join("` and `")
-            )
-        }
+        WriteCause::Unseen(change) => format!("{}; {}", of_unseen(change), reread(change)),
+        WriteCause::EarlierCopy(change) => format!(
+            "{}. A later read showed it, but only a read after this rejection counts; {}",
+            of_change(change, "may be writing from a copy without that change"),
+            reread(change)
+        ),
         WriteCause::OtherResponse(change) => format!(
             "{}; {REREAD}. If its content changes by itself, set `stale_check = false` on the route of this write",
             of_unseen(change)
         ),
-        WriteCause::NeverRead(change) => format!(
-            "{}; read it and redo the change. If you mean to overwrite it unread, run `ringfence run accept {resource}`",
+        WriteCause::NeverRead(change, run) => format!(
+            "{}; read it and redo the change. If you mean to overwrite it unread, run `ringfence run accept {resource} --run {run}`",
             of_unseen(change)
         ),
         WriteCause::OwnChange(Change { operation, at, .. }) => format!(
             "this run changed {resource} at {at} ({operation}), and this write may come from an earlier copy; {REREAD}. \
              Tasks that edit one object in parallel need their own runs"
         ),
-        WriteCause::SameBody => format!(
+        WriteCause::SameBody(run) => format!(
             "this body was rejected before the run had seen a change of {resource}, and would still overwrite that; redo \
-             the change on the current content. If you mean to send this body, run `ringfence run accept {resource}`"
+             the change on the current content. If you mean to send this body, run `ringfence run accept {resource} --run {run}`"
         ),
         WriteCause::NotAsApproved => format!(
             "{resource} has changed since this write was shown for approval; read it, and send the write for a new approval"

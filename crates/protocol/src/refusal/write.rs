@@ -39,14 +39,16 @@ pub enum WriteCause {
     Unseen(Box<UnseenChange>),
     /// The object is no longer in the state that its approver saw.
     NotAsApproved,
-    /// The run has not read the object, whose last change came from a run that had.
-    NeverRead(Box<UnseenChange>),
+    /// The named run has not read the object, whose last change came from a run that had.
+    NeverRead(Box<UnseenChange>, RunId),
     /// The write may come from a copy that this write of the same run has outdated.
     OwnChange(Change),
-    /// The write has the body of one that was rejected before the run had seen the change.
-    SameBody,
+    /// The write has the body of one that was rejected before the named run had seen the change.
+    SameBody(RunId),
     /// Like `Unseen`, if the only evidence is another response to a read, which may change by itself.
     OtherResponse(Box<UnseenChange>),
+    /// Like `Unseen`, if a later read has shown the change, but the write may still come from an earlier one.
+    EarlierCopy(Box<UnseenChange>),
 }
 
 impl WriteCause {
@@ -61,10 +63,11 @@ impl WriteCause {
             Self::StaleRead(..)
             | Self::Unseen(_)
             | Self::NotAsApproved
-            | Self::NeverRead(_)
+            | Self::NeverRead(..)
             | Self::OwnChange(_)
             | Self::OtherResponse(_)
-            | Self::SameBody => ErrorCode::StaleVersion,
+            | Self::EarlierCopy(_)
+            | Self::SameBody(_) => ErrorCode::StaleVersion,
             Self::Unread => ErrorCode::PreconditionRequired,
             Self::LeaseLost(..) => ErrorCode::LeaseEnded,
             Self::Lease(..) => ErrorCode::WriteSetConflict,
@@ -120,10 +123,11 @@ impl WriteRefusal {
             WriteCause::StaleRead(..)
             | WriteCause::Unseen(_)
             | WriteCause::NotAsApproved
-            | WriteCause::NeverRead(_)
+            | WriteCause::NeverRead(..)
             | WriteCause::OwnChange(_)
             | WriteCause::OtherResponse(_)
-            | WriteCause::SameBody
+            | WriteCause::EarlierCopy(_)
+            | WriteCause::SameBody(_)
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)
             | WriteCause::Lease(..) => self.operation,

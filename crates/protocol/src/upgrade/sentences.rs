@@ -322,10 +322,11 @@ fn of_write(refusal: &WriteRefusal) -> String {
         // Level 9 has only the first of these.
         WriteCause::StaleRead(None, _)
         | WriteCause::Unseen(_)
-        | WriteCause::NeverRead(_)
+        | WriteCause::NeverRead(..)
         | WriteCause::OwnChange(_)
         | WriteCause::OtherResponse(_)
-        | WriteCause::SameBody => {
+        | WriteCause::EarlierCopy(_)
+        | WriteCause::SameBody(_) => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }
         WriteCause::NotAsApproved => format!(

@@ -54,10 +54,11 @@ impl State {
             | WriteCause::Unseen(_)
             | WriteCause::Unread
             | WriteCause::NotAsApproved
-            | WriteCause::NeverRead(_)
+            | WriteCause::NeverRead(..)
             | WriteCause::OwnChange(_)
             | WriteCause::OtherResponse(_)
-            | WriteCause::SameBody
+            | WriteCause::EarlierCopy(_)
+            | WriteCause::SameBody(_)
             | WriteCause::LeaseLost(..) => None,
         }
     }

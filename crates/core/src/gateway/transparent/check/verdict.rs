@@ -131,12 +131,14 @@ impl State {
         let is_rejected =
             rules.rejects_unseen || findings.first().is_some_and(|it| it.conflict.is_after_read);
         if is_rejected && let Some(change) = check.unseen_change.take() {
+            let is_shown = self.has_shown_change(write, &findings[0]);
             for finding in &findings {
                 self.mark_rejected(write, finding);
                 self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
             }
             let resource = change.resource.clone();
             let cause = match findings[0].rule {
+                Rule::UnseenChange if is_shown => WriteCause::EarlierCopy(Box::new(change)),
                 Rule::UnseenChange
                     if rules.edit.is_partial_view && change.origin == ChangeOrigin::Outside =>
                 {
@@ -144,13 +146,13 @@ impl State {
                 }
                 Rule::UnseenChange => WriteCause::Unseen(Box::new(change)),
                 Rule::OwnChange(change) => WriteCause::OwnChange(change),
-                Rule::UnreadEdit => WriteCause::NeverRead(Box::new(change)),
+                Rule::UnreadEdit => WriteCause::NeverRead(Box::new(change), write.owner.1),
                 Rule::ReadRequired => WriteCause::Unread,
             };
             return Verdict::Reject(resource, cause);
         }
         if let Some(position) = self.find_stale_body(write) {
-            return Verdict::Reject(write.object(position).clone(), WriteCause::SameBody);
+            return Verdict::Reject(write.object(position).clone(), WriteCause::SameBody(write.owner.1));
         }
 
         check.conflict = write.bases.iter().any(|(_, basis)| basis.follows_conflict);
@@ -160,6 +162,17 @@ impl State {
         }
         check.skipped = write.inspection.map(|inspection| inspection.skipped.clone()).unwrap_or_default();
         Verdict::Pass(check)
+    }
+
+    /// Whether a read has shown the run a change, without advancing the basis.
+    fn has_shown_change(&self, write: &Candidate<'_>, finding: &Finding<'_>) -> bool {
+        let mut bases = write
+            .bases
+            .iter()
+            .filter(|(own, it)| *own == finding.position && it.tool.as_deref() == finding.tool);
+        self.features().tracks_copies()
+            && matches!(finding.conflict.origin, ChangeOrigin::Run | ChangeOrigin::Outside)
+            && bases.any(|(own, it)| self.has_seen_current(write, *own, &it.copies))
     }
 
     fn collect_findings<'a>(&self, write: &'a Candidate<'_>) -> Vec<Finding<'a>> {
