@@ -117,7 +117,16 @@ fn shorten(
 }
 
 /// Returns the run with its signed credential.
-pub(crate) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError> {
+pub(crate) fn with_credential(call: &Call, run: Run) -> Result<Run, ApiError> {
+    with_command_credential(call, run, None)
+}
+
+/// Like [`with_credential`]. With a `command`, the credential is valid only while that has the run.
+pub(crate) fn with_command_credential(
+    call: &Call,
+    mut run: Run,
+    command: Option<String>,
+) -> Result<Run, ApiError> {
     let claims = RunClaims {
         iss: call.cluster_incarnation().cluster,
         inc: call.cluster_incarnation().incarnation,
@@ -127,6 +136,7 @@ pub(crate) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError
         iat: seconds(call.received()),
         exp: seconds(call.received().plus_ms(run.expires_in_ms)),
         jti: ids::hex_id(""),
+        command,
     };
     run.token = Some(sign(&call.app, RUN_TYPE, &claims)?);
     Ok(run)

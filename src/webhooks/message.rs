@@ -96,7 +96,9 @@ impl Message {
             (data.principal, data.action) = (approval.requested_by, approval.action);
             data.expires_at = Some(approval.expires_at);
             if config.details {
-                (data.effect, data.command, data.steps) = (approval.effect, approval.command, approval.steps);
+                data.command =
+                    approval.command.map(|it| ringfence_gateway::hide_credentials(&it).unwrap_or(it));
+                (data.effect, data.steps) = (approval.effect, approval.steps);
             }
         }
         let body = match config.format {

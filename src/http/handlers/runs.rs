@@ -139,13 +139,15 @@ pub(crate) async fn accept(
 
 /// Join the caller's shared run with a name, or create it.
 ///
-/// The response contains a run credential in `token`. The run expires 12 hours after the last call, and after 30 days at the latest.
+/// The response contains a run credential in `token`, which for a `command` is valid only while that has the run.
+/// The run expires 12 hours after the last call, and after 30 days at the latest.
 #[utoipa::path(post, path = "/v1/shared-runs", operation_id = "join_run", tag = "runs", request_body = JoinRun,
     responses((status = 200, body = Run, description = "The run.")))]
 pub(crate) async fn join(call: Call, Json(body): Json<JoinRun>) -> Result<ApiResponse<Run>, ApiError> {
+    let command = body.command.as_ref().map(ToString::to_string);
     let request = GatewayRequest::Join(RunId::from_bits(ids::ulid_bits()), body);
     let (run, index, _) = run_of(call.write(RequestKind::Gateway(Box::new(request))).await?)?;
-    Ok(ApiResponse::ok(signing::with_credential(&call, run)?, index))
+    Ok(ApiResponse::ok(signing::with_command_credential(&call, run, command)?, index))
 }
 
 async fn finish(call: &Call, operation: RequestKind) -> Result<ApiResponse<Run>, ApiError> {

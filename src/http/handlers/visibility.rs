@@ -3,10 +3,10 @@
 //! Every token of a tenant sees that an operation exists, with its resource, action and state. Its command and result
 //! can hold customers' data, so only its own principal, approvers and auditors read those.
 use ringfence_core::{Permission, State, Subject};
+use ringfence_gateway::{has_credential, hide_credentials};
 use ringfence_protocol::{
     Principal, RunId,
     api::{Approval, Json, Operation},
-    credentials::contains_credential,
     gateway::{MARKER, OperationKind, RequestView},
 };
 
@@ -38,13 +38,15 @@ fn reads_command(
 
 /// Removes what the caller may not read from an operation.
 pub(crate) fn redact_operation(state: &State, reader: &Subject, access: Access, operation: &mut Operation) {
-    withhold_diff(reader, operation.command.as_mut());
+    redact_command(reader, operation.command.as_mut());
     let (kind, owner) = (operation.kind(), Some(&operation.created_by));
+
+    // An upstream can repeat a credential that the request's view hides. The gateway stores the response for a retry.
     if kind == OperationKind::Gateway
         && reader.is_reviewer()
-        && let Some(result) = &mut operation.result
+        && let Some(result) = operation.result.as_mut().filter(|result| has_credential(result))
     {
-        result.body.take_if(|body| has_credential(body));
+        result.body = None;
     }
 
     let runs = [operation.run, operation.executor.map(|executor| executor.run)];
@@ -69,7 +71,7 @@ pub(crate) fn redact_operation(state: &State, reader: &Subject, access: Access, 
 
 /// Removes what the caller may not read from an approval.
 pub(crate) fn redact_approval(state: &State, reader: &Subject, approval: &mut Approval) {
-    withhold_diff(reader, approval.command.as_mut());
+    redact_command(reader, approval.command.as_mut());
     let (kind, owner) = (OperationKind::of(approval.command.as_ref()), approval.requested_by.as_ref());
     if approval.operation_id.is_some()
         && !reads_command(state, reader, kind, owner, &[approval.requested_by_run])
@@ -79,21 +81,17 @@ pub(crate) fn redact_approval(state: &State, reader: &Subject, approval: &mut Ap
     }
 }
 
-/// Only approvers and auditors see the state that a gateway's write replaces.
-fn withhold_diff(reader: &Subject, command: Option<&mut Json>) {
-    if let Some(command) = command
-        && !reader.is_reviewer()
-        && OperationKind::of(Some(command)) == OperationKind::Gateway
-    {
+/// Only approvers and auditors see the state that a gateway's write replaces, and they see no credential.
+fn redact_command(reader: &Subject, command: Option<&mut Json>) {
+    let Some(command) = command.filter(|it| OperationKind::of(Some(it)) == OperationKind::Gateway) else {
+        return;
+    };
+    if !reader.is_reviewer() {
         RequestView::withhold_diff(command);
+    } else if let Some(hidden) = hide_credentials(command) {
+        // The command was stored below feature level 17.
+        *command = hidden;
     }
-}
-
-/// An upstream can repeat a credential that the request's view hides. The gateway stores the response for a retry.
-fn has_credential(response: &Json) -> bool {
-    let response = response.value();
-    let body = response["text"].as_str().and_then(|text| serde_json::from_str(text).ok());
-    body.is_some_and(|body| contains_credential(&body))
 }
 
 /// A gateway's operation stays recognizable by its marker.

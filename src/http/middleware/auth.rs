@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, header::AUTHORIZATION};
 use ringfence_audit::sha256;
 use ringfence_core::{Actor, Caller, Denial, Permission, Refusal, SessionHash, State};
 use ringfence_protocol::{
-    ErrorCode, Problem, Tenant, TokenId,
+    ErrorCode, Problem, RunId, Tenant, TokenId,
     claims::{RUN_TYPE, RunClaims},
 };
 use std::time::Duration;
@@ -196,14 +196,33 @@ pub(crate) async fn actor(
     } else if bearer.starts_with(TOKEN_PREFIX) {
         token(app, bearer, &hash).await.map(Actor::Token)
     } else {
-        let actor = run(app, bearer, &hash, incarnation);
+        let checked = run(app, bearer, &hash, incarnation);
+        let has_ended = || checked.as_ref().is_ok_and(|checked| has_command_ended(app, checked));
         // A node left over from before a restore knows neither the new incarnation nor new keys. It has no quorum,
-        // so it returns 503 here and the client tries another node.
-        if actor.is_err() && bearer.split('.').count() == 3 {
+        // so it returns 503 here and the client tries another node. Any node may not yet know of a new command.
+        if (checked.is_err() && bearer.split('.').count() == 3) || has_ended() {
             Box::pin(app.read_barrier()).await?;
+            if has_ended() {
+                // A gateway would take a 401 for the end of the run, and close its MCP sessions.
+                let detail = "the command that got this run credential has ended; start the program with `ringfence exec`";
+                return Err(ApiError::new(ErrorCode::Forbidden, detail));
+            }
         }
-        actor
+        checked.map(|checked| Actor::Run(checked.run))
     }
+}
+
+/// Whether a shared run has passed on from the command of a credential, which may have left a process behind.
+fn has_command_ended(app: &App, checked: &VerifiedCredential) -> bool {
+    checked.command.is_some_and(|own| {
+        app.consensus
+            .read(|state, _| state.command_of(checked.run).is_some_and(|id| sha256(&[id.as_bytes()]) != own))
+    })
+}
+
+/// Returns the run of a valid credential, even if its command has ended.
+pub(crate) fn issued_run(app: &App, bearer: &str, incarnation: ClusterIncarnation) -> Option<RunId> {
+    Some(run(app, bearer, &SecretHash::of(bearer), incarnation).ok()?.run)
 }
 
 /// Looks up a role token. Retries a miss after a linearizable read, because the token may just have been
@@ -225,7 +244,7 @@ fn run(
     bearer: &str,
     hash: &SecretHash,
     incarnation: ClusterIncarnation,
-) -> Result<Actor, ApiError> {
+) -> Result<VerifiedCredential, ApiError> {
     let checked = match app.credentials.get(hash.bytes()) {
         Some(checked) => checked,
         None => {
@@ -235,7 +254,7 @@ fn run(
         }
     };
     if checked.cluster == incarnation {
-        Ok(Actor::Run(checked.run))
+        Ok(checked)
     } else {
         let detail = "the run credential belongs to another cluster or predates a restore; create a new run";
         Err(ApiError::new(ErrorCode::Unauthenticated, detail))
@@ -245,7 +264,8 @@ fn run(
 fn check_signature(app: &App, bearer: &str) -> Result<VerifiedCredential, ApiError> {
     let claims: RunClaims = app.keys.verify(RUN_TYPE, bearer).map_err(|_| unknown())?;
     let cluster = ClusterIncarnation { cluster: claims.iss, incarnation: claims.inc };
-    Ok(VerifiedCredential { run: claims.sub, cluster })
+    let command = claims.command.map(|id| sha256(&[id.as_bytes()]));
+    Ok(VerifiedCredential { run: claims.sub, cluster, command })
 }
 
 /// Returns the caller's kind and tenant from the local state. Retries after a linearizable read if the run or

@@ -17,6 +17,8 @@ pub(crate) struct VerifiedCredential {
     pub(crate) run: RunId,
     /// Cluster ID and incarnation of the issuer.
     pub(crate) cluster: ClusterIncarnation,
+    /// Hash of the ID of the command with which the credential ends.
+    pub(crate) command: Option<[u8; 32]>,
 }
 
 /// Verified credentials, keyed by SHA-256 hash. Holds at most `capacity` entries and evicts the least
@@ -76,7 +78,7 @@ mod tests {
     fn checked(run: u128) -> VerifiedCredential {
         let cluster =
             ClusterIncarnation { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
-        VerifiedCredential { run: RunId::from_bits(run), cluster }
+        VerifiedCredential { run: RunId::from_bits(run), cluster, command: None }
     }
 
     fn key(number: u8) -> [u8; 32] {

@@ -34,6 +34,13 @@ fn label(name: &str) -> LabelKey {
 }
 
 impl State {
+    /// Returns the ID of the command that uses an active run, or [`JoinRun::NO_COMMAND`].
+    #[must_use]
+    pub fn command_of(&self, run: RunId) -> Option<&str> {
+        let record = self.lessor.run(run).filter(|record| record.state == RunState::Active)?;
+        JoinRun::command_in(&record.labels)
+    }
+
     /// Returns the agent's run, and gives it to the command unless another one uses it.
     pub(super) fn start_command(
         &mut self,

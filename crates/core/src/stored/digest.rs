@@ -18,6 +18,10 @@ impl Digest {
         Self::from_hash(&Sha256::new().with_encoded(value).finish())
     }
 
+    pub(crate) const fn from_bytes(bytes: [u8; 16]) -> Self {
+        Self(bytes)
+    }
+
     pub(crate) const fn to_bytes(self) -> [u8; 16] {
         self.0
     }

@@ -26,8 +26,8 @@ use ringfence_protocol::{
 use serde_json::Value;
 use tracing::debug;
 
-const TAG_FIELD: &str = "ETag";
-const BODY_FIELD: &str = "the body";
+const TAG_FIELD: &str = "(the ETag)";
+const BODY_FIELD: &str = "(the body)";
 
 /// Returns the value that a write gives to a placeholder of a read route with the same resource.
 fn value_for(call: &Call<'_>, read: &Route, name: &str) -> Option<String> {
@@ -123,7 +123,7 @@ fn is_whole(response: &Buffered) -> bool {
         || (response.status == StatusCode::PARTIAL_CONTENT && etag::tag_of(response).is_some())
 }
 
-fn found_in(call: &Call<'_>, read: &Route, response: &Buffered) -> Found {
+pub(super) fn found_in(call: &Call<'_>, read: &Route, response: &Buffered) -> Found {
     let fields = is_whole(response).then(|| fields_of(read, response)).flatten();
     let state = match &fields {
         _ if uses_tags(call) => etag::state_of(etag::tag_of(response)),
@@ -139,7 +139,11 @@ fn found_in(call: &Call<'_>, read: &Route, response: &Buffered) -> Found {
     }
 }
 
-async fn fetch(reader: Reader<'_>, read: &Route, target: &str) -> Result<Found, Problem> {
+pub(super) async fn fetch_response(
+    reader: Reader<'_>,
+    read: &Route,
+    target: &str,
+) -> Result<Buffered, Problem> {
     let call = reader.call();
 
     // A configured header could select the object.
@@ -148,8 +152,12 @@ async fn fetch(reader: Reader<'_>, read: &Route, target: &str) -> Result<Found, 
     let mut headers = selecting_headers(call);
     headers.extend(header_map(&configured));
 
-    let response = reader.read_unless(target, headers, MEMORY_RESPONSE_BYTES, needs_no_body).await?;
-    let mut found = found_in(call, read, &response);
+    reader.read_unless(target, headers, MEMORY_RESPONSE_BYTES, needs_no_body).await
+}
+
+async fn fetch(reader: Reader<'_>, read: &Route, target: &str) -> Result<Found, Problem> {
+    let call = reader.call();
+    let mut found = found_in(call, read, &fetch_response(reader, read, target).await?);
 
     // The upstream may need a query parameter to find the object.
     if found.object.state == ObjectState::Missing && !call.query().is_empty() && !target.contains('?') {
@@ -203,15 +211,19 @@ pub(super) async fn written(
     before: Option<&Found>,
     response: &Buffered,
 ) -> WrittenObjects {
-    // A run that has no state to compare needs none afterwards.
-    let Some(before) = before.filter(|_| response.status != StatusCode::ACCEPTED) else {
+    // After a write without a read, the run knows the object only if it has created that, or has got its version.
+    let is_known = matches!(reader.call().method, Method::PUT | Method::PATCH)
+        && (response.status == StatusCode::CREATED || etag::tag_of(response).is_some());
+    if response.status == StatusCode::ACCEPTED || !(is_known || before.is_some()) {
         return WrittenObjects::default();
-    };
+    }
     let after = inspect(reader).await.unwrap_or_default();
 
     // The upstream may change further fields with the named ones, such as a time.
     let mut altered = None;
-    if let (Some(named), Some(old), Some(new)) = (&before.object.altered, &before.fields, &after.fields) {
+    if let Some(before) = before
+        && let (Some(named), Some(old), Some(new)) = (&before.object.altered, &before.fields, &after.fields)
+    {
         let mut names = [named.clone(), old.difference(new)].concat();
         names.sort();
         names.dedup();

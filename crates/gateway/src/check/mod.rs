@@ -3,6 +3,7 @@
 //! Each preset has a [`Model`] that states what a response shows, reads an object before its write, and binds the write
 //! to that state. The default methods describe an API of which only the routes are known.
 pub(crate) mod content;
+mod creation;
 mod documents;
 pub(crate) mod etag;
 pub(crate) mod fields;
@@ -197,10 +198,15 @@ pub(crate) trait Model: Sync {
         before: Option<&Found>,
         response: &Buffered,
     ) -> WrittenObjects {
-        if content::compares_write(reader.call()) {
-            return content::written(reader, before, response).await;
+        let written = if content::compares_write(reader.call()) {
+            content::written(reader, before, response).await
+        } else {
+            routes::written(reader, response).await
+        };
+        WrittenObjects {
+            probes: Vec::from_iter(Box::pin(creation::probe(reader, response)).await),
+            ..written
         }
-        routes::written(reader, response).await
     }
 
     /// Reads the object of a write whose response was lost.

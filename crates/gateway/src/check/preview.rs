@@ -53,6 +53,8 @@ pub(crate) struct Review {
     pub(crate) commits: Option<ringfence_protocol::gateway::PushedCommits>,
     /// Explains to the requester why a rule may hold or deny the write, and how to avoid that.
     pub(crate) advice: Option<String>,
+    /// The JSON body to send, which adds a condition without which the targets could become wrong.
+    pub(crate) bound_body: Option<String>,
 }
 
 /// An object before or after a write.

@@ -113,6 +113,22 @@ pub(crate) fn of_effect(
     Ok(targets)
 }
 
+/// Narrows `all`, the target for the files below `contents`, to one of them.
+pub(crate) fn of_file(
+    contents: &str,
+    path: &str,
+    is_deleted: bool,
+    all: &WriteTarget,
+) -> Option<WriteTarget> {
+    Some(WriteTarget {
+        scope: scope(contents, (path, false)).ok()?,
+        actions: actions(&[if is_deleted { "delete" } else { "update" }]),
+        conditions: Vec::from_iter(is_deleted.then_some(RuleCondition::Delete)),
+        possible: Vec::new(),
+        ..all.clone()
+    })
+}
+
 /// Returns an object below `parent` whose name the upstream will choose. That is never a name that a rule spells out.
 pub(crate) fn unnamed(call: &Call<'_>, parent: &str) -> Option<WriteTarget> {
     let scope = Scope::pattern(&format!("{parent}/~~new")).ok()?;

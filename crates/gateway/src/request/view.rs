@@ -1,8 +1,9 @@
 //! The description of a request that an approver reviews.
 use super::{Call, body::Format, faithful::recorded_value, json, multipart, names};
+use crate::syntax::headers::{STANDARD, is_listed};
 use ringfence_protocol::{
     Problem,
-    credentials::{contains_credential, is_credential_name},
+    credentials::{contains_credential, is_credential_header, is_credential_name},
     gateway::RequestView,
 };
 use serde_json::Value;
@@ -55,7 +56,7 @@ fn selects(pointer: &[String], path: &[String], is_same: impl Fn(&str, &str) -> 
 }
 
 /// Replaces the values of the query parameters that are named as credentials.
-fn without_credentials(target: &str) -> String {
+pub(crate) fn without_credentials(target: &str) -> String {
     let Some((path, query)) = target.split_once('?') else { return target.to_owned() };
     let shown = query.split('&').map(|pair| {
         match pair.split_once('=').zip(form_urlencoded::parse(pair.as_bytes()).next()) {
@@ -64,6 +65,13 @@ fn without_credentials(target: &str) -> String {
         }
     });
     format!("{path}?{}", Vec::from_iter(shown).join("&"))
+}
+
+/// Whether a forwarded header can hold a credential. Those of HTTP and S3 use words such as `key` for other things.
+pub(crate) fn is_secret_header(name: &str) -> bool {
+    let is_known =
+        is_listed(STANDARD, name) || (name.starts_with("x-amz-") && !name.ends_with("-customer-key"));
+    if is_known { is_credential_name(name) } else { is_credential_header(name) }
 }
 
 fn is_credential(path: &[String]) -> bool {
@@ -314,7 +322,7 @@ impl Call<'_> {
             let target = without_credentials(&self.target);
             view.request = Some(format!("{} {}{target}", self.method, self.upstream.url));
             let text = |name: &http::HeaderName, value| {
-                if is_credential_name(name.as_str()) {
+                if is_secret_header(name.as_str()) {
                     return HIDDEN.to_owned();
                 }
                 String::from_utf8_lossy(recorded_value(name, value).as_bytes()).into_owned()

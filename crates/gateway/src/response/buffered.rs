@@ -2,6 +2,7 @@
 use crate::{
     config::{BodyTest, MEMORY_RESPONSE_BYTES},
     mask::decompress,
+    request::view::without_credentials,
     spool::{Payload, Spooled},
 };
 use axum::{
@@ -161,7 +162,11 @@ impl Buffered {
         OperationResult {
             status: Some(self.status.as_u16()),
             body: Some((&stored).into()),
-            reference: self.headers.get("location").and_then(|location| location.to_str().ok()?.parse().ok()),
+            // The audit journal records it.
+            reference: self
+                .headers
+                .get("location")
+                .and_then(|url| without_credentials(url.to_str().ok()?).parse().ok()),
         }
     }
 

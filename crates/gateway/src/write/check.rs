@@ -5,16 +5,18 @@ use crate::{
     config::UnseenChanges,
     request::Call,
     response::{Buffered, errors},
-    upstream::Sent,
+    upstream::{Context, Sent},
 };
 use http::StatusCode;
 use ringfence_protocol::{
     ErrorCode, Problem,
     api::SkippedStep,
+    claims::RunClaims,
     gateway::{
         AttemptEffect, AttemptOutcome, CheckRules, CheckStatus, EditFacts, GatewayStatus, Inspection,
         InspectionDepth, InspectionRequest, ObjectState, WrittenObjects,
     },
+    jws,
 };
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
@@ -112,7 +114,8 @@ impl Check {
     }
 
     /// Adds the way out to the rejection of a stale write.
-    pub(super) fn explain(&self, call: &Call<'_>, mut problem: Problem) -> Problem {
+    pub(super) fn explain(&self, context: Context<'_>, mut problem: Problem) -> Problem {
+        let call = context.call;
         let is_stale = problem.error == ErrorCode::StaleVersion && call.route.tool.is_none();
         if !is_stale {
             return problem;
@@ -124,9 +127,12 @@ impl Check {
         let words = self.model.read_command(call, &resource);
         let printable = words.filter(|words| !words.concat().contains(char::is_control));
         let command = printable.and_then(|words| shlex::try_join(words.iter().map(String::as_str)).ok());
+        // Outside `exec`, the CLI does not know the run.
+        let claims = jws::unverified::<RunClaims>(context.cluster.credential);
+        let run = claims.map(|claims| format!(" --run {}", claims.sub)).unwrap_or_default();
         let advice = match command {
             Some(command) => format!(". To read it, run `{command}`"),
-            None => format!(". To overwrite it unread, run `ringfence run accept {resource}`"),
+            None => format!(". To overwrite it unread, run `ringfence run accept {resource}{run}`"),
         };
         problem.detail += &advice;
         if let Some(doubt) = self.progress().before.as_ref().and_then(|found| found.doubt.as_ref()) {
@@ -134,7 +140,8 @@ impl Check {
         }
 
         if self.model.deletes_many(call) {
-            problem.detail += ". To delete many objects unread, use `ringfence run accept SCOPE`";
+            problem.detail +=
+                &format!(". To delete many objects unread, use `ringfence run accept SCOPE{run}`");
         }
         problem
     }
@@ -226,7 +233,9 @@ impl<'a> Write<'a> {
         }
         drop(progress);
 
-        let Some(CheckStatus::Started { pin: Some(pin), .. }) = &status.check else { return None };
+        let Some(CheckStatus::Started { pin: Some(pin), .. }) = &status.check else {
+            return Some(self.context.call.with_json(self.session?.bound_body()?));
+        };
         let needs_respelling = check.progress().failed_pin.as_ref() == Some(pin)
             || reader.http.refused_pins().contains(USUAL_SPELLING);
         let spelled = check.model.respell_pin(pin).filter(|_| needs_respelling).unwrap_or(pin);

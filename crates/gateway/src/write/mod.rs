@@ -99,7 +99,7 @@ impl Write<'_> {
             }
             problem
         };
-        let explain = |problem: Problem| advise(check.explain(self.context.call, problem));
+        let explain = |problem: Problem| advise(check.explain(self.context, problem));
 
         let result = loop {
             let result = match self.begin(session).await.map_err(explain)? {

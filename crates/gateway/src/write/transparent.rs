@@ -55,6 +55,8 @@ struct Progress {
     reviewed: Option<(ReviewDepth, GatewayClaim)>,
     commits: Option<PushedCommits>,
     advice: Option<String>,
+    /// The body that binds the write to the findings of its last review.
+    bound_body: Option<String>,
     /// The guard's reason for rejecting the write.
     rejection: Option<String>,
     demands: Demands,
@@ -184,6 +186,10 @@ impl Session {
 
     pub(super) fn advice(&self) -> Option<String> {
         self.progress().advice.clone()
+    }
+
+    pub(super) fn bound_body(&self) -> Option<String> {
+        self.progress().bound_body.clone()
     }
 
     /// Keeps a guard's rejection for `exec` to print, because many tools show only the status of an error.
@@ -339,6 +345,7 @@ impl Write<'_> {
                 model_of(context.call).review(crate::check::Reader { context, http }, depth).await?;
             let mask = context.secrets.mask();
             session.progress().commits = review.commits.take();
+            session.progress().bound_body = review.bound_body.take();
             session.progress().advice =
                 review.advice.take().map(|text| mask.text(&text).replace(char::is_control, " "));
             review.add_to(&mut claim, &mask);

@@ -43,6 +43,9 @@ pub struct RunClaims {
     pub exp: u64,
     /// ID of this credential among those issued for the run.
     pub jti: String,
+    /// The command of a shared run with which the credential ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 /// The claims of a signed tree head of the audit journal.

@@ -34,7 +34,16 @@ pub(crate) async fn write(
     call: Call,
     Json(body): Json<ForRun<GatewayWrite>, MAX_CHECKED_BYTES>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
-    let (run, mut write) = (run_of(&call, &body.credential).await?, Box::new(body.request));
+    let mut write = Box::new(body.request);
+
+    // The write of a command that has ended must still leave the queue.
+    let is_withdrawn = write.withdrawal.is_some() && write.operation.is_some();
+    let issued =
+        || crate::http::middleware::auth::issued_run(&call.app, &body.credential, call.cluster_incarnation());
+    let run = match is_withdrawn.then(issued).flatten() {
+        Some(run) => run,
+        None => run_of(&call, &body.credential).await?,
+    };
     let is_preview = write.review == Some(ringfence_protocol::gateway::ReviewDepth::Preview);
     if is_preview {
         // The offer of an allowance depends on the rule that holds the write.

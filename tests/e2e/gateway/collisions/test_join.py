@@ -89,6 +89,20 @@ def test_a_busy_run_is_not_shared_until_its_command_is_killed(launch, gateway, u
     assert operations(tenant)[-1]["run"] == shared["id"]
 
 
+def test_a_credential_ends_with_its_command(launch, gateway, tenant, tmp_path):
+    def status(command):
+        headers = {"Authorization": f"Bearer {command.env['RINGFENCE_TOKEN']}"}
+        return gateway.client.get(f"{gateway.url}/api/ops/files/a", headers=headers).status_code
+
+    first = Session(launch, tmp_path, gateway, is_named=False)
+    assert status(first) == 200
+    first.finish()
+    assert status(first) == 403
+
+    second = Session(launch, tmp_path, gateway, is_named=False)
+    assert (status(first), status(second), len(runs(tenant))) == (403, 200, 1)
+
+
 def test_a_killed_commands_lease_still_excludes_the_next(launch, gateway, unnamed, tmp_path):
     scope = ("--scope", "ops/files/a")
     first = Session(launch, tmp_path, gateway, *scope, "--lock-delay", "1m", is_named=False)

@@ -1,5 +1,7 @@
 """The approver's view of a GitHub write, and the state to which an approval is bound."""
 
+import json
+
 import pytest
 
 from harness.selection import in_ci
@@ -61,7 +63,7 @@ def test_a_changed_pull_request_needs_a_new_approval(widgets, start, tenant, api
 
 
 @pytest.mark.parametrize("api", MERGES)
-def test_a_rule_on_a_file_applies_to_the_merge_that_changes_it(widgets, start, tenant, api):
+def test_a_rule_on_a_file_applies_to_the_merge_that_changes_it(github_site, widgets, start, tenant, api):
     tenant.set_rules({"scope": "github/acme/*/contents/CODEOWNERS", "deny": True})
     others = [{"filename": f"src/{number}.py", "status": "modified"} for number in range(100)]
     renamed = {"filename": "OWNERS", "previous_filename": "CODEOWNERS", "status": "renamed"}
@@ -72,6 +74,22 @@ def test_a_rule_on_a_file_applies_to_the_merge_that_changes_it(widgets, start, t
     widgets.find(2).changed_files = others
     output(start(MERGES[api]))
     assert widgets.merged == [2]
+
+    # GitHub rejects the merge if a push has come after the listing of its files.
+    sent = json.loads(github_site.writes()[-1].body)
+    head = sent["sha"] if api == "rest" else sent["variables"]["input"]["expectedHeadOid"]
+    assert head == widgets.head_commit(2)
+
+
+def test_a_rule_on_a_file_applies_to_any_move_of_a_branch(widgets, start, tenant):
+    move = f"gh api -X PATCH {REPOSITORY}/git/refs/heads/main -f sha={'b' * 40}"
+    tenant.set_rules({"scope": "github/acme/*/contents/CODEOWNERS", "deny": True})
+    denied = start(move)
+    assert denied.wait() != 0 and "CODEOWNERS" in denied.stderr
+
+    tenant.set_rules({"scope": "github/acme/other/contents/CODEOWNERS", "deny": True})
+    output(start(move))
+    assert widgets.refs["heads/main"] == "b" * 40
 
 
 @pytest.mark.parametrize("kind", in_ci(["file", "issue", "rest-issue"], "file"))

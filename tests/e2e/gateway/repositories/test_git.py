@@ -132,6 +132,25 @@ def test_a_ref_rule_of_the_api_holds_a_push(repository, tenant):
     repository.agent.run(f"cd work; git reset --hard origin/main; {ADD}; git push origin main")
 
 
+@pytest.mark.parametrize("filters", in_ci(["true", "false"], "true"))
+def test_a_file_rule_of_the_api_holds_only_a_push_that_changes_the_file(repository, tenant, filters):
+    api = f'[upstreams.github]\npreset = "github"\nurl = "{repository.server.url}"\nhosts = ["api.test"]'
+    repository.upstream = api + repository.upstream
+    repository.inspect("config", "uploadpack.allowFilter", filters)
+    # A directory with many files reaches the gateway as a delta.
+    repository.direct().run("""
+        cd work; mkdir ci; for name in deploy $(seq 40); do echo $name >ci/$name; done
+        git add ci; git commit -qm ci; git push -q $URL main""")
+    tenant.set_rules({"scope": "github/acme/*/contents/ci/deploy", "deny": True})
+
+    repository.agent.run(f"{CLONE}; cd work; git change ci/other; git push origin main main:agent/new")
+    refs = repository.inspect("show-ref")
+    for work, branch in [("echo new >ci/deploy", "main"), ("git mv ci moved", "agent/other")]:
+        commit = f"cd work; git reset -q --hard origin/main; {work}; git commit -qam change; {ADD}"
+        errors = repository.agent.attempt(f"{commit}; git push origin main:{branch}").stderr
+        assert "forbidden" in errors and repository.inspect("show-ref") == refs, errors
+
+
 def test_a_rule_for_pushes_holds_a_merge_through_the_api(github_site, tenant):
     url = github_site.github.server.url
     github_site.parties.config += f'[upstreams.code]\npreset = "git"\nurl = "{url}"\nhosts = ["git.test"]'

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 import pytest
 
@@ -85,6 +86,24 @@ def test_a_run_is_warned_that_the_shared_child_has_restarted_with_its_gateway(ma
         True,
         False,
     ]
+
+
+def test_a_program_that_cannot_start_makes_all_runs_pause(make_site, make_mock):
+    mock = make_mock()
+    broken = mock.directory / "broken"
+    script = 'if test -e "$0"; then echo >>"$0"; exit 1; fi; exec "$@"'
+    mock.command = ["/bin/sh", "-c", script, str(broken), *mock.command]
+    site = make_site(mock)
+    hosts = [site.raw() for _ in range(3)]
+    assert hosts[0].tools()
+
+    broken.touch()
+    began = time.monotonic()
+    assert OK not in [code(host.call("read", path="a")) for host in hosts * 3]
+    assert 1 <= len(broken.read_text()) <= 1 + time.monotonic() - began
+
+    broken.unlink()
+    wait_until("the program starts", lambda: code(hosts[0].call("read", path="a")) == OK)
 
 
 def test_a_runs_child_outlasts_a_reload(make_site):

@@ -11,19 +11,29 @@ use crate::{
         jobs::records::{AdoptedWrite, CallState, Entry, History},
     },
 };
-use alloc::boxed::Box;
+use alloc::{boxed::Box, format};
 use ringfence_protocol::{
     OperationState, ResourceId, RunId,
-    api::HistoryOutcome,
-    gateway::{GatewayClaim, MARKER, request_digest},
+    api::{HistoryOutcome, Json},
+    gateway::{DETAILS, GatewayClaim, MARKER, request_digest},
     refusal::HistoryRefusal,
 };
 
 /// An SDK gives this prefix to the key of a request that it knows to be outside any step.
 const UNNAMED: &str = "unnamed.";
 
+/// The member of a command's details that has the digest of its request, if the command hides a credential.
+const IDENTITY: &str = "identity";
+
 fn request_of(claim: &GatewayClaim) -> Digest {
-    let details = (&claim.command.value()[MARKER], request_digest(&claim.command));
+    let command = claim.command.value();
+    if let Some(identity) =
+        command[DETAILS][IDENTITY].as_str().and_then(|it| u128::from_str_radix(it, 16).ok())
+    {
+        return Digest::from_bytes(identity.to_be_bytes());
+    }
+
+    let details = (&command[MARKER], request_digest(&claim.command));
     Digest::of(&(details, &claim.resource, &claim.action, &claim.business_key))
 }
 
@@ -69,6 +79,18 @@ impl History {
 }
 
 impl State {
+    /// Gives a claim a command that hides its credentials, if the level allows. A step still recognizes the request.
+    pub fn replace_claimed_command(&self, claim: &mut GatewayClaim, hidden: &Json) {
+        let mut command = hidden.value();
+        if self.features().tracks_copies()
+            && let Some(details) = command.get_mut(DETAILS).and_then(|details| details.as_object_mut())
+        {
+            let identity = u128::from_be_bytes(request_of(claim).to_bytes());
+            details.insert(IDENTITY.into(), format!("{identity:032x}").into());
+            claim.command = (&command).into();
+        }
+    }
+
     /// Returns the key that [`Self::attribute_job_write`] can give a write of this run.
     pub(crate) fn adopted_key(&self, run: RunId) -> Option<&str> {
         Some(&self.job_of(run)?.1.adopting_entry().ok()??.adopted.as_ref()?.key)

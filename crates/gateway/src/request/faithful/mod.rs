@@ -123,6 +123,25 @@ impl<'a> Call<'a> {
         Ok(call.with_aliases(aliases))
     }
 
+    /// Returns the GET of another path, if a route reads that.
+    pub(crate) fn read_of(&self, target: &str) -> Option<Self> {
+        let applies = |route: &Route| path::applies(route, "", Some(&self.facts));
+        let path::Matched { route, params, .. } =
+            path::find(&self.upstream.routes, &Method::GET, target, applies).ok()?;
+        let mut call = Self { route, params, method: Method::GET, target: target.to_owned(), ..self.clone() };
+        call.objects = Some(call.find_objects("", target).ok()?);
+        (route.is_read() && !route.is_disabled).then_some(call)
+    }
+
+    /// Returns the call with another JSON body.
+    pub(crate) fn with_json(&self, text: String) -> Self {
+        let upload =
+            Upload { payload: Payload::Memory(text.into()), digests: None, start: bytes::Bytes::new() };
+        let mut call = Self { body: Body::inspect("application/json", upload), ..self.clone() };
+        call.headers.entry("content-type").or_insert(HeaderValue::from_static("application/json"));
+        call
+    }
+
     /// Returns the call on the same route, with the objects that other facts name.
     pub(crate) fn with_facts(&self, facts: Facts) -> Result<Self, Problem> {
         let mut call = Self { facts, ..self.clone() };

@@ -51,6 +51,8 @@ pub(crate) struct Server {
     is_own: bool,
     /// The session in `state`, whose lock a start holds for long.
     latest: watch::Sender<Weak<Session>>,
+    /// The last failure to start the program for any run, which makes all runs pause.
+    failed_spawn: watch::Sender<Option<(Instant, String)>>,
 }
 
 impl Server {
@@ -61,6 +63,7 @@ impl Server {
             revision: Arc::default(),
             is_own: false,
             latest: watch::Sender::default(),
+            failed_spawn: watch::Sender::default(),
         }
     }
 
@@ -71,8 +74,18 @@ impl Server {
 
     /// Starts a session for one run, or continues the one with this description.
     pub(super) async fn for_run(&self, description: Option<&str>) -> Result<Self, UpstreamError> {
+        let is_spawn = self.is_program() && description.is_none();
+        let failure = self.failed_spawn.borrow().clone().filter(|(at, _)| at.elapsed() < RESTART_PAUSE);
+        if is_spawn && let Some((_, cause)) = failure {
+            return Err(McpError::Recent(cause).into());
+        }
+
         let server = self.ended();
-        let (session, tools) = server.start(description).await?;
+        let started = server.start(description).await;
+        if is_spawn && let Err(error) = &started {
+            self.failed_spawn.send_replace(Some((Instant::now(), error.describe())));
+        }
+        let (session, tools) = started?;
 
         Ok(Self { state: Mutex::new(State::Running { session, tools, listed: Instant::now() }), ..server })
     }

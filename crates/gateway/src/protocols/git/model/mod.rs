@@ -1,10 +1,12 @@
 //! Git: a ref's state is its commit. A push names the old one, which the server enforces.
 mod discard;
 mod fetch;
+mod files;
 mod pack;
 mod review;
 mod server;
 mod trace;
+mod trees;
 mod undo;
 
 use super::Git;

@@ -10,9 +10,9 @@ use std::{
 use tracing::debug;
 
 /// The limits of a walk. Past them, the remaining commits are unknown, and a push counts as forced.
-const MAX_COMMIT_BYTES: usize = 1 << 20;
-const MAX_KEPT_BYTES: usize = 32 << 20;
-const MAX_INFLATED_BYTES: u64 = 4 << 30;
+pub(super) const MAX_COMMIT_BYTES: usize = 1 << 20;
+pub(super) const MAX_KEPT_BYTES: usize = 32 << 20;
+pub(super) const MAX_INFLATED_BYTES: u64 = 4 << 30;
 /// The memory that a commit takes besides its content.
 const COMMIT_OVERHEAD_BYTES: usize = 200;
 const MAX_MISSING_BASES: usize = 64;
@@ -20,7 +20,7 @@ const DELTA_START_BYTES: u64 = 64;
 const MIN_ID_DIGITS: usize = 32;
 const BUFFER_BYTES: usize = 256 << 10;
 
-fn malformed(cause: impl std::fmt::Display) -> io::Error {
+pub(super) fn malformed(cause: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{cause}"))
 }
 
@@ -123,7 +123,7 @@ impl Commits {
 
 impl Pack {
     /// Returns the bytes before the checksum, and their number.
-    fn content(&self) -> io::Result<(io::Take<impl BufRead>, u64)> {
+    pub(super) fn content(&self) -> io::Result<(io::Take<impl BufRead>, u64)> {
         let length = self.body.length().checked_sub(self.start + self.hash.len_in_bytes() as u64);
         let length = length
             .filter(|length| *length >= data::header::SIZE as u64)
@@ -131,7 +131,7 @@ impl Pack {
         Ok((BufReader::with_capacity(BUFFER_BYTES, self.body.reader(self.start)).take(length), length))
     }
 
-    fn object_count(input: &mut impl Read) -> io::Result<u32> {
+    pub(super) fn object_count(input: &mut impl Read) -> io::Result<u32> {
         let mut header = [0; data::header::SIZE];
         input.read_exact(&mut header)?;
         Ok(data::header::decode(&header).map_err(|_| malformed("its header is invalid"))?.1)
@@ -156,7 +156,7 @@ impl Pack {
     }
 
     /// gitoxide applies a delta only within a pack, so this makes one of the single entry that ends at `end`.
-    fn apply_delta(&self, base: &[u8], entry: &data::Entry, end: u64) -> Option<Vec<u8>> {
+    pub(super) fn apply_delta(&self, base: &[u8], entry: &data::Entry, end: u64) -> Option<Vec<u8>> {
         let mut bytes = data::header::encode(data::Version::V2, 1).to_vec();
         Header::RefDelta { base_id: self.hash.null() }.write_to(entry.decompressed_size, &mut bytes).ok()?;
         let length = (end - entry.data_offset).min(2 * MAX_COMMIT_BYTES as u64);

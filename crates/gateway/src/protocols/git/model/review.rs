@@ -1,9 +1,10 @@
 //! Whether a push is forced, and the commits that it adds and drops.
 use super::{
     discard::Discards,
-    object_id,
+    files, object_id,
     pack::Commits,
     trace::{Trace, as_move, is_tag},
+    trees::Files,
     updates,
 };
 use crate::{
@@ -34,6 +35,7 @@ pub(super) struct Findings {
     /// The positions of the updates that drop commits.
     forced: Vec<usize>,
     discards: Option<Discards>,
+    files: Option<Files>,
 }
 
 /// Returns the widest targets that the push could have, or with `findings` those that it has.
@@ -101,6 +103,7 @@ pub(super) fn targets(call: &Call<'_>, findings: Option<&Findings>) -> Result<Ve
 
         targets.push(target);
     }
+    targets.extend(files::targets(call, findings.and_then(|it| it.files.as_ref()))?);
     Ok(targets)
 }
 
@@ -158,8 +161,9 @@ pub(super) async fn review_push(reader: Reader<'_>, depth: ReviewDepth) -> Resul
         if is_forced { &mut forced } else { &mut others }.push(position);
     }
 
-    let findings = Findings { discards: trace.find_discards(&forced).await?, forced };
-    let Findings { forced, discards } = &findings;
+    let files = Box::pin(trace.find_files()).await?;
+    let findings = Findings { discards: trace.find_discards(&forced).await?, forced, files };
+    let Findings { forced, discards, .. } = &findings;
     let mut review = Review {
         targets: Some(targets(call, Some(&findings))?),
         commits: discards.as_ref().map(|it| it.commits.clone()),

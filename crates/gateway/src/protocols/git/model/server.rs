@@ -1,7 +1,7 @@
 //! The gateway's queries of a server's history. Each is a fetch of protocol version 0, of which only the start is read.
 use super::{
     object_id,
-    pack::{Commits, Pack},
+    pack::{Commits, MAX_KEPT_BYTES, Pack},
     repository_path,
 };
 use crate::{
@@ -34,6 +34,8 @@ pub(super) struct FirstRef {
     pub(super) commit: Option<ObjectId>,
     pub(super) is_head: bool,
     pub(super) default_branch: Option<String>,
+    /// Whether a fetch can leave out the content of files.
+    has_filter: bool,
 }
 
 impl FirstRef {
@@ -42,6 +44,7 @@ impl FirstRef {
         Some(Self {
             commit: object_id(words.next()?),
             is_head: words.next()? == "HEAD",
+            has_filter: words.clone().any(|word| word.trim_end() == "filter"),
             default_branch: words.find_map(|word| word.strip_prefix("symref=HEAD:")).map(str::to_owned),
         })
     }
@@ -67,12 +70,24 @@ impl Fetched {
     }
 }
 
-/// Returns the body of a fetch that ends its negotiation in one round. A shallow one has no parents.
-fn fetch_request(wanted: &[ObjectId], known: &[ObjectId], is_shallow: bool) -> Vec<u8> {
+/// The objects that a fetch gets with its commits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    History,
+    /// Their trees and files, but no parents.
+    Files,
+    Trees,
+}
+
+/// Returns the body of a fetch that ends its negotiation in one round.
+fn fetch_request(wanted: &[ObjectId], known: &[ObjectId], depth: Depth) -> Vec<u8> {
     // Azure DevOps serves only clients with `multi_ack`.
     let mut capabilities = " multi_ack_detailed no-progress".to_owned();
-    if is_shallow {
+    if depth != Depth::History {
         capabilities += " shallow";
+    }
+    if depth == Depth::Trees {
+        capabilities += " filter";
     }
     if wanted.first().is_some_and(|id| id.kind() == Kind::Sha256) {
         capabilities += " object-format=sha256";
@@ -82,8 +97,11 @@ fn fetch_request(wanted: &[ObjectId], known: &[ObjectId], is_shallow: bool) -> V
     for id in wanted {
         request.extend(packet(format!("want {id}{}\n", std::mem::take(&mut capabilities)).as_bytes()));
     }
-    if is_shallow {
+    if depth != Depth::History {
         request.extend(packet(b"deepen 1\n"));
+    }
+    if depth == Depth::Trees {
+        request.extend(packet(b"filter blob:none\n"));
     }
     request.extend(b"0000");
 
@@ -190,7 +208,7 @@ impl<'a> Server<'a> {
         let Some(tip) = first.commit else { return Ok(commits) };
 
         // The server acknowledges each commit that it has. Its own tip comes last, and shows that it has read them all.
-        let request = fetch_request(&[tip], &[&commits[..], &[tip]].concat(), false);
+        let request = fetch_request(&[tip], &[&commits[..], &[tip]].concat(), Depth::History);
         let negotiation = self.fetch(request, EMPTY_PACK.len()).await?.negotiation;
         let common: BTreeSet<_> = negotiation
             .iter()
@@ -215,7 +233,7 @@ impl<'a> Server<'a> {
 
         // The header of the pack has the number of its objects, so the rest is not needed.
         Ok(self
-            .fetch(fetch_request(wanted, known, false), EMPTY_PACK.len())
+            .fetch(fetch_request(wanted, known, Depth::History), EMPTY_PACK.len())
             .await?
             .pack
             .starts_with(EMPTY_PACK))
@@ -228,13 +246,27 @@ impl<'a> Server<'a> {
         known: &[ObjectId],
     ) -> Result<Commits, Problem> {
         let Some(first) = wanted.first() else { return Ok(Commits::default()) };
-        let request = fetch_request(&wanted[..wanted.len().min(MAX_NAMED)], known, false);
+        let request = fetch_request(&wanted[..wanted.len().min(MAX_NAMED)], known, Depth::History);
         Ok(self.fetch(request, MAX_HISTORY_BYTES).await?.into_commits(first.kind()).await)
+    }
+
+    /// Returns the start of a pack with some commits and their trees, unless the server refuses.
+    pub(super) async fn trees(&mut self, commits: &[ObjectId]) -> Result<Option<Pack>, Problem> {
+        let Some(first) = commits.first().filter(|_| commits.len() <= MAX_NAMED) else { return Ok(None) };
+        let has_filter = self.first_ref().await?.is_some_and(|it| it.has_filter);
+        let request = fetch_request(commits, &[], if has_filter { Depth::Trees } else { Depth::Files });
+        let pack = Self::new(self.reader).fetch(request, MAX_KEPT_BYTES).await?.pack;
+        Ok((!pack.is_empty()).then(|| Pack {
+            body: Payload::Memory(pack.into()),
+            start: 0,
+            hash: first.kind(),
+        }))
     }
 
     /// Fetches the base of a delta. A refusal is normal, because the object may not be a commit.
     pub(super) async fn delta_base(&self, id: ObjectId) -> Result<Commits, Problem> {
-        let fetched = Self::new(self.reader).fetch(fetch_request(&[id], &[], true), MAX_BASE_BYTES).await?;
+        let fetched =
+            Self::new(self.reader).fetch(fetch_request(&[id], &[], Depth::Files), MAX_BASE_BYTES).await?;
         Ok(fetched.into_commits(id.kind()).await)
     }
 }

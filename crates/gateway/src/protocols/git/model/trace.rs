@@ -35,7 +35,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Reads beyond the first file only if one of the moves does not reach its old commit by then.
-    async fn read_commits(&mut self, moves: Vec<(ObjectId, ObjectId)>) -> Result<(), Problem> {
+    pub(super) async fn read_commits(&mut self, moves: Vec<(ObjectId, ObjectId)>) -> Result<(), Problem> {
         // The read shares the permit, because it continues even if this request is cancelled.
         let (mut commits, permit) = (take(&mut self.pushed), Arc::clone(&self.permit));
         self.pushed = read_pack(self.server.reader.call(), move |pack| {

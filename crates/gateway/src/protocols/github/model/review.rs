@@ -384,7 +384,7 @@ pub(super) async fn review_write(reader: Reader<'_>, depth: ReviewDepth) -> Resu
         Vec::new()
     };
     let mut targets = targets(call, &found)?;
-    super::merged_files::narrow(reader, &found, &mut targets).await?;
+    let bound_body = super::merged_files::narrow(reader, &found, &mut targets).await?;
 
     let is_merge = targets
         .iter()
@@ -396,5 +396,5 @@ pub(super) async fn review_write(reader: Reader<'_>, depth: ReviewDepth) -> Resu
     } else {
         Review::default()
     };
-    Ok(Review { targets: Some(targets), ..review })
+    Ok(Review { targets: Some(targets), bound_body, ..review })
 }
