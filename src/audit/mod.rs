@@ -18,6 +18,7 @@ mod error;
 mod export;
 mod journal;
 mod key_check;
+mod leases;
 mod open;
 mod record;
 mod search;

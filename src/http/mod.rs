@@ -47,7 +47,7 @@ pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 use handlers::{
     approvals, assignments, audit, cluster, cluster_health, gateway, health, jwks, leases, metrics, openapi,
     operations, overview, plan, policies, polls, problems, renewals, resources, runs, sessions, stream,
-    tokens, undo, verify,
+    tokens, undo, verify, why,
 };
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};
@@ -81,6 +81,8 @@ const PATHS: &[fn() -> UtoipaMethodRouter<Arc<App>>] = &[
     || routes!(overview::summary),
     || routes!(overview::scopes),
     || routes!(overview::queue),
+    || routes!(why::explain),
+    || routes!(why::history),
     || routes!(plan::plan),
     || routes!(operations::create, operations::list),
     || routes!(operations::show),

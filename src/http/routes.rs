@@ -302,6 +302,11 @@ pub(crate) static ROUTES: &[Route] = &[
         .for_sessions()
         .query(&["scope", "limit", "cursor"])
         .errors(&[InvalidResource]),
+    read("/v1/why/{id}", Permission::ReadTenant).for_sessions().errors(&[IndexRebuilding, NotFound]),
+    read("/v1/history", Permission::ReadRunJournal)
+        .for_sessions()
+        .query(&["run", "lease", "resource", "at"])
+        .errors(&[IndexRebuilding, InvalidResource, NotFound]),
     write("POST", "/v1/plan", Permission::Plan).errors(&[InvalidResource, ScopeTooBroad]),
     write("POST", "/v1/operations", Permission::Operate).keyed().errors(&[
         ErrorCode::ApprovalPending,

@@ -51,6 +51,7 @@ mod time;
 mod timers;
 mod upgrade;
 mod webhook;
+mod why;
 
 pub use approval::statements::Signable;
 pub use assignment::{
@@ -106,7 +107,10 @@ pub use policy::retention_classes::RetentionClasses;
 pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
-pub use state::{Now, jobs::private_scopes::requested_entries};
+pub use state::{
+    Now,
+    jobs::private_scopes::{is_private as is_private_scope, requested_entries},
+};
 pub use state::{State, Stats};
 pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRenewal, LookupKey};
 pub use stored::permanent_key::{PermanentKey, PermanentLookup};

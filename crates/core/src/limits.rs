@@ -234,6 +234,10 @@ pub fn recent_jobs() -> usize {
 
 /// Number of attempts in a row without an applied write after which a job counts as stuck.
 pub const MAX_IDLE_ATTEMPTS: u64 = 3;
+/// Time without a worker, or without a step, after which a job that holds its write set can count as stuck.
+pub const STUCK_AFTER_MS: u64 = 30_000;
+/// Maximum number of a waiter's blockers, and of its roots, in a response or an audit record.
+pub const MAX_LISTED_BLOCKERS: usize = 10;
 /// Maximum number of approvals that a pause names.
 pub const MAX_AWAITED_APPROVALS: usize = 100;
 /// Maximum number of unapplied calls that are stored with a job.

@@ -1,7 +1,9 @@
 //! Reads that give an overview of a tenant. People poll them, so their cost does not grow with the number of leases.
 use crate::{
     auth::Subject,
-    lessor::records::TenantRecord,
+    collections::scope_map::ScopeMap,
+    lessor::{index::pool_waiters::MemberQueue, records::TenantRecord},
+    limits::MAX_LISTED_BLOCKERS,
     outcome::Refusal,
     permission::Permission,
     read::start_after,
@@ -11,6 +13,7 @@ use crate::{
     },
 };
 use alloc::{
+    collections::BTreeSet,
     format,
     string::{String, ToString},
     vec::Vec,
@@ -29,8 +32,9 @@ const MAX_SCOPE_COUNT: usize = 100;
 const MAX_LISTED: usize = 20;
 /// Maximum number of scopes that one search examines.
 const MAX_SEARCHED: usize = 20_000;
-/// Maximum number of blockers listed for a waiter.
-const MAX_BLOCKERS: usize = 10;
+
+/// The members of a tenant's pools, with their waiters.
+type Members = ScopeMap<MemberQueue>;
 
 /// A query for the scopes that are held or awaited.
 #[derive(Debug, Clone, Copy)]
@@ -118,11 +122,13 @@ impl State {
         query: ScopeQuery<'_>,
         now: Now,
     ) -> Result<(Vec<ScopeEntry>, Option<String>), Refusal> {
-        let (_, Some(record)) = self.record_of(subject, Permission::ReadTenant)? else {
+        let (tenant, Some(record)) = self.record_of(subject, Permission::ReadTenant)? else {
             return Ok((Vec::new(), None));
         };
+        let no_members = Members::default();
+        let members = self.lessor.awaited_members(tenant).unwrap_or(&no_members);
         let mut entries = Vec::new();
-        let mut scopes = scopes_from(record, query.from.max(query.prefix));
+        let mut scopes = scopes_from(record, members, query.from.max(query.prefix));
         let mut examined = 0;
         while let Some(scope) = scopes.next() {
             let Some(rest) = scope.as_str().strip_prefix(query.prefix) else { break };
@@ -134,32 +140,34 @@ impl State {
                 (Some(text), _) if !contains_in_any_case(scope.as_str(), text) => {}
                 (None, Some(slash)) => {
                     let parent = &scope.as_str()[..query.prefix.len() + slash];
-                    entries.push(group(record, format!("{parent}/")));
+                    entries.push(group(record, members, format!("{parent}/")));
                     // `0` follows `/`, so this skips the group.
-                    scopes = scopes_from(record, &format!("{parent}0"));
+                    scopes = scopes_from(record, members, &format!("{parent}0"));
                 }
-                (Some(_), _) | (None, None) => entries.push(self.leaf(record, scope, now)),
+                (Some(_), _) | (None, None) => entries.push(self.leaf(record, members, scope, now)),
             }
         }
         Ok((entries, None))
     }
 
-    fn leaf(&self, record: &TenantRecord, scope: &Scope, now: Now) -> ScopeEntry {
+    fn leaf(&self, record: &TenantRecord, members: &Members, scope: &Scope, now: Now) -> ScopeEntry {
         let holders = || record.index.held().get(scope).into_iter().flat_map(|holders| holders.iter());
-        let mut queue: Vec<_> = record.queues.get(scope).into_iter().flat_map(|queue| queue.iter()).collect();
-        queue.sort_unstable_by_key(|(seq, ..)| *seq);
-        let waiters = (1..).zip(&queue).take(MAX_LISTED).map(|(position, (_, mode, entry))| Waiter {
-            lease: entry.lease,
-            run: entry.run,
-            scope: scope.clone(),
-            mode: *mode,
-            position,
+        let fixed = record.queues.get(scope).into_iter().flat_map(|queue| queue.iter());
+        let of_pools = members.get(scope).into_iter().flat_map(|queue| queue.iter());
+        let mut queue: Vec<_> = fixed.map(|(seq, _, entry)| (seq, entry.lease)).collect();
+        queue.extend(of_pools.map(|(seq, lease)| (*seq, *lease)));
+        queue.sort_unstable();
+
+        let waiters = (1..).zip(&queue).take(MAX_LISTED).filter_map(|(position, &(_, lease))| {
+            let waiter = self.lessor.waiter(lease)?;
+            let mode = waiter.entries().find(|entry| entry.scope == *scope)?.mode;
+            Some(Waiter { lease, run: waiter.run, scope: scope.clone(), mode, position })
         });
         ScopeEntry {
             path: scope.to_string(),
             group: false,
             held: holders().take(MAX_SCOPE_COUNT).count() as u64,
-            waiting: queue.len().min(MAX_SCOPE_COUNT) as u64,
+            waiting: queue.len() as u64,
             holders: holders().take(MAX_LISTED).filter_map(|(_, id)| self.holder(scope, id, now)).collect(),
             waiters: waiters.collect(),
         }
@@ -189,31 +197,45 @@ impl State {
             let mut all = self.lessor.all_blockers_of(waiter.as_request());
             let blockers = all
                 .by_ref()
-                .take(MAX_BLOCKERS)
+                .take(MAX_LISTED_BLOCKERS)
                 .filter_map(|one| self.lessor.conflict(one, self.log_ms))
                 .collect();
-            Some(QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some()))
+            let mut queued = QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some());
+            queued.roots = self.lessor.roots_of(*id, now.log_ms);
+            Some(queued)
         }))
     }
 }
 
 /// Returns the scopes from `from` on that are held or awaited, in order and without duplicates.
-fn scopes_from<'a>(record: &'a TenantRecord, from: &str) -> impl Iterator<Item = &'a Scope> + use<'a> {
+fn scopes_from<'a>(
+    record: &'a TenantRecord,
+    members: &'a Members,
+    from: &str,
+) -> impl Iterator<Item = &'a Scope> + use<'a> {
     let range = (Bound::Included(from), Bound::Unbounded);
     let mut held = record.index.held().nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
     let mut awaited = record.queues.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
+    let mut members = members.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
     from_fn(move || {
-        let next = *held.peek().into_iter().chain(awaited.peek()).min()?;
+        let next = *held.peek().into_iter().chain(awaited.peek()).chain(members.peek()).min()?;
+        members.next_if_eq(&next);
         held.next_if_eq(&next);
         awaited.next_if_eq(&next);
         Some(next)
     })
 }
 
-fn group(record: &TenantRecord, path: String) -> ScopeEntry {
+fn group(record: &TenantRecord, members: &Members, path: String) -> ScopeEntry {
     let parent = path.trim_end_matches('/');
     let holders = record.index.held().below(parent).flat_map(|(_, holders)| holders.iter());
-    let waiters = record.queues.below(parent).flat_map(|(_, queue)| queue.iter());
+    let fixed =
+        record.queues.below(parent).flat_map(|(_, queue)| queue.iter().map(|(_, _, entry)| entry.lease));
+    let of_pools = members.below(parent).flat_map(|(_, queue)| queue.values().copied());
+
+    // A request for a pool is in the queue of each member, and counts once.
+    let mut seen = BTreeSet::new();
+    let waiters = fixed.chain(of_pools).filter(|lease| seen.insert(*lease));
     let (held, waiting) = (holders.take(MAX_SCOPE_COUNT).count(), waiters.take(MAX_SCOPE_COUNT).count());
     let (held, waiting) = (held as u64, waiting as u64);
     ScopeEntry { path, group: true, held, waiting, holders: Vec::new(), waiters: Vec::new() }

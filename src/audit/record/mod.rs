@@ -7,6 +7,7 @@ mod command;
 mod gateway;
 mod job_names;
 pub(super) mod keys;
+mod leases;
 
 pub(crate) use command::QueuedCommand;
 pub(crate) use job_names::JobNames;
@@ -258,9 +259,12 @@ pub(super) fn records<'a>(
             (_, Event::Granted { .. }) if step.is_some() => None,
             _ => records.first_mut().filter(|record| covers_event(record, event)),
         };
-        match own {
-            Some(own) => merge_event(own, event),
-            None => records.push(event_record(at, event)),
+        let lease_details = leases::details_of(event, level);
+        if let Some(own) = own {
+            merge_event(own, event);
+            own.lease_details = lease_details.or(own.lease_details.take());
+        } else {
+            records.push(AuditRecord { lease_details, ..event_record(at, event) });
         }
     }
     for record in creation.iter_mut().chain(records.iter_mut()) {
@@ -348,6 +352,8 @@ fn covers_event(own: &AuditRecord, event: &Event) -> bool {
         // A waiter that rejoins the queue can be granted the lease in the same entry, after its response was
         // built.
         Event::Granted { lease, fence, .. } => own.lease == Some(*lease) && own.fence == Some(*fence),
+        // A wait with its blockers has a record of its own, whichever request has caused it.
+        Event::Queued { details: Some(_), .. } => false,
         // A lease can expire in the same entry that reports an operation's outcome.
         Event::Queued { lease, .. } | Event::LeftQueue { lease, .. } | Event::Ended { lease, .. } => {
             own.event.starts_with("lease.") && own.lease == Some(*lease)
@@ -428,6 +434,7 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
         reason: None,
         retention: None,
         keep_until: None,
+        lease_details: None,
         changes: Vec::new(),
         change_count: None,
         change_scopes: Vec::new(),

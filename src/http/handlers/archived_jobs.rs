@@ -207,8 +207,9 @@ pub(super) async fn list(
     query: &JobQuery,
     page: &PageRequest<RunId>,
 ) -> Result<(Vec<AssignedJob>, u64), ApiError> {
-    let read = call.read(Consistency::Linearizable, |state, subject, _| {
-        let jobs = state.read_jobs(subject, query, page.after, page.fetch_limit())?;
+    let (wanted, after, limit) = (query.clone(), page.after, page.fetch_limit());
+    let read = call.read_offloaded(Consistency::Linearizable, move |state, subject, now| {
+        let jobs = state.read_jobs(subject, &wanted, after, limit, now)?;
         Ok((jobs, state.has_archived_jobs().then(|| Box::new(state.clone()))))
     });
     let ((mut jobs, state), index) = read.await?;

@@ -256,8 +256,10 @@ pub(crate) async fn show(
     path::Id(assignment): path::Id<RunId>,
 ) -> Result<EncodedResponse, ApiError> {
     let read =
-        archived_jobs::read_state(&call, Consistency::Linearizable, assignment, |state, subject, _| {
-            state.read_job(subject, assignment)
+        archived_jobs::read_state(&call, Consistency::Linearizable, assignment, |state, subject, now| {
+            let mut job = state.read_job(subject, assignment)?;
+            job.stuck_because = state.stuck_because(job.continued_by.unwrap_or(job.id), now);
+            Ok(job)
         });
     let (job, index) = read.await?;
     EncodedResponse::encode_offloaded(job, index).await
@@ -281,7 +283,7 @@ impl utoipa::PartialSchema for StateFilter {
 
 /// List the latest assignment of each job, oldest first.
 #[utoipa::path(get, path = "/v1/assignments", operation_id = "list_assignments", tag = "leases", params(
-    ("state" = inline(Option<StateFilter>), Query, description = "Filter by state. `ready` selects the jobs that can continue after an approval, and `stuck` those that need a person."),
+    ("state" = inline(Option<StateFilter>), Query, description = "Filter by state. `ready` selects the jobs that can continue after an approval, and `stuck` those that need a person or make no progress."),
     ("job" = Option<Reason>, Query, description = "Filter by the job's exact name."),
     ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),

@@ -122,6 +122,7 @@ fn refresh_upkeep(app: &App) {
     }
     set("ringfence_jobs_stuck", jobs.stuck);
     refresh_ready_jobs(app);
+    set("ringfence_lease_wait_oldest_seconds", app.consensus.read(|state, _| state.longest_wait_ms()) / 1000);
 
     let backlogs: Vec<_> =
         app.consensus.read(|state, _| state.backlogs().map(|(_, backlog)| backlog).collect());
@@ -173,6 +174,10 @@ pub fn describe() {
 
 fn describe_jobs() {
     describe_gauge!("ringfence_jobs", "Jobs that are waiting, reserved, taken or paused, by state.");
+    describe_gauge!(
+        "ringfence_lease_wait_oldest_seconds",
+        "The time for which the oldest request in the queue has waited for a lease or a job's write set."
+    );
     describe_gauge!("ringfence_jobs_stuck", "Jobs that have expired half done or need a person.");
     describe_counter!(
         "ringfence_jobs_ended_total",

@@ -28,3 +28,4 @@ pub(crate) mod undo;
 pub(crate) mod verify;
 pub(crate) mod visibility;
 pub(crate) mod waiting;
+pub(crate) mod why;

@@ -1,6 +1,6 @@
 //! The problems that show only when the reports of members and gateways are compared.
 use super::{health::HealthReport, refusals::RefusedWork, upgrade};
-use ringfence_core::State;
+use ringfence_core::{Now, State};
 use ringfence_protocol::gateway::Condition;
 use ringfence_protocol::{Name, Tenant, Timestamp, api::NodeHealth, gateway::GatewayReplica};
 use serde::{Deserialize, Serialize};
@@ -157,9 +157,12 @@ impl<'a> Survey<'a> {
             let next = "see `ringfence gateway status`, then run `ringfence gateway unfreeze`";
             HealthProblem { tenant: Some(tenant.clone()), ..warning("gateways", message, next) }
         });
-        let stuck = Some(state.job_counts().stuck).filter(|count| *count > 0).map(|count| {
-            let next = "find them with `ringfence job list --state stuck` in each tenant";
-            warning("jobs", format!("jobs that need a person: {count}"), next)
+        let now = Now { log_ms: state.log_ms(), wall: self.now };
+        let stuck = state.stuck_jobs(now).into_iter().map(|(tenant, count)| {
+            let message = format!("stuck jobs of tenant `{tenant}`: {count}");
+            let next =
+                "find them with `ringfence job list --state stuck`, and run `ringfence why JOB` for each";
+            HealthProblem { tenant: Some(tenant), ..warning("jobs", message, next) }
         });
         let of_nodes = self.reports.iter().flat_map(|(node, report)| self.of_node(*node, report));
         of_nodes

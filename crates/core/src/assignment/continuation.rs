@@ -45,7 +45,7 @@ impl State {
             && self.lessor.run(id).is_none_or(|run| run.state == RunState::Expired)
     }
 
-    pub(super) fn is_ready(&self, tenant: &Tenant, id: RunId) -> bool {
+    pub(crate) fn is_ready(&self, tenant: &Tenant, id: RunId) -> bool {
         let is_pending = |approval: &ApprovalId| {
             let record = self.operations.approval(*approval);
             record.is_some_and(|record| record.tenant == *tenant && record.state == ApprovalState::Pending)

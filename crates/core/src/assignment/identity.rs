@@ -27,7 +27,7 @@ impl State {
         Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
     }
 
-    pub(super) fn latest_id(&self, tenant: &Tenant, id: RunId) -> RunId {
+    pub(crate) fn latest_id(&self, tenant: &Tenant, id: RunId) -> RunId {
         self.continuation_of(tenant, id).map_or(id, |(latest, _)| latest)
     }
 

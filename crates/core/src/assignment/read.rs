@@ -4,7 +4,7 @@ use crate::{
     outcome::Refusal,
     permission::Permission,
     state::{
-        State,
+        Now, State,
         jobs::{
             assignments::Phase,
             private_scopes::requested_entries,
@@ -130,6 +130,7 @@ impl State {
         query: &JobQuery,
         after: Option<RunId>,
         limit: usize,
+        now: Now,
     ) -> Result<Vec<AssignedJob>, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         let records = self.jobs.assignments();
@@ -141,15 +142,20 @@ impl State {
 
         let is_wanted = |&id: &RunId| {
             query.job.as_ref().is_none_or(|name| self.lessor.run(id).is_some_and(|run| run.name == *name))
-                && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter))
+                && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter, now))
                 && self.jobs.assignment_of(id) == Some(id)
         };
-        Ok(ids.filter(is_wanted).filter_map(|id| self.job_view(tenant, id)).take(limit).collect())
+        let view = |id| {
+            let mut job = self.job_view(tenant, id)?;
+            job.stuck_because = self.stuck_because(id, now);
+            Some(job)
+        };
+        Ok(ids.filter(is_wanted).filter_map(view).take(limit).collect())
     }
 
-    fn passes_filter(&self, tenant: &Tenant, id: RunId, filter: JobFilter) -> bool {
+    fn passes_filter(&self, tenant: &Tenant, id: RunId, filter: JobFilter, now: Now) -> bool {
         if filter == JobFilter::Stuck {
-            self.jobs.history(id).is_some_and(History::is_stuck)
+            self.jobs.history(id).is_some_and(History::is_stuck) || self.stuck_because(id, now).is_some()
         } else if filter == JobFilter::Ready {
             self.is_ready(tenant, id)
         } else if self.is_paused(id) {
@@ -171,7 +177,7 @@ impl State {
         })
     }
 
-    pub(super) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
+    pub(crate) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
         let state = self.job_state(tenant, id)?;
         let mut job = AssignedJob::new(self.run_view(id, self.log_ms)?, state);
         job.continued_by = self.jobs.assignment_of(id).filter(|latest| *latest != id);

@@ -116,6 +116,7 @@ record_layout!(binary History {
         13 => positions since 15,
         14 => unapplied since 15,
         15 => pool since 16,
+        16 => active_ms since 17,
     }
 });
 

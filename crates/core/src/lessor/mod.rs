@@ -12,6 +12,7 @@
 //! | `renewals.rs` | Moving a lease's deadline |
 //! | `blockers.rs`, `pools.rs` | Whether a request can be granted now |
 //! | `queue.rs`, `handoff.rs` | Waiting in order of arrival, and who is next |
+//! | `chains.rs` | Who keeps a waiter waiting, for people |
 //! | `deadlock/`, `overtaking.rs` | Waits that would never end |
 //! | `presence.rs`, `collection.rs` | Whether a waiter's client is still there |
 //! | `lock_delay.rs` | Keeping scopes free after a lease was lost |
@@ -21,6 +22,7 @@
 pub(crate) mod backlog;
 pub(crate) mod blockers;
 mod capacity;
+mod chains;
 mod collection;
 mod deadlock;
 mod eviction;
@@ -171,7 +173,7 @@ impl Lessor {
 
         let holder = self.runs.get_mut(&run).expect("leases are only granted to active runs");
         holder.leases.insert(id);
-        let tenant = holder.tenant.clone();
+        let (tenant, run_name) = (holder.tenant.clone(), holder.name.clone());
 
         // A lease outlasts neither its run nor its own limits, whatever its TTL.
         let extras = LeaseExtras::of(&terms, previous, now.log_ms);
@@ -195,6 +197,7 @@ impl Lessor {
             tenant: tenant.clone(),
             lease: id,
             run,
+            run_name,
             fence,
             write_set: write_set.clone(),
         });

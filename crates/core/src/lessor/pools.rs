@@ -10,6 +10,7 @@ use super::{
     index::{pool_waiters::MemberQueue, wait_queue::Seq},
     records::WaiterRecord,
 };
+use crate::collections::scope_map::ScopeMap;
 use alloc::collections::BTreeSet;
 use ringfence_protocol::{
     Scope, Tenant,
@@ -67,6 +68,11 @@ impl Lessor {
         let of_members =
             members.into_iter().flatten().flat_map(move |it| self.blockers_of(request.for_member(it)));
         self.blockers_of(request).chain(of_members)
+    }
+
+    /// Returns all awaited members of a tenant, with their waiters.
+    pub(crate) fn awaited_members(&self, tenant: &Tenant) -> Option<&ScopeMap<MemberQueue>> {
+        self.pool_waiters.members(tenant)
     }
 
     /// Returns the awaited members that overlap a scope, with their waiters.

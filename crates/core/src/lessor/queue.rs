@@ -15,6 +15,7 @@ use crate::{
     stored::digest::KeyId,
     time::{Deadlines, Timer},
 };
+use alloc::boxed::Box;
 use ringfence_protocol::{
     LeaseId, RunId, Scope, Tenant,
     api::WriteSetEntry,
@@ -63,14 +64,17 @@ impl Lessor {
             is_absent: false,
         };
 
+        let (tenant, write_set) = (waiter.tenant.clone(), waiter.write_set.clone());
+        self.insert_waiter(id, waiter, context.deadlines);
+        let details = if self.rules.records_blockers { self.describe_wait(id, now.log_ms) } else { None };
         context.events.push(Event::Queued {
-            tenant: waiter.tenant.clone(),
+            tenant,
             lease: id,
             run,
-            write_set: waiter.write_set.clone(),
+            write_set: write_set.clone(),
+            details: details.map(Box::new),
         });
-        let write_set = waiter.write_set.clone();
-        self.insert_waiter(id, waiter, context.deadlines);
+
         self.follow_backlog(id);
         self.note_new_scopes(run, &write_set, context.rechecks);
     }
@@ -133,9 +137,9 @@ impl Lessor {
             let queues = self.member_queues(&waiter.tenant, &member.scope);
             longest(&member.scope, queues.map(|(scope, it)| (scope, it.count_below(&waiter.seq))))
         };
-        let fixed = waiter.write_set.iter().map(in_queues);
-        let members = waiter.attributes.pool.iter().map(|member| in_queues(member) + in_pools(member));
-        Some(fixed.chain(members).max().unwrap_or(0) as u64 + 1)
+        // Earlier waiters choose their members first, so they are also ahead of a request that names a member itself.
+        let ahead = waiter.entries().map(|entry| in_queues(entry) + in_pools(entry));
+        Some(ahead.max().unwrap_or(0) as u64 + 1)
     }
 
     /// Makes a waiter of an ended run due, so that a later log entry ends its wait.

@@ -193,6 +193,8 @@ pub enum Event {
         lease: LeaseId,
         /// Its run.
         run: RunId,
+        /// The name of that run.
+        run_name: Reason,
         /// Its fence.
         fence: Fence,
         /// The lease's write set.
@@ -208,6 +210,8 @@ pub enum Event {
         run: RunId,
         /// The requested write set.
         write_set: Arc<[WriteSetEntry]>,
+        /// Its pool and its blockers, if the cluster [records them](crate::Features::records_blockers).
+        details: Option<Box<ringfence_protocol::api::LeaseDetails>>,
     },
     /// A lease request left the wait queue without being granted.
     LeftQueue {

@@ -190,6 +190,10 @@ predicates! {
         fn delays_own_members;
         /// A rejection says that a run holds a whole pool, and a wait shows its abandonment and the end of its run.
         fn explains_waits;
+        /// The audit records of a grant and of a wait name their run, and that of a wait lists its pool and its blockers.
+        fn records_blockers;
+        /// A job's history has the time of its worker's last step or write.
+        fn notes_job_activity;
         /// The check for lost updates follows the copies of an object that a run has read, and the reads of earlier runs.
         fn tracks_copies;
         /// A write that can drop the commits of others needs approval, unless a rule decides otherwise.

@@ -50,6 +50,7 @@ impl State {
             reports_longest_queue: features.reports_longest_queue(),
             delays_own_members: features.delays_own_members(),
             explains_waits: features.explains_waits(),
+            records_blockers: features.records_blockers(),
         });
     }
 

@@ -5,7 +5,7 @@ use crate::{
     Scope, Tenant, Timestamp, TokenId,
     id::{ClusterId, Incarnation},
 };
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// Stage of a request when it was recorded. Replays are distinguished from new effects.
@@ -132,6 +132,9 @@ pub struct AuditRecord {
     /// Name of the job, if `run` is its ID or one of its attempts.
     #[serde(default)]
     pub job: Option<Reason>,
+    /// In the record of a grant and in `lease.queued`: the run's name, the modes, and a waiter's pool and blockers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_details: Option<Box<super::LeaseDetails>>,
 }
 
 impl AuditRecord {

@@ -104,6 +104,9 @@ pub struct AssignedJob {
     /// Up to 100 calls that it has not applied, including those that are `is_written_later`. Omitted in a list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unapplied_calls: Vec<UnappliedCall>,
+    /// The reason that the job holds its write set and does nothing with it. The job then counts as stuck.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck_because: Option<super::StuckBecause>,
 }
 
 /// An agent's writing call that a finished job has not applied.
@@ -150,13 +153,14 @@ impl AssignedJob {
             is_ready: false,
             unapplied_count: None,
             unapplied_calls: Vec::new(),
+            stuck_because: None,
         }
     }
 
     /// Returns whether the job needs a person, or makes no progress.
     #[must_use]
     pub const fn is_stuck(&self) -> bool {
-        self.attention.is_some() || self.idle_attempts.is_some()
+        self.attention.is_some() || self.idle_attempts.is_some() || self.stuck_because.is_some()
     }
 
     /// Returns the state as a list of jobs shows it, which tells a paused job from an expired one.
@@ -341,7 +345,7 @@ pub enum JobFilter {
     State(JobState),
     /// The paused jobs.
     Paused,
-    /// The jobs that need a person.
+    /// The jobs that need a person, or make no progress.
     Stuck,
     /// The jobs that have paused for an approval, and can continue.
     Ready,

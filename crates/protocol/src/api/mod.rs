@@ -16,6 +16,7 @@ mod job_events;
 #[cfg(feature = "json")]
 mod json;
 mod lease;
+mod lease_history;
 mod lookup;
 #[cfg(feature = "json")]
 mod operation;
@@ -36,6 +37,7 @@ mod summary;
 mod token;
 mod undo;
 mod verify;
+mod why;
 mod withdrawal;
 mod write_check;
 
@@ -68,6 +70,7 @@ pub use lease::{
     MAX_WRITE_SET, Previous, RenewLease, RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases,
     RevokeLease, WriteSetEntry,
 };
+pub use lease_history::{HeldScope, LeaseDetails, LeaseHistory, LeaseSpan, PastBlocker};
 #[doc(hidden)]
 pub use lookup::{Lookup, LookupRecord, LookupResult};
 #[cfg(feature = "json")]
@@ -99,6 +102,7 @@ pub use summary::{ChangeSummary, ColumnChange, RowChange, SummaryContent, TableC
 pub use token::{CreateToken, Token, TokenRole};
 pub use undo::{LaterWriter, ObjectEffect, UndoItem, UndoVerdict};
 pub use verify::{Verdict, Verify};
+pub use why::{ChainLink, LeaseWait, Remedy, StuckBecause, WaitCause, WaitCauseKind, WaitExplanation};
 pub use withdrawal::{PolicyChange, Revocation, TargetEvent, Withdrawal};
 pub use write_check::{AcceptChanges, ChangeOrigin, SkippedStep, UnseenChange, WriteCheck};
 

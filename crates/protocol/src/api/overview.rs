@@ -34,11 +34,11 @@ pub struct ScopeEntry {
     pub group: bool,
     /// Number of holders, counted up to 100.
     pub held: u64,
-    /// Number of waiters, counted up to 100.
+    /// Number of waiters, including those that can use the scope as a member of their pool. For a group, counted up to 100.
     pub waiting: u64,
     /// Up to 20 holders of this exact scope. Empty for a group.
     pub holders: Vec<Holder>,
-    /// The first 20 waiters for this exact scope. Empty for a group.
+    /// The first 20 waiters for this exact scope, in order of arrival. Empty for a group.
     pub waiters: Vec<Waiter>,
 }
 
@@ -53,12 +53,15 @@ pub struct QueuedLease {
     pub blockers: Vec<Conflict>,
     /// Whether there are more blockers.
     pub truncated: bool,
+    /// Up to 10 leases at the ends of its chains of blockers, nearest first. No other lease blocks them or their runs.
+    #[serde(default)]
+    pub roots: Vec<Conflict>,
 }
 
 impl QueuedLease {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(lease: Lease, blockers: Vec<Conflict>, truncated: bool) -> Self {
-        Self { lease, blockers, truncated }
+        Self { lease, blockers, truncated, roots: Vec::new() }
     }
 }

@@ -24,7 +24,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRM_DELAY: Duration = Duration::from_millis(1100);
 
 /// Check reachability, slow links, certificates, versions, replication lag, fsync latency, disk space, capacity, clocks, shared
-/// settings, webhooks, gateways and their credentials, unknown outcomes, refused work, work left by an upgrade, backups and the files of `cluster init`.
+/// settings, webhooks, gateways and their credentials, unknown outcomes, stuck jobs, refused work, work left by an upgrade, backups and the files of `cluster init`.
 ///
 /// Prints the next step for each problem. Any token works. Exits with 1 if a check fails, and with 0 if there are
 /// only warnings.

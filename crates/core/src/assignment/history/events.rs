@@ -155,6 +155,7 @@ impl State {
         }
 
         self.note_applied_writes(id);
+        self.note_activity(&worker);
 
         let history = self.history_of(&worker);
         if let Some(entry) = number.map(|number| history.entry(number)) {
@@ -178,6 +179,14 @@ impl State {
         self.settle_approval(worker.assignment, number, apply);
         if end.stale.is_some() {
             self.withdraw_approval(worker.assignment, number, apply);
+        }
+    }
+
+    /// Records that a worker does more than renew its lease, so that it is not reported as hung.
+    pub(super) fn note_activity(&mut self, worker: &Worker) {
+        if self.features().notes_job_activity() {
+            let now_ms = self.log_ms;
+            self.jobs.update_history(worker.assignment, |history| history.active_ms = Some(now_ms));
         }
     }
 

@@ -166,6 +166,7 @@ impl State {
         if operation.is_some_and(|operation| operation.run == Some(worker.run)) {
             self.note_writer(worker.assignment, worker.run);
         }
+        self.note_activity(&worker);
         let followed = operation.map(|operation| self.followed_outcome(operation));
 
         let linked = self.jobs.update_history(worker.assignment, |history| {

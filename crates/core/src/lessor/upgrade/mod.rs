@@ -19,6 +19,7 @@ pub(crate) struct Rules {
     pub(crate) reports_longest_queue: bool,
     pub(crate) delays_own_members: bool,
     pub(crate) explains_waits: bool,
+    pub(crate) records_blockers: bool,
 }
 
 impl Lessor {

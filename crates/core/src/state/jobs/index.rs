@@ -38,6 +38,11 @@ impl JobSet {
         self.members.iter().filter(move |(_, (own, _))| own == tenant).map(|(id, _)| *id)
     }
 
+    /// Returns the tenant of each member.
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = &Tenant> {
+        self.members.values().map(|(tenant, _)| tenant)
+    }
+
     pub(crate) fn tenant_of(&self, id: RunId) -> Option<&Tenant> {
         self.members.get(&id).map(|(tenant, _)| tenant)
     }

@@ -12,7 +12,9 @@ use alloc::format;
 use ringfence_protocol::{Mode, RunId, Scope, Tenant, api::WriteSetEntry};
 use serde::{Deserialize, Serialize};
 
-pub(crate) fn is_private(scope: &Scope) -> bool {
+/// Returns whether a scope is one that the cluster adds to the lease of a job.
+#[must_use]
+pub fn is_private(scope: &Scope) -> bool {
     scope.as_str().starts_with(PRIVATE_SCOPE_PREFIX)
 }
 

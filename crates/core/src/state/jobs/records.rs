@@ -146,6 +146,8 @@ pub(crate) struct History {
     pub(crate) unapplied: Option<Arc<crate::command::assignment::Unapplied>>,
     /// The pool of the latest assignment, for as long as `options` is set.
     pub(crate) pool: crate::command::Pool,
+    /// The log time at which a worker last recorded a step or a write.
+    pub(crate) active_ms: Option<u64>,
 }
 
 /// The options with which a job continues, besides those in its assignment's record.

@@ -68,11 +68,17 @@ impl Job {
         Ok(run.id)
     }
 
+    pub(super) fn now(&self) -> ringfence_core::Now {
+        let wall = ringfence_protocol::Timestamp::from_unix_ms(self.world.wall_ms);
+        ringfence_core::Now { log_ms: self.world.log_ms, wall }
+    }
+
     /// Returns whether the list of ready jobs has this one, in memory or archived.
     fn is_ready(&self) -> bool {
         let (state, tenant) = (&self.world.state, "default".parse().unwrap());
         let query = JobQuery { state: Some(JobFilter::Ready), ..JobQuery::default() };
-        let listed = state.read_jobs(&state.subject(&self.planner).unwrap(), &query, None, 10).unwrap();
+        let listed =
+            state.read_jobs(&state.subject(&self.planner).unwrap(), &query, None, 10, self.now()).unwrap();
         assert!(listed.iter().all(|job| job.is_ready && !job.waits_for.is_empty()));
         let archived = state.indexed_jobs(&tenant, JobFilter::Ready).unwrap();
         listed.iter().map(|job| job.id).chain(archived).any(|id| id == self.id)

@@ -159,7 +159,7 @@ fn a_position_is_that_in_the_longest_queue() {
     }
     assert_eq!(waiting(stage.any_of(6, &[], STAGING, HOUR).unwrap()).queue_position, Some(3));
     assert_eq!(waiting(stage.any_of(7, &[], STAGING, HOUR).unwrap()).queue_position, Some(4));
-    assert_eq!(waiting(stage.any_of(8, &STAGING[..2], &[], HOUR).unwrap()).queue_position, Some(3));
+    assert_eq!(waiting(stage.any_of(8, &STAGING[..2], &[], HOUR).unwrap()).queue_position, Some(5));
 }
 
 #[test]

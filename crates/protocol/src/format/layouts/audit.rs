@@ -15,6 +15,7 @@ record_layout!(with_json AuditRecord {
         2 => change_count since 17,
         3 => change_scopes since 17,
         5 => job since 17,
+        10 => lease_details since 17,
     }
 });
 

@@ -17,7 +17,7 @@ record_layout!(with_json AssignedJob {
         4 => idle_attempts since 14,
         5 => unapplied_count since 15,
     }
-    omitted { waits_for, is_ready, unapplied_calls }
+    omitted { waits_for, is_ready, unapplied_calls, stuck_because }
 });
 
 record_layout!(with_json JobAttempt {
