@@ -82,13 +82,15 @@ pub fn main() -> ExitCode {
         ringfence_exec::process::detach();
     }
     init_log();
-    let cli = match input::flags::parse::<Cli>(definition()) {
+    let mut cli = match input::flags::parse::<Cli>(definition()) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
     let retry_mode =
         if let Command::Client(command) = &cli.command { command.retry_mode() } else { RetryMode::AsTyped };
-    let code = execute(cli).unwrap_or_else(|failure| failure.report(retry_mode));
+    cli.target.discover();
+    let target = cli.target.clone();
+    let code = execute(cli).unwrap_or_else(|failure| failure.report_named(retry_mode, &target));
     if signals::was_asked_to_end() {
         stderr::shorten_exit();
     }
@@ -117,8 +119,7 @@ fn init_log() {
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| output::Log).with_ansi(false).init();
 }
 
-fn execute(mut cli: Cli) -> Result<ExitCode, Failure> {
-    cli.target.discover();
+fn execute(cli: Cli) -> Result<ExitCode, Failure> {
     let has_ca = cli.target.ca_path().is_some();
     dispatch(cli).map_err(|failure| if has_ca { failure } else { failure.without_ca_file() })
 }

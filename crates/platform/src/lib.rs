@@ -21,6 +21,12 @@ pub fn time_since_boot() -> Duration {
     read(clock)
 }
 
+/// Returns the name of this machine.
+#[must_use]
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
 /// Returns the CPU time that the calling thread has used.
 #[must_use]
 pub fn thread_cpu_time() -> Duration {

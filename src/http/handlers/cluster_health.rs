@@ -30,6 +30,8 @@ pub(crate) struct HealthResponse {
     pub(crate) diagnosis: ClusterDiagnosis,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) problems: Vec<HealthProblem>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_gateways: bool,
     pub(crate) time: Timestamp,
     #[serde(skip)]
     clock_offset_ms: i64,
@@ -45,7 +47,14 @@ impl utoipa::PartialSchema for HealthResponse {
             let time = ObjectBuilder::new()
                 .schema_type(Type::String)
                 .description(Some("The median of the members' clocks, in RFC 3339."));
-            object.properties.extend([("problems".into(), problems.into()), ("time".into(), time.into())]);
+            let has_gateways = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(
+                "Whether a gateway has reported in the last 10 minutes. Omitted if none has.",
+            ));
+            object.properties.extend([
+                ("problems".into(), problems.into()),
+                ("has_gateways".into(), has_gateways.into()),
+                ("time".into(), time.into()),
+            ]);
         }
         schema
     }
@@ -132,6 +141,7 @@ async fn query(app: &App) -> HealthResponse {
     HealthResponse {
         diagnosis,
         problems: members.problems,
+        has_gateways: members.has_gateways,
         time: clock::wall(),
         clock_offset_ms: members.clock_offset_ms,
     }

@@ -241,13 +241,12 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         *detail = ringfence_messages::text::of_detail(detail).into();
     }
     let job_names = JobNames::of(state, requested_run, who.as_ref(), &came, &events);
-    let (events, command) = (events.into(), Some(queued));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.evicted_operations();
     let caused = EntryEffects {
         at,
-        events,
-        command,
+        events: events.into(),
+        command: Some(queued),
         level,
         who,
         came,

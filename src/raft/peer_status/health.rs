@@ -112,6 +112,8 @@ pub(crate) struct MemberHealth {
     pub(crate) differing_settings: Vec<DifferingSettings>,
     pub(crate) webhooks: Vec<WebhookHealth>,
     pub(crate) problems: Vec<problems::HealthProblem>,
+    /// Whether a gateway has reported to any member lately.
+    pub(crate) has_gateways: bool,
     /// By how much the median of the members' clocks is ahead of this node's.
     pub(crate) clock_offset_ms: i64,
 }
@@ -158,6 +160,7 @@ impl Consensus {
             differing_settings: differences(reports()),
             webhooks: of_leader.flat_map(|(_, report)| report.webhooks.clone()).collect(),
             problems: self.read(|state, _| survey.problems(state)),
+            has_gateways: reports().any(|(_, report)| !report.gateways.is_empty()),
             clock_offset_ms: survey.median_offset_ms,
             nodes,
         }

@@ -4,12 +4,13 @@ use crate::shared::{
     input::flags::duration_ms,
     options::Key,
     output,
+    runs::RunArg,
     show::{Output, show},
 };
 use clap::Args;
 use ringfence_client::{Client, OperationFilter};
 use ringfence_protocol::{
-    Action, ApprovalId, OperationState, RunId, Scope,
+    Action, ApprovalId, OperationState, Scope,
     api::Actions,
     api::{ApprovalRule, ApproveRun},
     gateway::RequestView,
@@ -20,6 +21,7 @@ use std::process::ExitCode;
 #[derive(Debug, Args)]
 pub(crate) struct AllowArgs {
     /// ID of the run that receives the allowance, or of one of its pending approvals, which supplies scopes and actions.
+    /// The name of a job stands for the attempt that holds it.
     #[arg(value_parser = recipient)]
     run: Recipient,
     /// Scope that the allowance covers; may be repeated. Required with the ID of a run.
@@ -38,13 +40,13 @@ pub(crate) struct AllowArgs {
     key: Key,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum Recipient {
-    Run(RunId),
+    Run(RunArg),
     Approval(ApprovalId),
 }
 
-fn recipient(text: &str) -> Result<Recipient, ringfence_protocol::id::IdError> {
+fn recipient(text: &str) -> Result<Recipient, String> {
     text.parse().map(Recipient::Approval).or_else(|_| text.parse().map(Recipient::Run))
 }
 
@@ -61,7 +63,7 @@ pub(super) async fn run(args: AllowArgs, client: &Client, how: Output) -> Result
         Recipient::Run(_) if args.scopes.is_empty() => {
             return Err(Failure::Usage("an allowance for a run needs --scope".to_owned()));
         }
-        Recipient::Run(run) => (run, Vec::new(), Actions::ANY),
+        Recipient::Run(run) => (run.worker(client).await?, Vec::new(), Actions::ANY),
         Recipient::Approval(id) => {
             let approval = client.approval(id).await?.body;
             let offer = RequestView::of(approval.command.as_ref()).and_then(|view| view.allowance);

@@ -6,7 +6,8 @@ use crate::shared::{
     listing::Listing,
     options::Paging,
     output::{self, escape},
-    show::{Output, Rows, optional, show, step_and_compensation, table},
+    runs::named_table,
+    show::{Output, Rows, optional, show, step_and_compensation},
 };
 use clap::Subcommand;
 use ringfence_client::Client;
@@ -76,13 +77,13 @@ pub(crate) async fn run(
             for approval in approvals {
                 items.push(Review { is_listed: true, ..Review::load(&client, approval).await? });
             }
-            print(&Page { items, next_cursor })
+            print(target, &Page { items, next_cursor }).await
         }
         ApprovalCommand::Show { approval } => {
             let response = client.approval(approval).await?;
             match how {
                 Output::Json => show(how, &response),
-                Output::Table => print(&Review::load(&client, response.body).await?),
+                Output::Table => print(target, &Review::load(&client, response.body).await?).await,
             }
         }
         ApprovalCommand::Approve { approval, fingerprint, valid_for_ms } => {
@@ -93,8 +94,8 @@ pub(crate) async fn run(
     }
 }
 
-fn print(body: &impl Rows) -> Result<ExitCode, Failure> {
-    output::line(&table(body)).map_err(Failure::of_output)?;
+async fn print(target: &ConnectionArgs, body: &impl Rows) -> Result<ExitCode, Failure> {
+    output::line(&named_table(target, body).await).map_err(Failure::of_output)?;
     Ok(ExitCode::SUCCESS)
 }
 

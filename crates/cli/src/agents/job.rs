@@ -10,15 +10,16 @@ use crate::shared::{
     listing::{Listed, Listing},
     options::Paging,
     output,
+    runs::{find_job, rejection},
     show::{Output, Rows, columns, optional, print_result, show, write_set},
 };
 use clap::{Args, Subcommand};
 use ringfence_client::Client;
 use ringfence_protocol::{
-    ErrorCode, Problem, Reason, Role, RunId, Scope,
+    ErrorCode, Reason, Role, RunId, Scope,
     api::{
-        AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt, JobFilter,
-        JobState, ResolveStep, StepResolution, UnappliedCall, WriteSetEntry,
+        AssignedJob, AttemptEnd, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt,
+        JobFilter, JobState, ResolveStep, StepResolution, UnappliedCall, WriteSetEntry,
     },
 };
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
@@ -197,11 +198,6 @@ pub(crate) async fn run(
     }
 }
 
-fn rejection(code: ErrorCode, detail: String) -> Failure {
-    ringfence_client::Error::Refused { problem: Box::new(Problem::new(code, detail)), unanswered: None }
-        .into()
-}
-
 async fn latest(client: &Client, job: &Reason) -> Result<AssignedJob, Failure> {
     let found = client.job(find(client, job).await?).await?.body;
     let Some(later) = found.continued_by else { return Ok(found) };
@@ -212,22 +208,7 @@ async fn find(client: &Client, job: &Reason) -> Result<RunId, Failure> {
     if let Ok(id) = job.as_str().parse() {
         return Ok(id);
     }
-    match Listing::new(client)
-        .with("job", Some(job))
-        .fetch::<AssignedJob>(2, None)
-        .await?
-        .body
-        .items
-        .as_slice()
-    {
-        [only] => Ok(only.id),
-        [] => {
-            Err(rejection(ErrorCode::NotFound, format!("no job is named `{job}`; see `ringfence job list`")))
-        }
-        _ => Err(Failure::Usage(format!(
-            "several principals have a job named `{job}`; use its ID from `ringfence job list`"
-        ))),
-    }
+    Ok(find_job(client, job).await?.id)
 }
 
 impl Listed for AssignedJob {
@@ -266,7 +247,7 @@ impl Rows for AssignedJob {
         if let Some(later) = self.continued_by {
             return Some(format!("\nThe job was assigned again; see `ringfence job show {later}`."));
         }
-        let header = ["ATTEMPT", "RUN", "WORKER", "FENCE", "STARTED AT", "ENDED BECAUSE"];
+        let header = ["ATTEMPT", "RUN", "WORKER", "FENCE", "STARTED AT", "ENDED AT", "ENDED BECAUSE"];
         let attempts = columns(&header, self.attempts.iter().map(attempt_row).collect());
         let history = if self.strict {
             ringfence_client::job::describe(self)
@@ -389,9 +370,33 @@ fn attempt_row(attempt: &JobAttempt) -> Vec<String> {
     vec![
         attempt.number.to_string(),
         attempt.run.to_string(),
-        attempt.worker.to_string(),
+        attempt
+            .worker_name
+            .as_ref()
+            .map_or_else(|| attempt.worker.to_string(), |name| format!("{name} ({})", attempt.worker)),
         attempt.fence.to_string(),
         attempt.started_at.to_string(),
-        optional(attempt.reason.as_ref()),
+        optional(attempt.ended_at.as_ref()),
+        end_of(attempt),
     ]
+}
+
+fn end_of(attempt: &JobAttempt) -> String {
+    let Some(end) = attempt.end else { return optional(attempt.reason.as_ref()) };
+    let text = match end {
+        AttemptEnd::Finished => "finished the job",
+        AttemptEnd::Paused => "paused the job",
+        AttemptEnd::Replaced => "was replaced by a later delivery",
+        AttemptEnd::Expired => "stopped renewing its lease",
+        AttemptEnd::Stalled => "made no progress",
+        AttemptEnd::MaxHold => "reached its time limit",
+        AttemptEnd::JobEnded => "the job was canceled or expired",
+        AttemptEnd::Revoked => "revoked",
+        AttemptEnd::Failed | _ => "failed",
+    };
+
+    // For the other ends, the run's reason repeats the same.
+    let is_explained = matches!(end, AttemptEnd::Failed | AttemptEnd::Revoked);
+    let reason = attempt.reason.as_ref().filter(|reason| is_explained && reason.as_str() != text);
+    reason.map_or_else(|| text.to_owned(), |reason| format!("{text}: {reason}"))
 }

@@ -10,13 +10,14 @@ use crate::shared::{
     input::scope::entry,
     listing::Listing,
     options::{Key, Paging, fence},
+    runs::{RunArg, show_named},
     show::{Output, show},
     signals::signal_exit_code,
 };
 use clap::Subcommand;
 use ringfence_client::{Client, Error, fresh_key};
 use ringfence_protocol::{
-    ErrorCode, Fence, LeaseId, Reason, Role, RunId, Scope,
+    ErrorCode, Fence, LeaseId, Reason, Role, Scope,
     api::{AcquireLease, LeaseState, RenewLease, WriteSetEntry},
     idempotency::IdempotencyKey,
 };
@@ -42,9 +43,9 @@ pub(crate) enum LeaseCommand {
         /// Member of a pool, of which the first free one is leased too; may be repeated, in order of preference.
         #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry, conflicts_with = "break_glass")]
         pool: Vec<WriteSetEntry>,
-        /// ID of the run that will hold the lease. Not needed with a run credential.
+        /// ID of the run that will hold the lease, or name of a job that a worker holds. Not needed with a run credential.
         #[arg(long)]
-        run: Option<RunId>,
+        run: Option<RunArg>,
         #[command(flatten)]
         terms: Terms,
         /// End all conflicting leases in an emergency, recording this reason. Requires the admin role.
@@ -56,9 +57,9 @@ pub(crate) enum LeaseCommand {
     },
     /// List leases.
     List {
-        /// Filter by run ID.
+        /// Filter by the ID of a run, or by the name of a job with all its attempts.
         #[arg(long)]
-        run: Option<RunId>,
+        run: Option<RunArg>,
         /// List only leases that overlap this scope.
         #[arg(long)]
         scope: Option<Scope>,
@@ -101,9 +102,9 @@ pub(crate) enum LeaseCommand {
     Cancel {
         /// Idempotency key of the acquire request.
         key: String,
-        /// ID of the run that the request was for. Not needed with a run credential.
+        /// ID of the run that the request was for, or name of its job. Not needed with a run credential.
         #[arg(long)]
-        run: Option<RunId>,
+        run: Option<RunArg>,
     },
     Exec(LeaseExecArgs),
 }
@@ -118,41 +119,46 @@ pub(crate) async fn run(
         LeaseCommand::Acquire { scopes, pool, run, terms, break_glass, key } => {
             let role = if break_glass.is_some() { Role::Admin } else { Role::Orchestrator };
             let key = key.get()?.unwrap_or_else(fresh_key);
+            let client = target.client(role)?;
+            let run = RunArg::optional_worker(run.as_ref(), &client).await?;
             let mut body = terms.to_request(run, scopes, pool, break_glass);
             if body.break_glass.is_some() {
                 body.ttl_ms.get_or_insert(BREAK_GLASS_TTL_MS);
             }
-            acquire(&target.client(role)?, &body, key, how).await
+            acquire(target, &client, &body, key, how).await
         }
         LeaseCommand::List { run, scope, state, paging } => {
             Listing::new(&client()?)
-                .with("run", run)
                 .with("scope", scope)
                 .with("state", state)
-                .show::<ringfence_protocol::api::Lease>(paging, how)
+                .show_of_run::<ringfence_protocol::api::Lease>(target, run, paging, how)
                 .await
         }
-        LeaseCommand::Show { lease } => show(how, &client()?.api().lease(lease).await?),
+        LeaseCommand::Show { lease } => show_named(target, how, &client()?.api().lease(lease).await?).await,
         LeaseCommand::Renew { lease, progress } => {
-            show(how, &client()?.api().renew(lease, &RenewLease::new(progress)).await?)
+            show_named(target, how, &client()?.api().renew(lease, &RenewLease::new(progress)).await?).await
         }
-        LeaseCommand::Release { lease } => show(how, &client()?.api().release(lease).await?),
+        LeaseCommand::Release { lease } => {
+            show_named(target, how, &client()?.api().release(lease).await?).await
+        }
         LeaseCommand::Revoke { lease, fence, reason } => {
             let revoked = client()?.api().revoke_lease(lease, fence, reason).await;
-            show(how, &revoked.map_err(|error| revoke_failure(error, lease))?)
+            show_named(target, how, &revoked.map_err(|error| revoke_failure(error, lease))?).await
         }
         LeaseCommand::Cancel { key, run } => {
             let key = IdempotencyKey::from_text(&key);
             let key = key.map_err(|error| Failure::Usage(format!("invalid idempotency key: {error}")))?;
-            show(how, &client()?.cancel(&key, run).await?)
+            let client = client()?;
+            show(how, &client.cancel(&key, RunArg::optional_worker(run.as_ref(), &client).await?).await?)
         }
-        LeaseCommand::Exec(args) => exec::run(args.into(), target).await,
+        LeaseCommand::Exec(args) => exec::run(args.into_job(target).await?, target).await,
     }
 }
 
 /// Acquires a lease. A signal cancels the request, which leaves the queue or releases the lease. A second
 /// signal exits without waiting for the cancellation.
 async fn acquire(
+    target: &ConnectionArgs,
     client: &Client,
     body: &AcquireLease,
     key: IdempotencyKey,
@@ -166,7 +172,7 @@ async fn acquire(
         response = api.acquire(body, Some(key.clone())) => {
             let response = response?;
             note_grant_size(response.body.grant.as_deref().unwrap_or_default());
-            return show(how, &response);
+            return show_named(target, how, &response).await;
         }
     };
     let cancel = async {

@@ -5,12 +5,13 @@ use crate::shared::{
     input::document::read_operation,
     listing::Listing,
     options::{Key, Paging},
-    show::{Output, Rows, optional, show, step_and_compensation, wire_name},
+    runs::{RunArg, show_named},
+    show::{Output, Rows, optional, step_and_compensation, wire_name},
 };
 use clap::{Args, Subcommand, ValueEnum};
 
 use ringfence_protocol::{
-    Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Role, RunId,
+    Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Role,
     api::{
         CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, Operation, OperationResult,
         ResolveOperation, SkippedStep, WriteCheck,
@@ -41,9 +42,9 @@ Generate and save the key before the first attempt. A retry with a different key
         /// Filter by state.
         #[arg(long, value_parser = state)]
         state: Option<OperationState>,
-        /// Filter by run ID.
+        /// Filter by the ID of a run, or by the name of a job with all its attempts.
         #[arg(long)]
-        run: Option<RunId>,
+        run: Option<RunArg>,
         /// Filter by resource.
         #[arg(long)]
         resource: Option<ResourceId>,
@@ -233,7 +234,7 @@ pub(crate) async fn run(
     match command {
         OpCommand::Create(args) => {
             let (request, key) = args.into_request()?;
-            show(how, &client.api().create_operation(&request, key).await?)
+            show_named(target, how, &client.api().create_operation(&request, key).await?).await
         }
         OpCommand::List { key, business_key, state, run, resource, paging } => {
             let keyed = Listing::new(&client)
@@ -241,27 +242,35 @@ pub(crate) async fn run(
                 .with("business_key", business_key);
             keyed
                 .with("state", state)
-                .with("run", run)
                 .with("resource", resource)
-                .show::<Operation>(paging, how)
+                .show_of_run::<Operation>(target, run, paging, how)
                 .await
         }
-        OpCommand::Show { operation } => show(how, &client.api().operation(operation).await?),
+        OpCommand::Show { operation } => {
+            show_named(target, how, &client.api().operation(operation).await?).await
+        }
         OpCommand::Start { operation, lease, key } => {
-            show(how, &client.api().start_operation(operation, lease, key.get()?).await?)
+            show_named(target, how, &client.api().start_operation(operation, lease, key.get()?).await?).await
         }
         OpCommand::Complete { operation, ending, result } => {
             let ending = CompleteOperation { state: ending.into(), result: result.get() };
-            show(how, &client.api().complete_operation(operation, &ending).await?)
+            show_named(target, how, &client.api().complete_operation(operation, &ending).await?).await
         }
-        OpCommand::Cancel { operation } => show(how, &client.api().cancel_operation(operation).await?),
+        OpCommand::Cancel { operation } => {
+            show_named(target, how, &client.api().cancel_operation(operation).await?).await
+        }
         OpCommand::Unknown { operation, detail, reference } => {
-            show(how, &client.api().doubt_operation(operation, &DoubtOperation { detail, reference }).await?)
+            show_named(
+                target,
+                how,
+                &client.api().doubt_operation(operation, &DoubtOperation { detail, reference }).await?,
+            )
+            .await
         }
         OpCommand::Resolve { operation, ending, evidence, result } => {
             let evidence = Json::from(&serde_json::Value::String(evidence));
             let resolution = ResolveOperation { state: ending.into(), result: result.get(), evidence };
-            show(how, &client.api().resolve_operation(operation, &resolution).await?)
+            show_named(target, how, &client.api().resolve_operation(operation, &resolution).await?).await
         }
         OpCommand::Import { store } => super::upgrade::run(&store, &client, how).await,
     }

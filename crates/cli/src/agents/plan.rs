@@ -3,7 +3,8 @@ use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     input::{document::read, scope::note_parents},
-    show::{Output, Rows, columns, show},
+    runs::show_named,
+    show::{Output, Rows, columns},
 };
 use clap::Args;
 use ringfence_protocol::{
@@ -45,7 +46,7 @@ pub(crate) async fn run(args: PlanArgs, target: &ConnectionArgs, how: Output) ->
     );
     plan.against_live &= !args.no_live;
     let response = target.client(Role::Orchestrator)?.plan(&plan).await?;
-    let done = show(how, &response)?;
+    let done = show_named(target, how, &response).await?;
     Ok(if is_free(&response.body) { done } else { ExitCode::from(CONFLICT) })
 }
 
@@ -78,7 +79,7 @@ impl Rows for Planned {
         }
         if !self.blocked.is_empty() {
             let rows = self.blocked.iter().flat_map(blocked_rows).collect();
-            parts.push(columns(&["BLOCKED", "BY LEASE", "RUN", "HELD", "EXPIRES IN MS"], rows));
+            parts.push(columns(&["BLOCKED", "BY LEASE", "HELD", "EXPIRES IN MS", "RUN"], rows));
         }
         if self.blocked.iter().any(|blocked| blocked.by_truncated) {
             parts.push("(more blocking leases are not shown)".to_owned());
@@ -99,9 +100,9 @@ fn blocked_rows(blocked: &BlockedJob) -> impl Iterator<Item = Vec<String>> {
         vec![
             blocked.job.to_string(),
             by.lease.to_string(),
-            by.run.to_string(),
             format!("{}:{}", by.scope, by.mode),
             by.expires_in_ms.to_string(),
+            by.run.to_string(),
         ]
     })
 }

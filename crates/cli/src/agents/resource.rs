@@ -3,7 +3,8 @@ use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     output::escape,
-    show::{Output, Rows, optional, print_result, show, wire_name},
+    runs::show_named,
+    show::{Output, Rows, optional, print_result, wire_name},
 };
 use clap::Subcommand;
 use ringfence_client::Call;
@@ -37,7 +38,8 @@ pub(crate) async fn run(
     match command {
         ResourceCommand::Show { resource } => {
             let read = Call::get(format!("/v1/resources/{resource}"));
-            show::<ResourceReport>(how, &target.client(Role::Orchestrator)?.ask(read).await?)
+            show_named::<ResourceReport>(target, how, &target.client(Role::Orchestrator)?.ask(read).await?)
+                .await
         }
         ResourceCommand::Id { name } => {
             let id = Scope::from_name(&name).map_err(|error| Failure::Usage(error.to_string()))?;

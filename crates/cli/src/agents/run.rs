@@ -5,12 +5,13 @@ use crate::shared::{
     input::flags::duration_ms,
     listing::Listing,
     options::{Key, Paging},
+    runs::RunArg,
     show::{Output, show},
 };
 use clap::Subcommand;
 use ringfence_client::Call;
 use ringfence_protocol::{
-    LeaseId, Reason, Role, RunId, Scope,
+    LeaseId, Reason, Role, Scope,
     api::{AcceptChanges, Authority, CreateRun, Heartbeat, Run, RunState},
     claims::RunClaims,
     jws,
@@ -55,15 +56,15 @@ pub(crate) enum RunCommand {
     },
     /// Show a run and its active leases.
     Show {
-        /// ID of the run to show.
-        run: RunId,
+        /// ID of the run to show, or name of a job.
+        run: RunArg,
     },
     Changes(super::run_changes::ChangesArgs),
     Undo(super::run_undo::UndoArgs),
     /// Renew all leases of a run.
     Heartbeat {
-        /// ID of the run whose leases to renew.
-        run: RunId,
+        /// ID of the run whose leases to renew, or name of a job that a worker holds.
+        run: RunArg,
         /// Increasing progress counter for a lease; may be repeated. Required for leases acquired with
         /// --stall.
         #[arg(long, value_name = "LEASE=NUMBER", value_parser = progress)]
@@ -78,9 +79,9 @@ pub(crate) enum RunCommand {
         /// Resource, or subtree that ends in `/**`.
         #[arg(value_parser = crate::shared::input::flags::explained::<Scope>)]
         scope: Scope,
-        /// ID of a run that you created. Not needed with a run credential.
+        /// ID of a run that you created, or name of a job that a worker holds. Not needed with a run credential.
         #[arg(long)]
-        run: Option<RunId>,
+        run: Option<RunArg>,
     },
     /// Extend the lifetime of a run or a job, to at most 30 days after its creation.
     ///
@@ -88,8 +89,8 @@ pub(crate) enum RunCommand {
     #[command(after_help = "Example:
   ringfence run extend run_… --by 1h")]
     Extend {
-        /// ID of the run or the job to extend.
-        run: RunId,
+        /// ID of the run or the job to extend, or name of the job.
+        run: RunArg,
         /// Time to add to the lifetime.
         #[arg(long = "by", value_name = "DURATION", value_parser = duration_ms)]
         by_ms: u64,
@@ -98,8 +99,8 @@ pub(crate) enum RunCommand {
     },
     /// End a run and its leases.
     End {
-        /// ID of the run to end.
-        run: RunId,
+        /// ID of the run to end, or name of a job, which this cancels.
+        run: RunArg,
         /// Reason for ending the run.
         #[arg(long, default_value = "ended from the command line")]
         reason: Reason,
@@ -108,8 +109,8 @@ pub(crate) enum RunCommand {
     },
     /// Revoke a run's credential and end its leases.
     Revoke {
-        /// ID of the run to revoke.
-        run: RunId,
+        /// ID of the run to revoke, or name of a job, which this cancels.
+        run: RunArg,
         /// Reason for the revocation.
         #[arg(long)]
         reason: Reason,
@@ -123,6 +124,20 @@ fn label(text: &str) -> Result<(LabelKey, Reason), String> {
     let key = key.parse().map_err(|error: ringfence_protocol::name::NameError| error.to_string())?;
     let value = value.parse().map_err(|error: ringfence_protocol::name::NameError| error.to_string())?;
     Ok((key, value))
+}
+
+fn check_labels(labels: &[(LabelKey, Reason)]) -> Result<(), Failure> {
+    for (index, (key, value)) in labels.iter().enumerate() {
+        if labels[..index].iter().any(|other| other.0 == *key && other.1 != *value) {
+            return Err(Failure::Usage(format!("--label {key} has two values; give it once")));
+        }
+        if value.as_str().split_once(',').is_some_and(|(_, rest)| rest.contains('=')) {
+            crate::shared::output::note(&format!(
+                "note: label {key} has the value `{value}`; repeat --label for several labels"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn progress(text: &str) -> Result<(LeaseId, u64), String> {
@@ -142,16 +157,7 @@ pub(crate) async fn run(
         RunCommand::Changes(args) => super::run_changes::run(&args, target, how).await,
         RunCommand::Undo(args) => super::run_undo::run(args, target, how).await,
         RunCommand::Create { name, allow, labels, lifetime_ms, propose, key } => {
-            for (index, (key, value)) in labels.iter().enumerate() {
-                if labels[..index].iter().any(|other| other.0 == *key && other.1 != *value) {
-                    return Err(Failure::Usage(format!("--label {key} has two values; give it once")));
-                }
-                if value.as_str().split_once(',').is_some_and(|(_, rest)| rest.contains('=')) {
-                    crate::shared::output::note(&format!(
-                        "note: label {key} has the value `{value}`; repeat --label for several labels"
-                    ));
-                }
-            }
+            check_labels(&labels)?;
             let body = CreateRun {
                 name,
                 labels: labels.into_iter().collect(),
@@ -165,33 +171,45 @@ pub(crate) async fn run(
             let order = (newest_first && how == Output::Json).then_some("desc");
             Listing::new(&client()?).with("state", state).with("order", order).show::<Run>(paging, how).await
         }
-        RunCommand::Show { run } => show(how, &client()?.api().run(run).await?),
+        RunCommand::Show { run } => {
+            let client = client()?;
+            show(how, &client.api().run(run.id(&client).await?).await?)
+        }
         RunCommand::Heartbeat { run, progress } => {
             let body = Heartbeat { progress: progress.into_iter().collect(), grants: false };
-            show(how, &client()?.heartbeat(run, &body).await?)
+            let client = client()?;
+            show(how, &client.heartbeat(run.worker(&client).await?, &body).await?)
         }
         RunCommand::Accept { scope, run } => {
             let own =
                 || jws::unverified::<RunClaims>(target.token.as_deref()?.trim()).map(|claims| claims.sub);
-            let run = run.or_else(own).ok_or_else(|| {
+            let run = run.or_else(|| own().map(RunArg::Id)).ok_or_else(|| {
                 Failure::Usage("no run specified; set --run, or run this under `ringfence exec`".into())
             })?;
             let objects = if scope.is_subtree() { "the objects in" } else { "only the object" };
             let note = format!("note: the run may now overwrite {objects} {scope}");
-            let accepted = client()?
+            let client = client()?;
+            let run = run.worker(&client).await?;
+            let accepted = client
                 .ask::<Run>(Call::renewal(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
                 .await?;
             crate::shared::output::note(&note);
             show(how, &accepted)
         }
         RunCommand::Extend { run, by_ms, key } => {
-            show(how, &client()?.api().extend_run(run, Duration::from_millis(by_ms), key.get()?).await?)
+            let client = client()?;
+            let run = run.id(&client).await?;
+            show(how, &client.api().extend_run(run, Duration::from_millis(by_ms), key.get()?).await?)
         }
         RunCommand::End { run, reason, key } => {
-            show(how, &client()?.api().end_run(run, reason, key.get()?).await?)
+            let client = client()?;
+            let run = run.id(&client).await?;
+            show(how, &client.api().end_run(run, reason, key.get()?).await?)
         }
         RunCommand::Revoke { run, reason, key } => {
-            show(how, &client()?.api().revoke_run(run, reason, key.get()?).await?)
+            let client = client()?;
+            let run = run.id(&client).await?;
+            show(how, &client.api().revoke_run(run, reason, key.get()?).await?)
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::{
         connection::ConnectionArgs,
         failure::Failure,
         output,
+        runs::{RunArg, RunNames},
         show::{Output, columns, optional, print_result, wire_name},
     },
 };
@@ -32,8 +33,8 @@ use std::{
   ringfence run changes RUN --as allow    # the --allow options for the real run
   ringfence run changes RUN --as job | ringfence plan -")]
 pub(crate) struct ChangesArgs {
-    /// ID of the run, or of a job, which stands for all its attempts.
-    run: RunId,
+    /// ID of the run, or ID or name of a job, which stands for all its attempts.
+    run: RunArg,
     /// Print the scopes that the run used in this form, without those that were only rejected.
     #[arg(long = "as", value_enum, value_name = "FORM")]
     form: Option<Form>,
@@ -209,23 +210,32 @@ impl Changes {
     }
 
     fn table(&self) -> String {
+        // Only a gateway records the history of an object.
+        let has_objects = !self.objects.is_empty();
         let row = |(item, count): (&Item, &u64)| {
-            let object = self.object_of(item);
-            vec![
+            let mut row = vec![
                 wire_name(&item.kind),
                 item.resource.to_string(),
                 optional(item.action.as_ref()),
                 count.to_string(),
                 optional(item.detail.as_ref()),
-                optional(object.and_then(|it| it.effect.as_ref()).map(wire_name).as_ref()),
-                optional(object.and_then(|it| it.written_at.as_ref())),
-                optional(object.and_then(|it| it.later_writer.as_ref())),
-            ]
+            ];
+            if has_objects {
+                let object = self.object_of(item);
+                row.extend([
+                    optional(object.and_then(|it| it.effect.as_ref()).map(wire_name).as_ref()),
+                    optional(object.and_then(|it| it.written_at.as_ref())),
+                    optional(object.and_then(|it| it.later_writer.as_ref())),
+                ]);
+            }
+            row
         };
-        columns(
-            &["KIND", "RESOURCE", "ACTION", "TIMES", "DETAIL", "EFFECT", "AT", "LATER WRITER"],
-            self.counts.iter().map(row).collect(),
-        )
+
+        let mut header = vec!["KIND", "RESOURCE", "ACTION", "TIMES", "DETAIL"];
+        if has_objects {
+            header.extend(["EFFECT", "AT", "LATER WRITER"]);
+        }
+        columns(&header, self.counts.iter().map(row).collect())
     }
 }
 
@@ -345,14 +355,12 @@ pub(super) async fn run(
     target: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    let (client, run) = (journal_reader(target)?, args.run);
+    let client = journal_reader(target)?;
+    let run = args.run.id(&client).await?;
     let (writer, mut changes) = (Writer::read(&client, run).await?, Changes::default());
     let mut operations = BTreeMap::new();
     for run in &writer.runs {
         operations.append(&mut operations_of(&client, *run).await?);
-    }
-    for write in &writer.direct_writes {
-        output::note(&format!("note: {write}"));
     }
 
     if read_journal(&client, &writer, |record| changes.add_record(record, &operations)).await? == 0 {
@@ -368,8 +376,17 @@ pub(super) async fn run(
     match args.form {
         None => {
             changes.objects = objects(&client, run).await?;
+            // Only the user of a gateway expects that its writes can be undone.
+            for write in writer.direct_writes.iter().filter(|_| !changes.objects.is_empty()) {
+                output::note(&format!("note: {write}"));
+            }
+
+            let table = changes.table();
+            let names = RunNames::load(target, if how == Output::Table { &table } else { "" }).await;
             let items = changes.counts.iter().map(|(item, count)| changes.json(item, *count));
-            print_result(how, &json!({"run": run, "items": items.collect::<Vec<_>>()}), || changes.table())
+            print_result(how, &json!({"run": run, "items": items.collect::<Vec<_>>()}), || {
+                names.annotate(&table)
+            })
         }
         Some(Form::Allow) if scopes.is_empty() => {
             // A shell ignores the failure of `$(…)`, so the command that gets this option must fail too.

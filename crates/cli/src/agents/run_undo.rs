@@ -10,6 +10,7 @@ use crate::shared::{
     failure::Failure,
     output::{self, escape},
     progress, prompt,
+    runs::RunArg,
     show::Output,
     signals,
 };
@@ -41,8 +42,8 @@ use std::{
   ringfence run undo RUN
   ringfence run undo RUN --apply --scope 'files/reports/**'")]
 pub(crate) struct UndoArgs {
-    /// ID of the run to undo, or of a job, which stands for all its attempts.
-    run: RunId,
+    /// ID of the run to undo, or ID or name of a job, which stands for all its attempts.
+    run: RunArg,
     /// Make the changes. If the cluster directory or profile has an approver's token, this also approves them.
     #[arg(long)]
     apply: bool,
@@ -66,6 +67,7 @@ pub(crate) struct UndoArgs {
 
 struct Undo<'a> {
     args: UndoArgs,
+    run: RunId,
     target: &'a ConnectionArgs,
     how: Output,
     bar: ProgressBar,
@@ -99,7 +101,8 @@ pub(super) async fn run(
         )
     })?;
     let bar = progress::steps("reading the journal", 0);
-    let writer = Writer::read(&client, args.run).await?;
+    let run = args.run.id(&client).await?;
+    let writer = Writer::read(&client, run).await?;
     let mut unlisted = run_changes::written_resources(target, &writer).await?;
     unlisted
         .retain(|resource| args.scope.is_empty() || args.scope.iter().any(|scope| scope.covers(resource)));
@@ -107,10 +110,11 @@ pub(super) async fn run(
     bar.set_message("planning");
 
     let mut signals = signals::listen()?;
-    let name = format!("{} {}", if args.apply { "undo" } else { "plan to undo" }, args.run);
+    let name = format!("{} {run}", if args.apply { "undo" } else { "plan to undo" });
     let own = own_run::create(&client, Reason::shortened(&name), &[], None).await?;
     let mut undo = Undo {
         args,
+        run,
         target,
         how,
         bar,
@@ -167,7 +171,7 @@ impl Undo<'_> {
         let gateway =
             Gateway::new(url, own.token.as_deref().unwrap_or_default(), self.target.ca_path().as_deref())?;
         let mut request = UndoRequest {
-            run: self.args.run,
+            run: self.run,
             scopes: self.args.scope.clone(),
             apply: self.args.apply,
             include_held: self.args.include_held,
@@ -207,7 +211,7 @@ impl Undo<'_> {
                 UndoEvent::Waiting => {}
                 UndoEvent::Ended { problem } => {
                     self.held = None;
-                    self.print_text(&undo_report::ending(&self.open, self.args.run))?;
+                    self.print_text(&undo_report::ending(&self.open, self.run))?;
                     return problem.map_or_else(
                         || self.summarize(own.id),
                         |problem| Err(Error::Refused { problem, unanswered: None }.into()),
@@ -324,7 +328,7 @@ impl Undo<'_> {
     }
 
     fn summarize(&self, own: RunId) -> Result<ExitCode, Failure> {
-        let Self { objects, writes, back, args: UndoArgs { run, apply, scope, .. }, .. } = self;
+        let Self { objects, writes, back, run, args: UndoArgs { apply, scope, .. }, .. } = self;
         // A misspelled scope must not look like a finished undo.
         if *objects == 0 && !scope.is_empty() {
             return Err(Failure::Local(format!(

@@ -3,6 +3,7 @@ use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     output,
+    runs::RunNames,
     show::{Output, optional, wire_name},
 };
 use clap::Args;
@@ -34,7 +35,7 @@ pub(crate) struct WatchArgs {
 pub(crate) async fn run(args: WatchArgs, target: &ConnectionArgs, how: Output) -> Result<ExitCode, Failure> {
     let mut follow = target.client(Role::Orchestrator)?.watch(args.scope.as_ref(), args.after);
     let mut state = follow.state();
-    let mut was_connected = false;
+    let (mut was_connected, mut names) = (false, RunNames::default());
     loop {
         let batch = tokio::select! {
             // Both branches are cancel safe.
@@ -43,7 +44,10 @@ pub(crate) async fn run(args: WatchArgs, target: &ConnectionArgs, how: Output) -
         };
         was_connected = report_connection(&state.borrow_and_update(), was_connected);
         if let Some(batch) = batch {
-            print(how, &follow, &batch)?;
+            if how == Output::Table {
+                names.add(target, &batch.events.iter().map(line).collect::<String>()).await;
+            }
+            print(how, &follow, &batch, &names)?;
         }
     }
 }
@@ -58,13 +62,18 @@ fn report_connection(state: &FollowState, was_connected: bool) -> bool {
     state.connected
 }
 
-fn print(how: Output, follow: &Follow<WatchEvent>, batch: &EventBatch<WatchEvent>) -> Result<(), Failure> {
+fn print(
+    how: Output,
+    follow: &Follow<WatchEvent>,
+    batch: &EventBatch<WatchEvent>,
+    names: &RunNames,
+) -> Result<(), Failure> {
     // If a revision spans several messages, only the last has an ID. Until then, the previous revision is the
     // resume point.
     let revision = follow.state().borrow().revision.clone();
     for event in &batch.events {
         let text = match how {
-            Output::Table => line(event),
+            Output::Table => names.append_to(line(event)),
             Output::Json => json(event, revision.as_deref())?,
         };
         output::line(&text).map_err(Failure::of_output)?;

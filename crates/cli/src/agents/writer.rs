@@ -1,5 +1,5 @@
 //! The runs behind an ID, which for a job are those of all its attempts.
-use crate::shared::{failure::Failure, output::escape};
+use crate::shared::{failure::Failure, output::escape, runs::runs_of};
 use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, RunId,
@@ -26,9 +26,8 @@ impl Writer {
             job = client.job(latest).await?.body;
         }
 
-        let attempts = job.attempts.iter().map(|attempt| attempt.run);
         Ok(Self {
-            runs: job.earlier_runs.iter().copied().chain(attempts).chain([job.id]).collect(),
+            runs: runs_of(&job),
             is_job: true,
             direct_writes: job.history.iter().filter_map(describe_direct_write).collect(),
         })

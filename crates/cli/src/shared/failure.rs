@@ -1,9 +1,5 @@
 //! CLI errors, with their messages, next steps and exit codes.
-use super::{
-    advice::Options,
-    output,
-    show::{columns, optional},
-};
+use super::{advice::Options, connection::ConnectionArgs, output, runs::RunNames, show::optional};
 use ringfence_client::{Error, Lost};
 use ringfence_exec::GatewayError;
 use ringfence_protocol::{
@@ -143,6 +139,22 @@ impl Failure {
 
     /// Prints the error and the next step, and returns the exit code. `repeat` selects the retry advice.
     pub fn report(&self, repeat: RetryMode) -> ExitCode {
+        self.report_with(repeat, &RunNames::default())
+    }
+
+    /// Like [`Self::report`], and looks up the names of the runs that the request conflicts with.
+    pub fn report_named(&self, repeat: RetryMode, target: &ConnectionArgs) -> ExitCode {
+        let problem = if let Self::Call(error) = self { error.problem() } else { None };
+        let Some(problem) = problem.filter(|it| it.conflicts.is_some() || it.cycle.is_some()) else {
+            return self.report(repeat);
+        };
+
+        let runs = serde_json::json!([problem.conflicts, problem.cycle]).to_string();
+        let names = crate::runtime().map(|runtime| runtime.block_on(RunNames::load(target, &runs)));
+        self.report_with(repeat, &names.unwrap_or_default())
+    }
+
+    fn report_with(&self, repeat: RetryMode, names: &RunNames) -> ExitCode {
         if let Self::BrokenPipe = self {
             return ExitCode::from(self.code());
         }
@@ -160,7 +172,7 @@ impl Failure {
             && let Some(problem) = error.problem()
         {
             output::note(&format!("error: {}", Options::current().reword(problem)));
-            explain(problem);
+            explain(problem, names);
         } else if let Self::Call(Error::Invalid(_)) = self {
             output::note(&super::advice::in_own_terms(&format!("error: {self}")));
         } else {
@@ -276,7 +288,7 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
     }
 }
 
-fn explain(problem: &Problem) {
+fn explain(problem: &Problem, names: &RunNames) {
     if let Some(field) = problem.field.as_ref().filter(|field| {
         // An option does not say which member of its JSON value is wrong.
         let is_member = field.split_once('.').is_some_and(|(name, _)| !name.starts_with("write_set"));
@@ -287,13 +299,13 @@ fn explain(problem: &Problem) {
         output::note(&format!("field: {field}"));
     }
     if let Some(conflicts) = &problem.conflicts {
-        output::note(&holders(conflicts));
+        output::note(&holders(conflicts, names));
     }
     if let Some(position) = problem.queue_position {
         output::note(&format!("queue position at timeout: {position}"));
     }
     if let Some(cycle) = &problem.cycle {
-        output::note(&deadlock_table(cycle));
+        output::note(&deadlock_table(cycle, names));
     }
     if problem.conflicts_truncated == Some(true) {
         output::note("(more conflicts are not shown)");
@@ -303,7 +315,7 @@ fn explain(problem: &Problem) {
     }
 }
 
-fn holders(conflicts: &[Conflict]) -> String {
+fn holders(conflicts: &[Conflict], names: &RunNames) -> String {
     let row = |conflict: &Conflict| {
         vec![
             format!("{}:{}", conflict.held_scope, conflict.held_mode),
@@ -317,7 +329,7 @@ fn holders(conflicts: &[Conflict]) -> String {
         ]
     };
     let header = ["CONFLICTS WITH", "STATE", "RUN", "LEASE", "FENCE", "PURPOSE", "SINCE", "EXPIRES IN MS"];
-    columns(&header, conflicts.iter().map(row).collect())
+    names.columns(&header, conflicts.iter().map(row).collect())
 }
 
 /// Returns the state label of a conflicting lease. An ended lease conflicts only during its lock delay.
@@ -328,12 +340,12 @@ const fn blocker_state(state: LeaseState) -> &'static str {
     }
 }
 
-fn deadlock_table(cycle: &[WaitsFor]) -> String {
+fn deadlock_table(cycle: &[WaitsFor], names: &RunNames) -> String {
     let row = |step: &WaitsFor| {
         let (run, waits_for) = (step.run.to_string(), step.waits_for.to_string());
         vec![run, waits_for, step.lease.to_string(), step.scope.to_string()]
     };
-    columns(&["RUN", "WAITS FOR", "LEASE", "SCOPE"], cycle.iter().map(row).collect())
+    names.columns(&["RUN", "WAITS FOR", "LEASE", "SCOPE"], cycle.iter().map(row).collect())
 }
 
 impl Failure {
@@ -446,7 +458,7 @@ mod tests {
             lease: LeaseId::from_bits(waits_for),
             scope: "release/prod-eu".parse().unwrap(),
         };
-        let shown = deadlock_table(&[step(1, 2), step(2, 1)]);
+        let shown = deadlock_table(&[step(1, 2), step(2, 1)], &RunNames::default());
         let lines: Vec<&str> = shown.lines().collect();
         assert_eq!(lines.len(), 3, "{shown}");
         let words: Vec<&str> = lines[2].split_whitespace().collect();

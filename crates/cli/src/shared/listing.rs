@@ -1,7 +1,9 @@
 //! The `list` commands. A table leads with what is active and newest, while JSON is the API's own page.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     options::Paging,
+    runs::{self, RunArg},
     show::{Output, Rows, show},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -9,7 +11,7 @@ use ringfence_client::{ApiResponse, Call, Client, Error, PageOf};
 use ringfence_protocol::api::{
     Approval, DEFAULT_PAGE, Lease, LeaseState, MAX_PAGE, Operation, Page, Run, Token,
 };
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use std::{cmp::Reverse, process::ExitCode};
 
 /// An object that can be listed.
@@ -111,10 +113,37 @@ impl<'a> Listing<'a> {
     }
 
     pub(crate) async fn fetch<T: Listed>(&self, limit: usize, cursor: Option<String>) -> Response<T> {
-        let all = self.clone().with("limit", Some(limit)).with("cursor", cursor).parameters.into_iter();
+        let request = self.clone().with("limit", Some(limit)).with("cursor", cursor);
+        self.client.ask(Call::get(request.url(T::PATH))).await
+    }
+
+    pub(crate) fn url(&self, path: &str) -> String {
+        let query = self.parameters.iter();
         let query =
-            all.map(|(name, value)| format!("{name}={}", utf8_percent_encode(&value, NON_ALPHANUMERIC)));
-        self.client.ask(Call::get(format!("{}?{}", T::PATH, Vec::from_iter(query).join("&")))).await
+            query.map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+        format!("{path}?{}", Vec::from_iter(query).join("&"))
+    }
+
+    /// Prints the objects of a run, of all attempts at a job, or without `run` those of all runs.
+    pub(crate) async fn show_of_run<T: Listed + Serialize>(
+        self,
+        target: &ConnectionArgs,
+        run: Option<RunArg>,
+        paging: Paging,
+        how: Output,
+    ) -> Result<ExitCode, Failure> {
+        let id = match run {
+            None => None,
+            Some(RunArg::Id(id)) => Some(id),
+            Some(RunArg::Job(name)) => {
+                let url_of = |run| self.clone().with("run", Some(run)).url(T::PATH);
+                let mut items = runs::list_of_job::<T>(self.client, &name, paging, url_of).await?;
+                items.sort_by_key(|item| item.position().0);
+                items.dedup_by_key(|item| item.position().0);
+                return runs::show_list(target, how, items).await;
+            }
+        };
+        runs::show_named(target, how, &self.with("run", id).page::<T>(paging, how).await?).await
     }
 
     async fn by_group<T: Listed>(&self, (mut group, position): (usize, &str), limit: usize) -> Response<T> {

@@ -14,5 +14,6 @@ pub mod pid_file;
 pub mod profile;
 pub mod progress;
 pub(crate) mod prompt;
+pub(crate) mod runs;
 pub mod show;
 pub mod signals;

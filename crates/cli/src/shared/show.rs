@@ -42,7 +42,12 @@ pub fn show<T: Rows>(how: Output, response: &ApiResponse<T>) -> Result<ExitCode,
         Output::Json => String::from_utf8_lossy(&response.raw).into_owned(),
         Output::Table => table(&response.body),
     };
-    output::line(&text).map_err(Failure::of_output)?;
+    show_as(how, response, &text)
+}
+
+/// Prints the text of a response, and the notes about its idempotency key.
+pub(crate) fn show_as<T>(how: Output, response: &ApiResponse<T>, text: &str) -> Result<ExitCode, Failure> {
+    output::line(text).map_err(Failure::of_output)?;
     if response.replayed && how == Output::Table {
         output::note("(replayed an earlier outcome: the Idempotency-Key was used before)");
     }

@@ -6,12 +6,21 @@ use ringfence_protocol::{
     api::{AcquireLease, Assignment, CreateAssignment, Run, TakeAssignment},
     name::Reason,
 };
-use std::{fmt, ops::Deref, time::Duration};
+use std::{
+    env, fmt,
+    ops::Deref,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// The shortest and longest pause before asking again for an assignment that another worker holds.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+/// The reason with which an attempt ends its run. It is unset unless the attempt has finished or paused its job.
+type Outcome = Arc<OnceLock<&'static str>>;
+const FAILED: &str = "failed";
 
 /// An assignment whose lease this process holds and renews. It [derefs](Deref) to a [`LeaseView`].
 ///
@@ -24,6 +33,7 @@ pub struct TakenAssignment {
     run: Run,
     client: Client,
     lease: HeldLease,
+    outcome: Outcome,
 }
 
 impl Client {
@@ -71,6 +81,7 @@ impl Client {
     ) -> Result<TakenAssignment, Error> {
         let (started, mut pause, mut terms) = (Instant::now(), PAUSES.0, terms.clone());
         terms.strict = true;
+        terms.worker_name.get_or_insert_with(worker_name);
         loop {
             let result = self.take(id, &terms, keep).await;
             match result.as_ref().err().and_then(Error::code) {
@@ -117,16 +128,29 @@ impl Client {
             detail: "the run has no grant or credential".to_owned(),
         })?;
         let Some(attempt) = attempt_of(&run) else {
-            end_attempt(&client, run.id).await;
+            end_attempt(&client, run.id, FAILED).await;
             return Err(has_no_history(id));
         };
 
-        let owner = CancellationToken::new();
-        let task = self.tasks.spawn(keep_run(client.clone(), run.id, view.clone(), timing, owner.clone()));
+        let (owner, outcome) = (CancellationToken::new(), Outcome::default());
+        let task = self.tasks.spawn(keep_run(
+            client.clone(),
+            run.id,
+            view.clone(),
+            timing,
+            owner.clone(),
+            Arc::clone(&outcome),
+        ));
         let lease = HeldLease::new(view, owner, task);
         lease.check().map_err(|_| Error::TooLate { lease: lease.id() })?;
-        Ok(TakenAssignment { id, attempt, run, client, lease })
+        Ok(TakenAssignment { id, attempt, run, client, lease, outcome })
     }
+}
+
+fn worker_name() -> Reason {
+    let given = env::var("RINGFENCE_WORKER_NAME").ok().filter(|name| !name.trim().is_empty());
+    let name = given.unwrap_or_else(|| format!("{}:{}", ringfence_platform::host_name(), std::process::id()));
+    Reason::shortened(name.trim())
 }
 
 /// Returns the number of a worker's attempt. A stored assignment without a history has none.
@@ -144,8 +168,8 @@ fn has_no_history(id: RunId) -> Error {
 }
 
 /// Ends a worker's run. Unlike a release, that tells targets and the next worker that a job stopped midway.
-async fn end_attempt(client: &Client, run: RunId) {
-    if let Err(error) = client.api().end_run(run, Reason::shortened("the worker has stopped"), None).await {
+async fn end_attempt(client: &Client, run: RunId, reason: &str) {
+    if let Err(error) = client.api().end_run(run, Reason::shortened(reason), None).await {
         tracing::debug!(%run, %error, "failed to end the worker's run");
     }
 }
@@ -157,10 +181,11 @@ async fn keep_run(
     view: LeaseView,
     timing: Timing,
     owner: CancellationToken,
+    outcome: Outcome,
 ) -> Option<Result<super::Ending, Error>> {
     task::renew_until_dropped(&client, &view, timing, &owner, &client.keeper(Renewals::default()).changes())
         .await;
-    end_attempt(&client, run).await;
+    end_attempt(&client, run, outcome.get().unwrap_or(&FAILED)).await;
     None
 }
 
@@ -203,6 +228,7 @@ impl TakenAssignment {
         let finished = self.client.send(call).await;
         if finished.is_ok() {
             self.client.failed_takes.remove(self.id);
+            self.outcome.get_or_init(|| if action == "pause" { "paused" } else { "finished" });
         }
         drop(self.lease.release().await);
         finished.map(drop)

@@ -130,6 +130,11 @@ export interface JobAttempt extends Extensible {
   queue_attempt: number | null;
   is_resumed: boolean;
   reason: string | null;
+  /** `RINGFENCE_WORKER_NAME` of the worker, or else its host and process ID. */
+  worker_name?: string;
+  /** The way in which the attempt ended, such as `finished`, `paused`, `failed` or `expired`. */
+  end?: string;
+  ended_at?: string;
 }
 
 /** The outcome of a job's write. A `failed` command or tool may have done part of its work, and a restore has removed a `lost` write. */

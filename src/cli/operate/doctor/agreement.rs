@@ -30,7 +30,8 @@ pub(super) fn findings(response: &HealthResponse, now: Timestamp) -> Vec<Finding
         ("gateways", "no gateway reports a problem"),
         ("operations", "no unknown outcome needs a person"),
     ];
-    let fine = fine.into_iter().filter(|(check, _)| problems().all(|problem| problem.check != *check));
+    let fine = fine.into_iter().filter(|(check, _)| *check != "gateways" || response.has_gateways);
+    let fine = fine.filter(|(check, _)| problems().all(|problem| problem.check != *check));
     fine.map(|(check, message)| Finding::ok(check, message.to_owned()))
         .chain(problems().map(finding))
         .collect()

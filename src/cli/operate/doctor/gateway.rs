@@ -25,12 +25,10 @@ pub(super) async fn findings(target: &ConnectionArgs) -> Vec<Finding> {
     let config = read_config(dir.join(GATEWAY_PATH_FILE)).ok().map(PathBuf::from).or_else(added);
 
     let Ok(url) = read_config(dir.join(URL_FILE)) else {
-        let (message, next) =
-            ("`ringfence up` runs no gateway, so `exec` has none to use", "restart it with --gateway");
-        let file = config
-            .as_ref()
-            .map_or_else(|| "FILE, if you need one".to_owned(), |file| file.display().to_string());
-        return vec![Finding::warn(CHECK, message.to_owned(), &format!("{next} {file}"))];
+        // A cluster that has never had a gateway lacks nothing.
+        let message = "`ringfence up` runs no gateway, so `exec` has none to use";
+        let next = |file: PathBuf| format!("restart it with --gateway {}", file.display());
+        return Vec::from_iter(config.map(|file| Finding::warn(CHECK, message.to_owned(), &next(file))));
     };
 
     let mut findings = Vec::from_iter(unreachable(&url, "restart `ringfence up`").await);

@@ -29,9 +29,11 @@ def end(tenant: Tenant, run: str, reason: str) -> None:
 class Worker:
     """An attempt that records its steps as an SDK does, but sends no write."""
 
-    def __init__(self, tenant: Tenant, job: str) -> None:
+    def __init__(self, tenant: Tenant, job: str, **terms: Any) -> None:
         self._tenant, self._path, self._sequence = tenant, f"/v1/assignments/{job}", itertools.count(1)
-        run = tenant.orchestrator.call("POST", f"{self._path}/take", {"strict": True, "ttl_ms": 300_000})
+        body = {"strict": True, "ttl_ms": 300_000, **terms}
+        run = tenant.orchestrator.call("POST", f"{self._path}/take", body)
+        self.lease = run["leases"][0]
         self.id, self.api = run["id"], Api(tenant.cluster.urls, run["token"])
 
     def try_record(self, **event: Any) -> httpx.Response:

@@ -155,7 +155,12 @@ impl Explanation {
             ),
             (
                 "who",
-                format!("{}, run {}", optional(claimed.principal.as_ref()), optional(claimed.run.as_ref())),
+                format!(
+                    "{}, run {}{}",
+                    optional(claimed.principal.as_ref()),
+                    optional(claimed.run.as_ref()),
+                    claimed.job.as_ref().map(|job| format!(" ({job})")).unwrap_or_default()
+                ),
             ),
             ("key", optional(self.key.as_ref().or(claimed.key_hash.as_ref()))),
             ("fingerprint", optional(claimed.fingerprint.as_ref())),

@@ -6,16 +6,18 @@ pub(crate) mod records;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    listing::Listing,
     local::{expect_file, temporary_file, write_private},
     options::Paging,
     output,
-    show::{Output, Rows, optional, print_result, show, wire_name},
+    runs::{RunArg, list_of_job},
+    show::{Output, Rows, optional, print_result, show, table, wire_name},
 };
 use clap::Subcommand;
 use ringfence_audit::{AuditKey, Trust, Verified, decrypt, verify};
 use ringfence_client::{AuditExport, AuditFilter};
 use ringfence_protocol::{
-    OperationId, Role, RunId, Scope,
+    OperationId, Role, Scope,
     api::{AuditHead, AuditRecord, Page},
     jws::Jwks,
 };
@@ -39,9 +41,9 @@ use std::{
 pub(crate) enum AuditCommand {
     /// List audit records, oldest first.
     List {
-        /// Filter by run ID.
+        /// Filter by the ID of a run, or by the name of a job with all its attempts.
         #[arg(long)]
-        run: Option<RunId>,
+        run: Option<RunArg>,
         /// Filter by resource or scope.
         #[arg(long)]
         resource: Option<Scope>,
@@ -56,8 +58,8 @@ pub(crate) enum AuditCommand {
     },
     /// List the records of one run, using its own credential or its creator's token.
     Run {
-        /// ID of the run.
-        run: RunId,
+        /// ID of the run, or name of a job with all its attempts.
+        run: RunArg,
         #[command(flatten)]
         paging: Paging,
     },
@@ -130,10 +132,27 @@ pub(crate) async fn run(
     let client = || target.client(Role::Auditor);
     match command {
         AuditCommand::List { run, resource, operation, after, paging } => {
+            let run = match run {
+                None => None,
+                Some(RunArg::Id(id)) => Some(id),
+                Some(RunArg::Job(name)) => {
+                    let client = client()?;
+                    let listing = Listing::new(&client)
+                        .with("resource", resource)
+                        .with("operation", operation)
+                        .with("after", after);
+                    let url_of = |run| listing.clone().with("run", Some(run)).url("/v1/audit");
+                    return show_records(how, list_of_job(&client, &name, paging, url_of).await?);
+                }
+            };
             let filter = AuditFilter { run, resource, operation, after, page: paging.page() };
             show(how, &client()?.audit(&filter).await?)
         }
-        AuditCommand::Run { run, paging } => {
+        AuditCommand::Run { run: RunArg::Job(name), paging } => {
+            let url_of = |run| format!("/v1/runs/{run}/journal");
+            show_records(how, list_of_job(&target.client(Role::Orchestrator)?, &name, paging, url_of).await?)
+        }
+        AuditCommand::Run { run: RunArg::Id(run), paging } => {
             show(how, &target.client(Role::Orchestrator)?.run_journal(run, &paging.page()).await?)
         }
         AuditCommand::Explain { operation } => {
@@ -287,9 +306,16 @@ fn decrypt_export(file: &Path, key_file: Option<&Path>) -> Result<ExitCode, Fail
     }
 }
 
+/// Prints the records of several runs in the order of the journal.
+fn show_records(how: Output, mut items: Vec<AuditRecord>) -> Result<ExitCode, Failure> {
+    items.sort_by_key(|record| record.seq);
+    let page = Page { items, next_cursor: None };
+    print_result(how, &page, || table(&page)).map(|()| ExitCode::SUCCESS)
+}
+
 /// Column headers for audit records.
 const HEADER: &[&str] =
-    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "OUTCOME"];
+    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "OUTCOME", "JOB"];
 
 fn row(record: &AuditRecord) -> Vec<String> {
     vec![
@@ -303,6 +329,7 @@ fn row(record: &AuditRecord) -> Vec<String> {
         optional(record.lease.as_ref()),
         optional(record.fence.as_ref()),
         optional(record.error.as_ref().or(record.to_state.as_ref())),
+        optional(record.job.as_ref()),
     ]
 }
 

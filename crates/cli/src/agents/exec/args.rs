@@ -2,11 +2,16 @@
 use super::once::Once;
 use crate::{
     agents::{shared_run::Agent, terms::Terms},
-    shared::{connection::ConnectionArgs, failure::Failure, input::scope::entry, local::URL_FILE, output},
+    shared::{
+        connection::ConnectionArgs, failure::Failure, input::scope::entry, local::URL_FILE, output,
+        runs::RunArg,
+    },
 };
 use clap::Args;
 use ringfence_exec::confine::{ConfineOptions, Confinement, Surroundings};
-use ringfence_protocol::{Action, Reason, RunId, Scope, api::WriteSetEntry, idempotency::IdempotencyKey};
+use ringfence_protocol::{
+    Action, Reason, Role, RunId, Scope, api::WriteSetEntry, idempotency::IdempotencyKey,
+};
 use std::{
     ffi::OsString,
     io,
@@ -45,7 +50,7 @@ pub(crate) struct Job {
     /// Whether `--allow` was given.
     pub(super) is_limited: bool,
     pub(super) run: Option<RunId>,
-    pub(super) assignment: Option<RunId>,
+    pub(super) assignment: Option<RunArg>,
     pub(super) retry: RetryOptions,
     pub(super) scopes: Vec<WriteSetEntry>,
     pub(super) pool: Vec<WriteSetEntry>,
@@ -122,8 +127,8 @@ pub(crate) struct ExecArgs {
     /// Take over this job, and hold its write set. The job is finished if the command exits with 0, and is otherwise
     /// left for the next worker. If it has already finished, the command is not run and the exit code is 0. While another
     /// worker holds the job, this waits for --wait (default: 60 s).
-    #[arg(long, value_name = "ID", conflicts_with_all = ["allow", "scopes", "name", "join", "once", "lock_delay_ms", "purpose"])]
-    assignment: Option<RunId>,
+    #[arg(long, value_name = "ID|NAME", conflicts_with_all = ["allow", "scopes", "name", "join", "once", "lock_delay_ms", "purpose"])]
+    assignment: Option<RunArg>,
     #[command(flatten)]
     retry: RetryOptions,
     /// URL of the gateway. Default: the content of gateway.url in the cluster directory or profile.
@@ -182,9 +187,9 @@ pub(crate) struct LeaseExecArgs {
     pool: Vec<WriteSetEntry>,
     #[command(flatten)]
     terms: Terms,
-    /// ID of the run that will hold the lease. Not needed with a run credential.
+    /// ID of the run that will hold the lease, or name of a job that a worker holds. Not needed with a run credential.
     #[arg(long)]
-    run: Option<RunId>,
+    run: Option<RunArg>,
     /// The command and its arguments, after `--`.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -197,13 +202,23 @@ fn entry_with_action(text: &str) -> Result<(WriteSetEntry, Option<Action>), Stri
     Ok((entry(text)?, first.filter(|action| !action.is_any())))
 }
 
-impl From<LeaseExecArgs> for Job {
-    fn from(LeaseExecArgs { scopes, pool, terms, run, command }: LeaseExecArgs) -> Self {
+impl LeaseExecArgs {
+    pub(crate) async fn into_job(self, target: &ConnectionArgs) -> Result<Job, Failure> {
+        let run = match &self.run {
+            Some(RunArg::Id(id)) => Some(*id),
+            Some(job) => Some(job.worker(&target.client(Role::Orchestrator)?).await?),
+            None => None,
+        };
+        Ok(self.with_run(run))
+    }
+
+    pub(super) fn with_run(self, run: Option<RunId>) -> Job {
+        let Self { scopes, pool, terms, command, .. } = self;
         let (name, allow) = (
             Reason::shortened("lease exec"),
             scopes.iter().chain(&pool).map(|it| it.scope.clone()).collect(),
         );
-        Self {
+        Job {
             name,
             allow,
             sharing: Sharing::None,

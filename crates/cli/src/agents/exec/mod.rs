@@ -79,7 +79,8 @@ struct Ready {
 pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
     let mut signals = crate::shared::signals::listen_as_job()?;
     let caller = target.client(Role::Orchestrator)?;
-    if let Some(id) = job.assignment {
+    if let Some(assignment) = &job.assignment {
+        let id = assignment.id(&caller).await?;
         return Box::pin(assignment::run(id, &job, target, &caller, signals)).await;
     }
     let run = tokio::select! {
@@ -451,7 +452,7 @@ mod tests {
     fn parse(options: &[&str]) -> Job {
         let command = LeaseExecArgs::augment_args(clap::Command::new("exec"));
         let matches = command.try_get_matches_from(std::iter::once(&"exec").chain(options)).unwrap();
-        LeaseExecArgs::from_arg_matches(&matches).unwrap().into()
+        LeaseExecArgs::from_arg_matches(&matches).unwrap().with_run(None)
     }
 
     #[test]

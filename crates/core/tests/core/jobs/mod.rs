@@ -37,6 +37,7 @@ macro_rules! assert_refused {
 }
 
 mod archive;
+mod attempts;
 mod continuation;
 mod history;
 mod identity;
