@@ -453,7 +453,7 @@ def test_a_quiet_watch_outlasts_the_upstream_timeout(start_gateway, start, apise
 
 @pytest.mark.matrix
 def test_helm_is_the_same_as_directly(compare, writes, mode, namespace):
-    allow = ("--allow", f"k8s/{namespace}/**")
+    allow = ("--name", "deployer", "--allow", f"k8s/{namespace}/**")
     compare("helm -n $NS install demo ./chart", *allow)
     assert mode() == "first"
     compare("helm -n $NS upgrade demo ./chart --set mode=second", *allow)
@@ -466,6 +466,18 @@ def test_helm_is_the_same_as_directly(compare, writes, mode, namespace):
     assert {"create k8s/NS/secrets/sh.helm.release.v1.demo.v1", "delete k8s/NS/deployments.apps/web"} <= set(
         writes()
     )
+
+
+@pytest.mark.matrix
+def test_another_run_uninstalls_a_release_once_it_has_accepted_its_objects(run, mode, binaries):
+    succeeded(run("helm -n $NS install demo ./chart"))
+    rejected = run("helm -n $NS uninstall demo", "--name", "cleanup")
+    assert rejected.code == 1 and mode() == "first"
+
+    for arguments in re.findall(r"`ringfence (run accept [^`]+)`", rejected.stderr):
+        succeeded(run(f"{binaries.ringfence} {arguments}", "--name", "cleanup"))
+    succeeded(run("helm -n $NS uninstall demo", "--name", "cleanup"))
+    assert mode() is None
 
 
 def test_a_run_limited_to_a_namespace_has_discovery_and_works_there(compare, mode, namespace):

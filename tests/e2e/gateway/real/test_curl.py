@@ -128,11 +128,12 @@ def ranges(store):
 
 
 def conditions(store):
+    # After two reads, the gateway itself would reject the second write.
+    replace = ("-X", "PUT", "-d", "new", "-H", f"If-Match: {etag(TEXT)}")
+    assert [store.curl("/text", *replace) for _ in range(2)] == [201, 412]
     assert store.curl("/text", "--etag-save", "etag") == 200
     assert store.curl("/text", "--etag-compare", "etag") == 304
     assert store.curl("/text", "--head", "-o", "headers") == 200
-    replace = ("-X", "PUT", "-d", "new", "-H", f"If-Match: {etag(TEXT)}")
-    assert [store.curl("/text", *replace) for _ in range(2)] == [201, 412]
     assert [store.curl("/new", "-T", "text", "-H", "If-None-Match: *") for _ in range(2)] == [201, 412]
     assert [store.curl("/new", "-X", "DELETE") for _ in range(2)] == [204, 404]
 

@@ -138,8 +138,8 @@ def test_a_file_rule_of_the_api_holds_only_a_push_that_changes_the_file(reposito
     repository.upstream = api + repository.upstream
     repository.inspect("config", "uploadpack.allowFilter", filters)
     # A directory with many files reaches the gateway as a delta.
-    repository.direct().run("""
-        cd work; mkdir ci; for name in deploy $(seq 40); do echo $name >ci/$name; done
+    repository.direct().run(f"""
+        {CLONE}; cd work; mkdir ci; for name in deploy $(seq 40); do echo $name >ci/$name; done
         git add ci; git commit -qm ci; git push -q $URL main""")
     tenant.set_rules({"scope": "github/acme/*/contents/ci/deploy", "deny": True})
 
