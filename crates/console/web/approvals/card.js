@@ -10,9 +10,10 @@ import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/ui.js";
-import { DecisionButtons, DecisionDialog, NextRequest, Outcome } from "./decision.js";
+import { DecisionButtons, DecisionDialog, NextRequest } from "./decision.js";
 import { ApprovalDetails, approvalTitle } from "./details.js";
 import { useExtent } from "./operation.js";
+import { Outcome, useCancellation } from "./outcome.js";
 import { pendingSignal } from "./pending.js";
 
 /**
@@ -52,6 +53,7 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
       ? html`<div class="card"><${ErrorState} error=${own.error} retry=${own.refresh} /></div>`
       : html`<div class="loading" role="status">Loading…</div>`;
   }
+  const cancellation = useCancellation(approval);
   const { receivedAt } = own.data ? own : list;
   return html`<article class=${isPending ? "card approval" : "card approval gone"} aria-labelledby=${id}>
       <div class="card-header">
@@ -64,7 +66,7 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
           ${
             isPending
               ? html`<${Badge} tone="warning"><${Countdown} ms=${approval.expires_in_ms} receivedAt=${receivedAt} /> left<//>`
-              : html`<${StateBadge} state=${state} />`
+              : html`<${StateBadge} state=${cancellation ? "canceled" : state} />`
           }
         </div>
       </div>
@@ -72,7 +74,7 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
       <div class="card-footer">
         ${
           !isPending
-            ? html`<p role="status"><${Outcome} approval=${approval} /></p>
+            ? html`<p role="status"><${Outcome} approval=${approval} cancellation=${cancellation} /></p>
               ${next && html`<${NextRequest} href=${next} takesFocus=${hasChosen && !decision} />`}`
             : hasRole("approver")
               ? html`<${DecisionButtons} approval=${approval} extent=${extent} disabled=${list.stale || own.stale} onChoose=${choose} />`

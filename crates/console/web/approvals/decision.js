@@ -44,24 +44,6 @@ export function DecisionButtons({ approval, extent, disabled, onChoose }) {
  */
 export const NextRequest = (props) => html`<${NextLink} ...${props}>Next request<//>`;
 
-/** @param {{approval: any}} props */
-export function Outcome({ approval }) {
-  switch (approval.state) {
-    case "approved":
-      return html`Approved by <${Text} value=${approval.approved_by} />. The agent can proceed.`;
-    case "consumed":
-      return html`Approved by <${Text} value=${approval.approved_by} />, and used.`;
-    case "denied":
-      return html`Denied by <${Text} value=${approval.denied_by} />: <${Text} value=${approval.reason} />`;
-    case "superseded":
-      return "Superseded: the reviewed state has changed. The agent must request a new approval.";
-    case "expired":
-      return "Expired or canceled before it was used.";
-    default:
-      return "No longer pending.";
-  }
-}
-
 /** @param {{approval: any, extent: Extent, inFull: boolean}} props */
 function Subject({ approval, extent: { operation, summary }, inFull }) {
   const { command, steps, fingerprint, resource } = approval;

@@ -18,7 +18,7 @@ export const OperationLink = idLink(urls.operation);
 
 /**
  * A run's name and, because an agent chooses the name, its ID.
- * @param {{id: string, name?: string}} props
+ * @param {{id: string, name?: string | null}} props
  */
 export function RunLink({ id, name }) {
   const nameOf = useRunNames();

@@ -1,18 +1,17 @@
-// Buttons that end leases and runs or freeze the gateway. Each is shown only to roles that may use it.
+// Buttons that end leases and runs. Each is shown only to roles that may use it.
 
 import { ActionButton, ConfirmDialog } from "../components/dialog.js";
 import { DefinitionList } from "../components/layout.js";
 import { ResourceLink, RunLink } from "../components/links.js";
-import { Text } from "../components/text.js";
 import { write } from "../lib/api.js";
-import { useConnection } from "../lib/connection.js";
+import { useApi } from "../lib/poll.js";
 import { hasRole, session } from "../lib/session.js";
 import { html } from "../lib/ui.js";
 import { closeDialog, openDialog } from "./dialog-host.js";
 
-/** @import { Run } from "./types.js" */
+/** @import { Lease, Run } from "./types.js" */
 
-/** @typedef {{lease: string, run: string, fence: number, scopes: string[]}} HeldLease */
+/** @typedef {{lease: string, run: string, fence: number}} HeldLease */
 
 /**
  * Returns whether the session manages a run's leases as its creator. The server acts as admin if it can.
@@ -25,13 +24,25 @@ export function isCreator(run) {
   );
 }
 
-/** @param {{held: HeldLease}} props */
-const LeaseSummary = ({ held }) =>
-  html`<${DefinitionList} items=${[
-    ["Holder", html`<${RunLink} id=${held.run} />`],
-    ["Fence", held.fence],
-    ["Scope", held.scopes.map((scope) => html`<div><${ResourceLink} resource=${scope} /></div>`)],
-  ]} />`;
+/**
+ * A list shows a lease under one of its scopes, so the dialog reads the others before it can be confirmed.
+ * @param {{held: HeldLease, children: import("../lib/ui.js").Children}} props Also those of `ConfirmDialog`.
+ */
+function LeaseDialog({ held, children, ...dialog }) {
+  /** @type {import("../lib/poll.js").Query<Lease>} */
+  const { data, error } = useApi(`/v1/leases/${held.lease}`, {}, { intervalMs: Infinity });
+  const scopes = data?.write_set.map(({ scope }) => html`<div><${ResourceLink} resource=${scope} /></div>`);
+  const blocked = !data && (error ? "The lease could not be loaded." : "Loading the lease's scopes…");
+
+  return html`<${ConfirmDialog} ...${dialog} blocked=${blocked} onClose=${closeDialog}>
+    <${DefinitionList} items=${[
+      ["Holder", html`<${RunLink} id=${held.run} />`],
+      ["Fence", held.fence],
+      ["Scopes", scopes],
+    ]} />
+    ${children}
+  <//>`;
+}
 
 /** @param {{held: HeldLease, owner?: Run | null, small?: boolean}} props */
 export function RevokeLeaseButton({ held, owner, small = false }) {
@@ -39,9 +50,7 @@ export function RevokeLeaseButton({ held, owner, small = false }) {
   const revoke = (/** @type {string} */ reason) =>
     write("POST", `/v1/leases/${held.lease}/revoke`, { fence: held.fence, reason });
   const confirm = () =>
-    openDialog(html`<${ConfirmDialog} title="Revoke this lease?" confirmLabel="Revoke lease"
-      onConfirm=${revoke} onClose=${closeDialog}>
-      <${LeaseSummary} held=${held} />
+    openDialog(html`<${LeaseDialog} held=${held} title="Revoke this lease?" confirmLabel="Revoke lease" onConfirm=${revoke}>
       <p>
         The lease ends on all of its scopes, and its running operations become unknown. The holder may keep
         working: a target rejects its writes once it sees a newer fence.
@@ -54,9 +63,8 @@ export function RevokeLeaseButton({ held, owner, small = false }) {
 /** @param {{held: HeldLease}} props */
 export function ReleaseLeaseButton({ held }) {
   const confirm = () =>
-    openDialog(html`<${ConfirmDialog} title="Release this lease?" confirmLabel="Release lease" tone="primary"
-      reason=${false} onConfirm=${() => write("DELETE", `/v1/leases/${held.lease}`)} onClose=${closeDialog}>
-      <${LeaseSummary} held=${held} />
+    openDialog(html`<${LeaseDialog} held=${held} title="Release this lease?" confirmLabel="Release lease" tone="primary"
+      reason=${false} onConfirm=${() => write("DELETE", `/v1/leases/${held.lease}`)}>
       <p>Release it only when the work is finished. The next waiter is granted its lease immediately.</p>
     <//>`);
   return html`<${ActionButton} tone="primary" onClick=${confirm}>Release<//>`;
@@ -73,36 +81,4 @@ export function RevokeRunButton({ run }) {
       <p>Its credential stops working, its leases end, and its running operations become unknown.</p>
     <//>`);
   return html`<${ActionButton} tone="danger" onClick=${confirm}>Revoke run<//>`;
-}
-
-/** @param {boolean} frozen */
-const setFreeze = (frozen) => (/** @type {string} */ reason) =>
-  write("POST", "/v1/gateway/freeze", { frozen, reason });
-
-const confirmFreeze = () =>
-  openDialog(html`<${ConfirmDialog} title="Freeze gateway calls?" confirmLabel="Freeze"
-    reasonHint="Shown to agents and recorded in the audit journal." onConfirm=${setFreeze(true)} onClose=${closeDialog}>
-    <p>All new gateway calls of this tenant are rejected until the freeze is lifted.</p>
-    <p>
-      Pending and unused approvals and allowances are voided, and runs that await admission are revoked.
-      Unfreezing does not restore them.
-    </p>
-    <p>Calls that have started, leases, and direct writes to guarded services continue.</p>
-  <//>`);
-
-/** @param {string} reason */
-const confirmUnfreeze = (reason) =>
-  openDialog(html`<${ConfirmDialog} title="Unfreeze gateway calls?" confirmLabel="Unfreeze" tone="primary"
-    onConfirm=${setFreeze(false)} onClose=${closeDialog}>
-    <p>The reason for the freeze was: <${Text} value=${reason} /></p>
-    <p>Agents can use the gateway again immediately. First revoke the runs that must not continue.</p>
-  <//>`);
-
-export function FreezeButton() {
-  const { summary } = useConnection();
-  if (!summary || !hasRole("admin", "approver")) return null;
-  const reason = summary.freeze_reason;
-  return reason === null
-    ? html`<${ActionButton} tone="danger" onClick=${confirmFreeze}>Freeze gateway<//>`
-    : html`<${ActionButton} onClick=${() => confirmUnfreeze(reason)}>Unfreeze gateway<//>`;
 }

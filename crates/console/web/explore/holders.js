@@ -33,7 +33,7 @@ export function HolderList({ scope, holders, waiters, receivedAt }) {
         </div>
         <span class="holder-mode muted">${holder.mode}</span>
         <span class="holder-time muted"><${Countdown} ms=${holder.expires_in_ms} receivedAt=${receivedAt} /> left</span>
-        <${RevokeLeaseButton} small held=${{ ...holder, scopes: [holder.scope] }} />
+        <${RevokeLeaseButton} small held=${holder} />
       </li>`,
     ),
     ...waiters.map(

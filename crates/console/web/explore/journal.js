@@ -2,6 +2,7 @@
 
 import { get, withQuery } from "../lib/api.js";
 import { usePoll } from "../lib/poll.js";
+import { rememberNames } from "../lib/run-names.js";
 import { hasRole } from "../lib/session.js";
 import { html, useMemo } from "../lib/ui.js";
 import { mergeRecords } from "./records.js";
@@ -24,7 +25,11 @@ const MAX_FOLLOWED = 500;
  */
 function follow(path, params) {
   /** @type {(more: import("../lib/api.js").Params) => Promise<Page<AuditRecord>>} */
-  const read = (more) => get(path, { ...params, order: "desc", ...more });
+  const read = async (more) => {
+    const page = await get(path, { ...params, order: "desc", ...more });
+    rememberNames(page.items);
+    return page;
+  };
   /** @type {Excerpt} */
   let excerpt = { records: [], olderCursor: null };
   let followed = 0;

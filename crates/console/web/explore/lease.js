@@ -11,10 +11,11 @@ import { formatActions, formatDuration, shortId } from "../lib/format.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
+import { PastWaits } from "../waits/history.js";
+import { Why } from "../waits/why.js";
 import { ReleaseLeaseButton, RevokeLeaseButton, isCreator } from "./actions.js";
 import { DialogHost } from "./dialog-host.js";
 import { useRun } from "./queries.js";
-import { WaitQueue } from "./queue.js";
 import { endReason } from "./records.js";
 
 /** @import { Lease, WriteSetEntry } from "./types.js" */
@@ -68,8 +69,7 @@ export function LeasePage({ id }) {
   /** @type {Lease | undefined} */
   const lease = query.data;
   const run = useRun(lease?.run ?? null, Infinity).data;
-  const scopes = lease?.write_set.map((entry) => entry.scope) ?? [];
-  const held = lease?.state === "held" && { lease: lease.id, run: lease.run, fence: lease.fence, scopes };
+  const held = lease?.state === "held" && { lease: lease.id, run: lease.run, fence: lease.fence };
   // An admin creates a run only by break-glass.
   const isOwnEmergency = held && isCreator(run) && run?.created_by.startsWith("admin:");
   return html`
@@ -77,6 +77,7 @@ export function LeasePage({ id }) {
       badge=${lease && !query.stale && html`<${StateBadge} state=${lease.state} />`}>
       ${held && (isOwnEmergency ? html`<${ReleaseLeaseButton} held=${held} />` : html`<${RevokeLeaseButton} held=${held} owner=${run} />`)}
     <//>
+    ${lease && lease.state !== "ended" && html`<${Why} id=${id} />`}
     ${
       query.error?.status === 404
         ? html`<${Evicted} />`
@@ -90,6 +91,6 @@ export function LeasePage({ id }) {
           }
           <${Details} lease=${data} receivedAt=${query.receivedAt} />`}<//>`
     }
-    ${lease?.state === "waiting" && html`<${WaitQueue} scope=${scopes[0] ?? lease.pool?.[0].scope} />`}
+    <${PastWaits} filter=${{ lease: id }} state=${lease?.state} />
     <${DialogHost} />`;
 }

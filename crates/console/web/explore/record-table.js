@@ -11,6 +11,7 @@ import { html, useState } from "../lib/ui.js";
 import { LoadOlderButton } from "./journal.js";
 import { describe, facts, isRenewal, writeOutcome } from "./records.js";
 import { MarkIcon } from "./timeline/shapes.js";
+import { Conflicts, WrittenResources } from "./written.js";
 
 /** @import { AuditRecord } from "./types.js" */
 
@@ -27,7 +28,9 @@ export function RecordSummary({ record }) {
       <span>${describe(record)}</span>
       ${record.error && html`<${Badge} tone="danger"><${Text} value=${record.error} /><//>`}
     </div>
-    ${details && html`<div class="small muted"><${Text} value=${details} /></div>`}`;
+    ${details && html`<div class="small muted"><${Text} value=${details} /></div>`}
+    <${WrittenResources} record=${record} />
+    <${Conflicts} record=${record} />`;
 }
 
 /** @param {{record: AuditRecord}} props */
@@ -47,7 +50,10 @@ function Row({ record }) {
     html`<${Time} millis date=${false} value=${record.at} />
       <div class="small muted">${formatTime(record.at).slice(0, 10)}</div>`,
     html`<${RecordSummary} record=${record} />`,
-    [run && html`<${RunLink} id=${run} />`, principal && html`<div class="small muted">${principal}</div>`],
+    [
+      run && html`<${RunLink} id=${run} name=${record.job} />`,
+      principal && html`<div class="small muted">${principal}</div>`,
+    ],
     [
       resource && html`<${ResourceLink} resource=${resource} />`,
       resources.length > 1 && html`<span class="small muted"> and ${resources.length - 1} more</span>`,

@@ -73,6 +73,8 @@ const REQUESTS = {
   "gateway.read": ["Gateway read", "Read through the gateway"],
   "gateway.freeze": ["Freeze", "Gateway calls frozen"],
   "gateway.unfreeze": ["Unfreeze", "Gateway calls unfrozen"],
+  freeze: ["Freeze", "Agents frozen"],
+  unfreeze: ["Unfreeze", "Agents unfrozen"],
   "policies.put": ["Policy change", "Policies replaced"],
   "token.create": ["Token creation", "Token created"],
   "token.revoke": ["Token revocation", "Token revoked"],
@@ -241,7 +243,7 @@ export function facts(record) {
     precondition && `expected version ${version(precondition)}`,
     resulting_etag && `new version ${version(resulting_etag)}`,
     provider_reference && `reference ${provider_reference}`,
-    reason && `${isName ? "name" : "reason"}: ${reason}`,
+    reason && `${record.event === "assignment.take" ? "worker" : isName ? "name" : "reason"}: ${reason}`,
   ].filter((fact) => typeof fact === "string");
 }
 

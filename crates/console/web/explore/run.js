@@ -1,6 +1,5 @@
 // The page of one run.
 
-import { AwaitedApproval } from "../approvals/awaited.js";
 import { StateBadge } from "../components/badge.js";
 import { DefinitionList, PageHeader, Section } from "../components/layout.js";
 import { LeaseLink, OperationLink, ResourceLink } from "../components/links.js";
@@ -12,8 +11,11 @@ import { JobButton } from "../jobs/button.js";
 import { shortId } from "../lib/format.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
+import { useRunNames } from "../lib/run-names.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
+import { PastWaits } from "../waits/history.js";
+import { Why } from "../waits/why.js";
 import { RevokeRunButton } from "./actions.js";
 import { RunChanges } from "./changes/index.js";
 import { DialogHost } from "./dialog-host.js";
@@ -110,12 +112,14 @@ function RunJournal({ id }) {
 export function RunPage({ id }) {
   const query = useRun(id, INTERVAL_MS);
   const run = query.data;
+  const nameOf = useRunNames();
+  const name = run === null ? nameOf(id) : run?.name;
   return html`
-    <${PageHeader} title=${run?.name ?? `Run ${shortId(id)}`} parent=${{ href: urls.runs(), label: "Runs" }}
+    <${PageHeader} title=${name ?? `Run ${shortId(id)}`} parent=${{ href: urls.runs(), label: "Runs" }}
       badge=${run && !query.stale && html`<${StateBadge} state=${run.state} />`}>
       ${run && html`<${JobButton} run=${run} /><${RevokeRunButton} run=${run} />`}
     <//>
-    ${run?.state === "active" && html`<${AwaitedApproval} run=${id} />`}
+    ${run?.state === "active" && html`<${Why} id=${id} />`}
     <${Loaded} query=${query}>${() =>
       run
         ? html`<${Details} run=${run} receivedAt=${query.receivedAt} />`
@@ -123,6 +127,7 @@ export function RunPage({ id }) {
           It belongs to another tenant, or it ended and is no longer retained. The journal outlasts it.
         <//></div>`}<//>
     ${run !== undefined && html`<${RunChanges} id=${id} isActive=${canWrite(run)} />`}
+    <${PastWaits} filter=${{ run: id }} state=${run?.state} />
     ${
       run &&
       html`<${RunObjects} title="Leases" path="/v1/leases" run=${id} columns=${LEASE_COLUMNS}

@@ -1,4 +1,4 @@
-// Looks a text up as everything that it could be: an ID, a key, a run's name or a resource.
+// Looks a text up as everything that it could be: an ID, a key, the name of a job or a run, or a resource.
 
 import { PAGE_SIZE } from "../approvals/pending.js";
 import { ApiError, get } from "../lib/api.js";
@@ -7,11 +7,13 @@ import { hasRole } from "../lib/session.js";
 import { subtreeRoot } from "./queries.js";
 
 /** @import { AuditRecord, Lease, Operation, Run, ScopeEntry } from "./types.js" */
+/** @import { Job } from "../jobs/types.js" */
 
 /**
  * Each list can have more than `MAX_RESULTS` items, which shows that there are more.
  * @typedef {object} Results
- * @property {Run[]} runs
+ * @property {Job[]} jobs
+ * @property {Run[]} runs Without the attempts of `jobs`.
  * @property {Lease[]} leases
  * @property {any[]} approvals
  * @property {Operation[]} operations Unknown outcomes first, then newest first.
@@ -23,6 +25,9 @@ import { subtreeRoot } from "./queries.js";
 
 export const MAX_RESULTS = 5;
 const limit = MAX_RESULTS + 1;
+/** A job has a run for each attempt and each assignment, all under its name. */
+const MAX_NAMED_RUNS = 100;
+const MAX_JOB_NAMES = 10;
 const MAX_UNKNOWN = 200;
 /** The API lists operations only oldest first, so finding the newest takes reading them all. */
 const MAX_OPERATIONS = 1000;
@@ -110,6 +115,28 @@ async function searchJournal(lookups, candidates) {
 }
 
 /**
+ * Finds jobs and other runs by a part of their name. The API matches a part only among runs, which lead to their jobs.
+ * @param {Lookups} lookups
+ * @param {string | false} name
+ * @returns {Promise<{jobs: Job[], runs: Run[]}>}
+ */
+async function searchNames(lookups, name) {
+  if (!name) return { jobs: [], runs: [] };
+
+  /** @type {Run[]} */
+  const runs = await lookups.read("Runs", "/v1/runs", { name, order: "desc", limit: MAX_NAMED_RUNS });
+  const names = [...new Set([name, ...runs.map((run) => run.name)])].slice(0, MAX_JOB_NAMES);
+  /** @type {Job[]} */
+  const jobs = (
+    await Promise.all(names.map((job) => lookups.read("Jobs", "/v1/assignments", { job })))
+  ).flat();
+
+  const isOfJob = (/** @type {Run} */ run) =>
+    jobs.some((job) => job.job === run.name && job.created_by === run.created_by);
+  return { jobs, runs: runs.filter((run) => !isOfJob(run)) };
+}
+
+/**
  * @param {string} text
  * @returns {Promise<Results>}
  */
@@ -123,40 +150,53 @@ export async function search(text) {
   const resource = isResource(text) && text;
   const prefix = prefixOf(text);
 
-  const [journal, runs, leases, scopes, identified, pending, unknown, byId, byBusinessKey, byResource] =
-    await Promise.all([
-      searchJournal(lookups, { key, operation, run, resource }),
-      lookups.read("Runs", key && "/v1/runs", run ? { ids: run } : { name: text, order: "desc", limit }),
-      lookups.read("Leases", lease && `/v1/leases/${lease}`),
-      lookups.read("Resources", "/v1/scopes", { prefix, limit }),
-      lookups.read("Approvals", approval && `/v1/approvals/${approval}`),
-      lookups.read("Approvals", "/v1/approvals", { state: "pending", limit: PAGE_SIZE }, "pending requests"),
-      lookups.read(
-        "Operations",
-        "/v1/operations",
-        { state: "unknown", limit: MAX_UNKNOWN },
-        "unknown outcomes",
-      ),
-      lookups.read("Operations", operation && `/v1/operations/${operation}`),
-      lookups.read(
-        "Operations",
-        key && "/v1/operations",
-        { business_key: key, limit: MAX_OPERATIONS },
-        "operations with this business key",
-      ),
-      lookups.read(
-        "Operations",
-        resource && "/v1/operations",
-        { resource, limit: MAX_OPERATIONS },
-        "operations on this resource",
-      ),
-    ]);
+  const [
+    journal,
+    named,
+    runs,
+    leases,
+    scopes,
+    identified,
+    pending,
+    unknown,
+    byId,
+    byBusinessKey,
+    byResource,
+  ] = await Promise.all([
+    searchJournal(lookups, { key, operation, run, resource }),
+    searchNames(lookups, !run && key),
+    lookups.read("Runs", run && "/v1/runs", { ids: run || undefined }),
+    lookups.read("Leases", lease && `/v1/leases/${lease}`),
+    lookups.read("Resources", "/v1/scopes", { prefix, limit }),
+    lookups.read("Approvals", approval && `/v1/approvals/${approval}`),
+    lookups.read("Approvals", "/v1/approvals", { state: "pending", limit: PAGE_SIZE }, "pending requests"),
+    lookups.read(
+      "Operations",
+      "/v1/operations",
+      { state: "unknown", limit: MAX_UNKNOWN },
+      "unknown outcomes",
+    ),
+    lookups.read("Operations", operation && `/v1/operations/${operation}`),
+    lookups.read(
+      "Operations",
+      key && "/v1/operations",
+      { business_key: key, limit: MAX_OPERATIONS },
+      "operations with this business key",
+    ),
+    lookups.read(
+      "Operations",
+      resource && "/v1/operations",
+      { resource, limit: MAX_OPERATIONS },
+      "operations on this resource",
+    ),
+  ]);
   // The API finds a key only for the principal that used it. Open requests are few enough to compare here.
   /** @type {(resource: string | null, ...exact: unknown[]) => boolean} */
   const concerns = (resource, ...exact) => Boolean(resource?.startsWith(prefix)) || exact.includes(text);
   const hasVerdict = byBusinessKey.length > 0 && hasRole("auditor");
   return {
-    runs,
+    jobs: named.jobs,
+    runs: [...runs, ...named.runs],
     leases,
     scopes,
     approvals: merge(

@@ -5,6 +5,7 @@ import { Icon } from "../components/icon.js";
 import { EmptyState, Loaded } from "../components/states.js";
 import { Pager, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
+import { formatCount } from "../lib/format.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
@@ -15,6 +16,7 @@ import { HolderList } from "./holders.js";
 /** @typedef {{open: string[], onToggle: (path: string) => void}} Expansion */
 
 const PAGE_SIZE = 50;
+const SHOWN_OF_CUT_LIST = 5;
 /** The server stops counting a group's holders and waiters here. */
 const MAX_COUNT = 100;
 
@@ -39,12 +41,14 @@ function Group({ entry: { path, held, waiting }, name, expansion }) {
 
 /** @param {{entry: ScopeEntry, name: string, receivedAt: number}} props */
 function Leaf({ entry: { path, held, waiting, holders, waiters }, name, receivedAt }) {
+  // A button to show all would show only the part that this response has.
   const isCut = held > holders.length || waiting > waiters.length;
+  const end = isCut ? SHOWN_OF_CUT_LIST : undefined;
   return html`<li class="tree-leaf">
     <a class="tree-item" href=${urls.resource(path)} title=${path}><${Text} mono value=${name} /></a>
     <div>
-      <${HolderList} scope=${path} holders=${holders} waiters=${waiters} receivedAt=${receivedAt} />
-      ${isCut && html`<a class="small" href=${urls.resource(path)}>Show all holders and waiters</a>`}
+      <${HolderList} scope=${path} holders=${holders.slice(0, end)} waiters=${waiters.slice(0, end)} receivedAt=${receivedAt} />
+      ${isCut && html`<a class="small" href=${urls.resource(path)}>Show all: ${capped(held)} held, ${formatCount(waiting)} waiting</a>`}
     </div>
   </li>`;
 }

@@ -28,7 +28,18 @@
  * @property {string | null} operation
  * @property {string | null} approval
  * @property {string | null} reason
+ * @property {string | null} [job]
+ * @property {WrittenResource[]} [changes]
+ * @property {number} [change_count] Set if `changes` is incomplete.
+ * @property {string[]} [change_scopes]
+ * @property {ResourceChanges[]} [conflicts]
  *
+ * @typedef {{columns?: string[], inserted?: string[], deleted?: string[]}} ChangedParts
+ * @typedef {ChangedParts & {resource: string, kind: string, version?: string | null,
+ *   is_incomplete?: boolean}} WrittenResource
+ * @typedef {ChangedParts & {at?: string, actor?: string, run?: string}} Edit
+ * @typedef {{resource: string, read_version?: string, current_version?: string, edits?: Edit[],
+ *   is_incomplete?: boolean}} ResourceChanges
  * @typedef {{lease: string, run: string, fence: number, scope: string, mode: string, purpose: string | null,
  *   expires_in_ms: number}} Holder
  * @typedef {{lease: string, run: string, scope: string, mode: string, position: number}} Waiter
@@ -42,7 +53,7 @@
  * @typedef {{scope: string, mode: string, held_scope: string, held_mode: string, lease: string, state: string,
  *   run: string, fence: number | null, purpose: string | null, held_since: string,
  *   expires_in_ms: number}} Conflict
- * @typedef {{lease: Lease, blockers: Conflict[], truncated: boolean}} QueueEntry
+ * @typedef {{lease: Lease, blockers: Conflict[], roots?: Conflict[]}} QueueEntry
  * @typedef {{id: string, name: string, labels: Record<string, string>, allow: string[] | null, authority: string,
  *   state: string, created_by: string, created_at: string, expires_in_ms: number, reason: string | null}} Run
  * @typedef {{id: string, state: string, resource: string, action: string, created_at: string}} Operation

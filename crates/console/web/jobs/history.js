@@ -1,5 +1,6 @@
 // The steps and writes of a strict job. The API returns all of them, so the browser filters and pages them.
 
+import { pendingSignal } from "../approvals/pending.js";
 import { StateBadge } from "../components/badge.js";
 import { FilterInput } from "../components/filter.js";
 import { Section } from "../components/layout.js";
@@ -9,6 +10,8 @@ import { Pager, Table, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Folded } from "../gateway/parts.js";
 import { formatCount, humanize } from "../lib/format.js";
+import { useApi } from "../lib/poll.js";
+import { urls } from "../lib/router.js";
 import { html, useState } from "../lib/ui.js";
 import { latestSteps, ResolveButton } from "./resolve.js";
 import { unappliedCalls } from "./status.js";
@@ -25,8 +28,21 @@ function outcomeOf(entry) {
   return entry.is_finished && !entry.target && entry.outcome === "not_done" ? "no_write" : entry.outcome;
 }
 
+/**
+ * A write that needs approval has the same status whatever becomes of its request, so its operation has to say.
+ * @param {{operation: string}} props
+ */
+function Decision({ operation }) {
+  const { data } = useApi(`/v1/operations/${operation}`, {}, { intervalMs: Infinity, signal: pendingSignal });
+  if (!data?.approval) return null;
+
+  const text = data.cancel_reason === "approval_denied" ? data.detail : "Show the request for approval";
+  return html`<div class="small"><a href=${urls.approval(data.approval)}><${Text} value=${text} /></a></div>`;
+}
+
 /** @param {{entry: HistoryEntry}} props */
 function Outcome({ entry }) {
+  const request = entry.outcome === "not_done" && (entry.approval_operation ?? entry.operation);
   const notes = [
     entry.undone_by ? `by entry ${entry.undone_by}` : entry.status && `status ${entry.status}`,
     entry.undoes && `undoes entry ${entry.undoes}`,
@@ -34,7 +50,8 @@ function Outcome({ entry }) {
     entry.resolution && RESOLUTIONS[entry.resolution],
   ];
   return html`<${StateBadge} state=${outcomeOf(entry)} />${" "}
-    <span class="small muted">${notes.filter(Boolean).join(" · ")}</span>`;
+    <span class="small muted">${notes.filter(Boolean).join(" · ")}</span>
+    ${request && html`<${Decision} operation=${request} />`}`;
 }
 
 /** @param {HistoryEntry} entry */

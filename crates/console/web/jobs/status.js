@@ -55,7 +55,7 @@ function countUnapplied(job) {
 
 /** @param {{job: Job}} props */
 export function JobBadges({ job }) {
-  const cause = job.attention?.cause ?? (job.idle_attempts ? "no_progress" : undefined);
+  const cause = job.attention?.cause ?? job.stuck_because ?? (job.idle_attempts ? "no_progress" : undefined);
   const unapplied = countUnapplied(job);
   const problem = cause === "expired" ? "half done" : cause && humanize(cause).toLowerCase();
   const state =
@@ -88,23 +88,4 @@ export function StuckStepNotice({ job, onResolve }) {
     ${!onResolve && html`<p>An approver can resolve it.</p>`}
     ${entry && onResolve && html`<p><${ActionButton} small onClick=${() => onResolve(entry)}>Resolve this step<//></p>`}
   </div><//>`;
-}
-
-/** @param {{job: Job}} props */
-export function StoppedNotice({ job }) {
-  if (job.is_ready) {
-    return html`<${Notice}>
-      The job is ready, because a request that it waits for is no longer pending. Unless its queue continues it,
-      run <code>ringfence job continue</code>, and send the ID to a worker.
-    <//>`;
-  }
-  if (job.state !== "expired" || !job.strict || job.continued_by) return null;
-  if (job.waits_for) return html`<${Notice}>The job waits for an approver, and its write set is free.<//>`;
-
-  const isHalfDone = job.attention?.cause === "expired";
-  const expiry = isHalfDone ? "has expired half done" : "has expired";
-  return html`<${Notice} tone=${isHalfDone ? "danger" : "info"}>
-    The job ${job.is_paused ? "is paused" : expiry}, and its write set is free. Assign it again to continue it, or
-    run <code>ringfence job cancel</code>.
-  <//>`;
 }

@@ -1,10 +1,10 @@
 // One approval, in any state.
 
-import { DecisionButtons, DecisionDialog, NextRequest, Outcome } from "../approvals/decision.js";
+import { DecisionButtons, DecisionDialog, NextRequest } from "../approvals/decision.js";
 import { ApprovalDetails, approvalTitle } from "../approvals/details.js";
 import { useExtent } from "../approvals/operation.js";
+import { ApprovalBadge, Outcome, useCancellation } from "../approvals/outcome.js";
 import { pendingSignal } from "../approvals/pending.js";
-import { StateBadge } from "../components/badge.js";
 import { PageHeader } from "../components/layout.js";
 import { OperationLink } from "../components/links.js";
 import { Loaded, Notice } from "../components/states.js";
@@ -31,6 +31,7 @@ export function ApprovalPage({ id }) {
     /** @type {import("../approvals/decision.js").Decision | null} */ (null),
   );
   const extent = useExtent(query.data);
+  const cancellation = useCancellation(query.data);
   const isPending = query.data?.state === "pending";
   const [hasChosen, setChosen] = useState(false);
   const oldest = useApi(
@@ -44,10 +45,10 @@ export function ApprovalPage({ id }) {
     setDecision(chosen);
   }
   return html`<${PageHeader} isSentence title=${query.data ? approvalTitle(query.data, extent) : "Approval"} parent=${{ href: urls.inbox(), label: "Inbox" }}
-      badge=${query.data && !query.stale && html`<${StateBadge} state=${query.data.state} />`}
+      badge=${query.data && !query.stale && html`<${ApprovalBadge} approval=${query.data} cancellation=${cancellation} />`}
       description=${html`<span class="mono">${id}</span>`} />
     <${Loaded} query=${query}>${(/** @type {any} */ approval) => html`
-      ${!isPending && html`<${Notice} tone=${TONES[approval.state]} role="status"><${Outcome} approval=${approval} /><//>`}
+      ${!isPending && html`<${Notice} tone=${TONES[approval.state]} role="status"><${Outcome} approval=${approval} cancellation=${cancellation} /><//>`}
       ${approval.state === "expired" && html`<${RestoreNotice} createdAt=${approval.requested_at} />`}
       <div class="card">
         <div class="card-body"><${ApprovalDetails} approval=${approval} extent=${extent} /></div>

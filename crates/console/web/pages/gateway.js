@@ -7,8 +7,8 @@ import { EmptyState, Loaded, NeedsRole, Notice } from "../components/states.js";
 import { Table } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Ago } from "../components/time.js";
-import { FreezeButton } from "../explore/actions.js";
 import { DialogHost } from "../explore/dialog-host.js";
+import { FreezeButtons } from "../explore/freeze.js";
 import { mergeRejections, mergeUpstreams } from "../gateway/replicas.js";
 import { useConnection } from "../lib/connection.js";
 import { formatCount, humanize, plural } from "../lib/format.js";
@@ -154,7 +154,7 @@ export function GatewayPage() {
           <${Replicas} replicas=${items} />`
         : html`<${NoGateway} />`
     }`;
-  return html`<${PageHeader} title="Gateway" description="The services that agents call through the gateway, and the calls that it rejected."><${FreezeButton} /><//>
+  return html`<${PageHeader} title="Gateway" description="The services that agents call through the gateway, and the calls that it rejected."><${FreezeButtons} /><//>
     <${DialogHost} />
     ${
       isAuditor

@@ -7,15 +7,19 @@ import { Loaded, Notice } from "../components/states.js";
 import { Table } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
+import { RunChanges } from "../explore/changes/index.js";
+import { DialogHost } from "../explore/dialog-host.js";
 import { AwaitedApprovals } from "../jobs/approvals.js";
 import { History, UnappliedCalls } from "../jobs/history.js";
 import { ResolveStepDialog } from "../jobs/resolve.js";
-import { hasReportedCalls, IdleNotice, JobBadges, StoppedNotice, StuckStepNotice } from "../jobs/status.js";
+import { hasReportedCalls, IdleNotice, JobBadges, StuckStepNotice } from "../jobs/status.js";
 import { ReportedCalls } from "../jobs/unapplied.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html, useRef, useState } from "../lib/ui.js";
 import { canResolve } from "../operations/resolve.js";
+import { PastWaits } from "../waits/history.js";
+import { Why } from "../waits/why.js";
 
 /** @import { Attempt, HistoryEntry, Job } from "../jobs/types.js" */
 
@@ -36,14 +40,39 @@ function Details({ job }) {
   ]} /><//>`;
 }
 
+/** @type {Record<string, string>} */
+const ENDS = {
+  finished: "finished the job",
+  paused: "paused the job",
+  replaced: "was replaced by a later delivery",
+  expired: "stopped renewing its lease",
+  stalled: "made no progress",
+  max_hold: "reached its time limit",
+  job_ended: "the job was canceled or expired",
+};
+
+/**
+ * Only a failure or a revocation has a reason that says more than its kind.
+ * @param {Attempt} attempt
+ */
+const endOf = ({ end, reason }) => ENDS[end ?? ""] ?? [...new Set([end, reason])].filter(Boolean).join(": ");
+
+/** @param {Attempt} attempt */
+const showWorker = ({ worker, worker_name: name }) =>
+  name ? html`<${Text} value=${name} /><div class="small muted">${worker}</div>` : worker;
+
+/** @param {Job} job */
+const runsOf = (job) => [job.id, ...(job.earlier_runs ?? []), ...job.attempts.map(({ run }) => run)];
+
 /** @type {{label: string, cell: (attempt: Attempt) => unknown}[]} */
 const ATTEMPT_COLUMNS = [
   { label: "Attempt", cell: (attempt) => `${attempt.number}${attempt.is_resumed ? " (resumed)" : ""}` },
   { label: "Run", cell: (attempt) => html`<${RunLink} id=${attempt.run} name="" />` },
-  { label: "Worker", cell: (attempt) => attempt.worker },
+  { label: "Worker", cell: showWorker },
   { label: "Fence", cell: (attempt) => attempt.fence },
   { label: "Started", cell: (attempt) => html`<${Time} value=${attempt.started_at} />` },
-  { label: "End reason", cell: (attempt) => attempt.reason && html`<${Text} value=${attempt.reason} />` },
+  { label: "Ended", cell: (attempt) => attempt.ended_at && html`<${Time} value=${attempt.ended_at} />` },
+  { label: "End reason", cell: (attempt) => html`<${Text} value=${endOf(attempt)} />` },
 ];
 
 /** @param {{attempts: Attempt[]}} props Oldest first. */
@@ -94,13 +123,16 @@ export function JobPage({ id }) {
     <${Loaded} query=${query}>${(/** @type {Job} */ job) => html`
       <${StuckStepNotice} job=${job} onResolve=${onResolve} />
       <${IdleNotice} job=${job} />
-      <${StoppedNotice} job=${job} />
       <${HistoryNotice} job=${job} />
+      ${!job.continued_by && html`<${Why} id=${id} />`}
       <${AwaitedApprovals} job=${job} />
       <${hasReportedCalls(job) ? ReportedCalls : UnappliedCalls} job=${job} />
       <${Details} job=${job} />
       ${!job.continued_by && html`<${Attempts} attempts=${job.attempts} />`}
       ${!job.continued_by && job.strict && html`<${History} entries=${job.history} onResolve=${onResolve} />`}
+      ${!job.continued_by && html`<${RunChanges} id=${id} runs=${runsOf(job)} isActive=${job.state === "taken"} />`}
+      <${PastWaits} filter=${{ run: id }} state=${job.state} />
     `}<//>
+    <${DialogHost} />
     ${data && resolving && html`<${ResolveStepDialog} job=${data} entry=${resolving} onClose=${() => setResolving(null)} />`}`;
 }

@@ -10,6 +10,7 @@ import { JobBadges } from "../jobs/status.js";
 import { useApi } from "../lib/poll.js";
 import { navigate, urls, useLocation } from "../lib/router.js";
 import { html } from "../lib/ui.js";
+import { CausesOf } from "../waits/causes.js";
 
 /** @import { Page } from "../explore/types.js" */
 
@@ -36,6 +37,13 @@ const COLUMNS = [
   { label: "Attempts", cell: (job) => job.attempts.at(-1)?.number ?? 0 },
   { label: "Assigned by", cell: (job) => job.created_by },
   { label: "Assigned", cell: (job) => html`<${Ago} value=${job.created_at} />`, class: "nowrap" },
+];
+
+/** @type {typeof COLUMNS} */
+const STUCK_COLUMNS = [
+  ...COLUMNS.slice(0, 2),
+  { label: "Cause", cell: (job) => html`<${CausesOf} id=${job.id} />` },
+  ...COLUMNS.slice(3),
 ];
 
 /** @param {{state: string, name: string}} props */
@@ -65,7 +73,7 @@ export function JobsPage() {
     <${Loaded} query=${query}>${(/** @type {Page<Job>} */ page) => html`<div class="card">
       ${
         page.items.length > 0
-          ? html`<${Table} label="Jobs" columns=${COLUMNS} rows=${page.items} rowKey=${(/** @type {Job} */ job) => job.id} />`
+          ? html`<${Table} label="Jobs" columns=${state === "stuck" ? STUCK_COLUMNS : COLUMNS} rows=${page.items} rowKey=${(/** @type {Job} */ job) => job.id} />`
           : html`<${NoJobs} state=${state} name=${name} />`
       }
       <${Pager} pager=${pager} next=${page.next_cursor} label="Pages of jobs" />

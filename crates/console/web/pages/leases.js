@@ -3,14 +3,14 @@
 import { FilterInput } from "../components/filter.js";
 import { PageHeader, Section } from "../components/layout.js";
 import { Text } from "../components/text.js";
-import { FreezeButton } from "../explore/actions.js";
 import { DialogHost } from "../explore/dialog-host.js";
-import { WaitQueue } from "../explore/queue.js";
+import { FreezeButtons } from "../explore/freeze.js";
 import { ScopeTree } from "../explore/tree.js";
 import { useConnection } from "../lib/connection.js";
 import { formatCount } from "../lib/format.js";
 import { navigate, urls, useLocation } from "../lib/router.js";
 import { html } from "../lib/ui.js";
+import { WaitQueue } from "../waits/queue.js";
 
 export { LeasePage } from "../explore/lease.js";
 
@@ -50,7 +50,7 @@ export function LeasesPage() {
     `${formatCount(summary.held_leases)} held, ${formatCount(summary.waiting_leases)} waiting`;
   const search = html`<${FilterInput} label="Search scopes" value=${q} onChange=${(/** @type {string} */ text) => update({ q: text })} />`;
   return html`
-    <${PageHeader} title="Leases" description=${counts || "Holders and wait queues"}><${FreezeButton} /><//>
+    <${PageHeader} title="Leases" description=${counts || "Holders and wait queues"}><${FreezeButtons} /><//>
     <${WaitQueue} />
     <${Section} flush title="Resources" actions=${search}>
       ${prefix && html`<${Breadcrumbs} prefix=${prefix} />`}

@@ -51,7 +51,7 @@ const Actions = ({ rule: { actions, when } }) =>
 
 /** @type {{label: string, class?: string, cell: (rule: any) => unknown}[]} */
 const COLUMNS = [
-  { label: "Rule", class: "nowrap", cell: (rule) => rule.number },
+  { label: "Rule", class: "nowrap", cell: (rule) => `rules[${rule.index}]` },
   { label: "Scope", cell: (rule) => html`<${Text} mono value=${rule.scope} />` },
   { label: "Actions", cell: (rule) => html`<${Actions} rule=${rule} />` },
   { label: "Approval", cell: (rule) => html`<${ApprovalRule} rule=${rule} />` },
@@ -69,7 +69,7 @@ function Policies({ policies }) {
   return html`<${Section} flush title="Rules">
       ${
         rules.length > 0
-          ? html`<${Table} compact label="Rules" columns=${COLUMNS} rows=${rules.map((rule, at) => ({ ...rule, number: at + 1 }))} />`
+          ? html`<${Table} compact label="Rules" columns=${COLUMNS} rows=${rules.map((rule, index) => ({ ...rule, index }))} />`
           : html`<${EmptyState} icon="policy" title="This tenant has no rules">
             An admin can require approvals and limit leases with <code>ringfence policy put</code>.
           <//>`

@@ -12,10 +12,9 @@ import { usePoll } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
+import { HoldersAt } from "../waits/history.js";
 
 /** @import { Occupancy } from "../explore/queries.js" */
-
-const MAX_ENTRIES = 100;
 
 /** @param {Occupancy & {resource: string, receivedAt: number}} props */
 function Holders({ resource, holders, waiters, isPartial, receivedAt }) {
@@ -23,10 +22,9 @@ function Holders({ resource, holders, waiters, isPartial, receivedAt }) {
     return html`<p class="muted">No run holds or awaits this ${subtreeRoot(resource) ? "scope" : "resource"} now.</p>`;
   }
   return html`<div>
-    <${HolderList} scope=${resource} holders=${holders.slice(0, MAX_ENTRIES)} waiters=${waiters.slice(0, MAX_ENTRIES)}
-      receivedAt=${receivedAt} />
+    <${HolderList} scope=${resource} holders=${holders} waiters=${waiters} receivedAt=${receivedAt} />
     ${
-      (isPartial || Math.max(holders.length, waiters.length) > MAX_ENTRIES) &&
+      isPartial &&
       html`<p class="small muted">
         This list is incomplete. <a href=${urls.leases({ prefix: subtreeRoot(resource) ?? resource })}>Browse the leases</a>,
         or run <code>ringfence lease list --scope '${resource}'</code>.
@@ -58,6 +56,7 @@ export function ResourcePage({ resource }) {
         <${Loaded} query=${query}>${(/** @type {Occupancy} */ data) => html`<${WriteList} writes=${data.writes} />`}<//>
       <//>`
     }
+    ${isAuditor && isValid && !subtreeRoot(resource) && html`<${HoldersAt} resource=${resource} />`}
     ${
       isAuditor
         ? isValid && html`<${Timeline} resource=${resource} holders=${holders} />`

@@ -8,7 +8,8 @@ import { EmptyState, Loaded, Notice } from "../components/states.js";
 import { Text } from "../components/text.js";
 import { Ago } from "../components/time.js";
 import { MAX_RESULTS, isResource, prefixOf, search } from "../explore/search.js";
-import { formatCount } from "../lib/format.js";
+import { JobBadges } from "../jobs/status.js";
+import { formatCount, plural } from "../lib/format.js";
 import { usePoll } from "../lib/poll.js";
 import { urls, useLocation } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
@@ -32,6 +33,17 @@ const runResult = (
 ) => html`<${Result} state=${run.state} link=${html`<${RunLink} id=${run.id} name=${run.name} />`}>
   <span>created <${Ago} value=${run.created_at} /></span>
 <//>`;
+
+/** @param {import("../jobs/types.js").Job} job */
+const jobResult = (job) => html`<li class="result">
+  <div>
+    <a href=${urls.job(job.id)}><${Text} value=${job.job} /></a>
+    <div class="record-links small muted">
+      <span>${plural(job.attempts.at(-1)?.number ?? 0, "attempt")}</span><span>assigned <${Ago} value=${job.created_at} /></span>
+    </div>
+  </div>
+  <span><${JobBadges} job=${job} /></span>
+</li>`;
 
 /** @param {Lease} lease */
 const leaseResult = (
@@ -65,7 +77,7 @@ function scopeResult({ path, group, held, waiting }) {
   const link = group
     ? html`<a href=${urls.leases({ prefix: path })}><${Text} mono value=${path} /></a>`
     : html`<${ResourceLink} resource=${path} />`;
-  return html`<${Result} link=${link}>${`${formatCapped(held)} held, ${formatCapped(waiting)} waiting`}<//>`;
+  return html`<${Result} link=${link}>${`${formatCapped(held)} held, ${(group ? formatCapped : formatCount)(waiting)} waiting`}<//>`;
 }
 
 /** @type {Record<string, string>} */
@@ -101,7 +113,7 @@ function Group({ title, rows, all, order }) {
  * @param {string} text
  * @param {Results} results
  */
-function groupsOf(text, { runs, leases, approvals, operations, scopes, journal }) {
+function groupsOf(text, { jobs, runs, leases, approvals, operations, scopes, journal }) {
   // A resource has a page even if no run holds it now.
   const isKnown = [...operations, ...approvals].some(({ resource }) => resource === text);
   const isIdle =
@@ -110,6 +122,7 @@ function groupsOf(text, { runs, leases, approvals, operations, scopes, journal }
   const idle = isIdle ? [html`<${Result} link=${html`<${ResourceLink} resource=${text} />`} />`] : [];
   const prefix = prefixOf(text);
   return [
+    { title: "Jobs", rows: jobs.map(jobResult) },
     { title: "Runs", rows: runs.map(runResult), all: urls.runs({ name: text }) },
     { title: "Leases", rows: leases.map(leaseResult) },
     { title: "Resources", rows: [...idle, ...scopes.map(scopeResult)], all: urls.leases({ prefix }) },
@@ -134,10 +147,10 @@ const NothingFound = ({ text }) => html`<div class="card"><${EmptyState} icon="s
 
 export function SearchPage() {
   const text = useLocation().searchParams.get("q")?.trim() ?? "";
-  const query = usePoll(text || null, () => search(text), { intervalMs: Infinity });
+  const query = usePoll(text || null, () => search(text));
   if (!text) {
     return html`<${PageHeader} title="Search"
-      description="Enter an ID, an idempotency or business key, part of a run's name, or the start of a resource." />`;
+      description="Enter an ID, an idempotency or business key, part of a job's or a run's name, or the start of a resource." />`;
   }
   return html`<${PageHeader} title="Search" description=${html`Results for <${Text} mono value=${text} />`} />
     <${Loaded} query=${query}>${(/** @type {Results} */ results) => {

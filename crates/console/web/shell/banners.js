@@ -1,7 +1,7 @@
 // Conditions that affect every page: a lost connection or quorum, an unreachable member, and a freeze.
 
 import { Notice } from "../components/states.js";
-import { Text } from "../components/text.js";
+import { FreezeBanner } from "../explore/freeze.js";
 import { readHealth, useConnection, useMembers } from "../lib/connection.js";
 import { formatTime } from "../lib/format.js";
 import { useApi, usePoll } from "../lib/poll.js";
@@ -51,7 +51,7 @@ function Degraded() {
 export function Banners() {
   // The operator's heartbeat already reads the health.
   usePoll(isOperator() ? null : "health", readHealth, { intervalMs: HEALTH_INTERVAL_MS });
-  const { status, summary, lostAt } = useConnection();
+  const { status, lostAt } = useConnection();
   const cluster = useApi("/v1/cluster", {}, { intervalMs: 300_000 });
   return html`<div class="banners">
     ${
@@ -66,13 +66,6 @@ export function Banners() {
     <//>`
     }
     ${status === "live" && html`<${Degraded} />`}
-    ${
-      status === "live" &&
-      summary?.freeze_reason != null &&
-      html`<${Notice} tone="warning" role="status">
-      <strong>The gateway is frozen</strong> and rejects new calls: <${Text} value=${summary.freeze_reason} />.
-      An admin or approver can unfreeze it under <a href="/ui/leases">Leases</a>.
-    <//>`
-    }
+    ${status === "live" && html`<${FreezeBanner} />`}
   </div>`;
 }

@@ -1,4 +1,4 @@
-// The resources that a run read, changed and had rejected, followed by its undo plan.
+// The resources that a run or a job read, changed and had rejected, followed by its undo plan.
 
 import { Badge } from "../../components/badge.js";
 import { Section } from "../../components/layout.js";
@@ -6,18 +6,24 @@ import { ResourceLink } from "../../components/links.js";
 import { ShortList } from "../../components/short-list.js";
 import { Loaded, Notice } from "../../components/states.js";
 import { Text } from "../../components/text.js";
+import { Time } from "../../components/time.js";
+import { gatewayCall } from "../../gateway/call.js";
 import { get } from "../../lib/api.js";
 import { humanize, plural } from "../../lib/format.js";
 import { usePoll } from "../../lib/poll.js";
 import { hasRole } from "../../lib/session.js";
 import { html } from "../../lib/ui.js";
 import { runJournal } from "../journal.js";
+import { mergeRecords } from "../records.js";
+import { Conflicts } from "../written.js";
 import { KINDS, changedOnlyInJournal, summarize } from "./summary.js";
 import { UndoPlan } from "./undo.js";
 
+/** @import { AuditRecord } from "../types.js" */
 /** @import { Change } from "./summary.js" */
 
-/** @typedef {{changes: Change[], journalOnly: string[], hasRecords: boolean, isPartial: boolean}} Summary */
+/** @typedef {{changes: Change[], conflicts: AuditRecord[], journalOnly: string[], hasRecords: boolean,
+ *   isPartial: boolean, usesGateway: boolean}} Summary */
 
 const PAGE_SIZE = 1000;
 const MAX_PAGES = 5;
@@ -49,36 +55,46 @@ async function loadPages(path, params) {
 
 /**
  * An orchestrator may read the journal only of its own runs.
- * @param {string} run
+ * @template T
+ * @param {() => Promise<T>} read
  */
-async function loadRecords(run) {
+async function fromJournal(read) {
   if (!hasRole("auditor", "orchestrator")) return undefined;
-  return loadPages(...runJournal(run)).catch((error) => {
+  return read().catch((error) => {
     if (error.isTransient) throw error;
     return undefined;
   });
 }
 
 /**
- * @param {string} run
+ * @param {string} id A run or a job.
+ * @param {string[]} runs
  * @returns {Promise<Summary>}
  */
-async function load(run) {
+async function load(id, runs) {
   // In the other order, a write between the two requests would seem to have no operation.
-  const records = await loadRecords(run);
-  const operations = await loadPages("/v1/operations", { run });
+  const journals = await Promise.all(runs.map((run) => fromJournal(() => loadPages(...runJournal(run)))));
+  const lists = await Promise.all(runs.map((run) => loadPages("/v1/operations", { run })));
+  const history = await fromJournal(() => get("/v1/history", { run: id }));
+
+  const records = mergeRecords(...journals.map((journal) => journal?.items ?? []));
+  const operations = lists.flatMap((list) => list.items);
+  const lacksOperations = lists.some((list) => list.isPartial);
   return {
-    changes: summarize(operations.items, records?.items ?? []),
-    journalOnly: operations.isPartial ? [] : changedOnlyInJournal(operations.items, records?.items ?? []),
-    hasRecords: Boolean(records?.items.length),
-    isPartial: operations.isPartial || Boolean(records?.isPartial),
+    changes: summarize(operations, records, history?.leases),
+    conflicts: records.filter((record) => record.conflicts?.length),
+    journalOnly: lacksOperations ? [] : changedOnlyInJournal(operations, records),
+    hasRecords: records.length > 0,
+    isPartial:
+      lacksOperations || journals.some((journal) => journal?.isPartial) || Boolean(history?.truncated),
+    usesGateway: operations.some((operation) => gatewayCall(operation.command)),
   };
 }
 
 /** @param {Change} change */
-const entry = ({ resource, action, detail, count }) => html`<li>
+const entry = ({ resource, action, detail, written, count }) => html`<li>
   <${ResourceLink} resource=${resource} />${" "}
-  <span class="muted"><${Text} value=${[action, count > 1 && plural(count, "time")].filter(Boolean).join(", ")} /></span>${" "}
+  <span class="muted"><${Text} value=${[action, written, count > 1 && plural(count, "time")].filter(Boolean).join(", ")} /></span>${" "}
   ${detail && html`<span class="tone-warning">(<${Text} value=${detail} />)</span>`}
 </li>`;
 
@@ -106,9 +122,31 @@ const content = ({ changes, hasRecords, isPartial }) => html`
     </p>`
   }`;
 
-/** @param {{id: string, isActive: boolean}} props */
-export function RunChanges({ id, isActive }) {
-  const query = usePoll(id, () => load(id), { intervalMs: isActive ? INTERVAL_MS : Infinity });
+/** @param {AuditRecord} record */
+const conflict = (record) => html`<li key=${record.seq}>
+  <${Text} value=${record.action ?? "A write"} /> on <${ResourceLink} resource=${record.resource} /> was rejected at${" "}
+  <${Time} value=${record.at} />.
+  <${Conflicts} record=${record} />
+</li>`;
+
+/**
+ * For a job, `runs` are its own and those of its attempts.
+ * @param {{id: string, runs?: string[], isActive: boolean}} props
+ */
+export function RunChanges({ id, runs = [id], isActive }) {
+  const key = JSON.stringify([runs, isActive]);
+  const query = usePoll(id, () => load(id, runs), {
+    intervalMs: isActive ? INTERVAL_MS : Infinity,
+    signal: () => key,
+  });
+  const summary = query.data;
+
   return html`<${Section} title="Reads and changes"><${Loaded} query=${query}>${content}<//><//>
-    ${query.data && html`<${UndoPlan} id=${id} isActive=${isActive} summary=${query.data} />`}`;
+    ${
+      Boolean(summary?.conflicts.length) &&
+      html`<${Section} title="Conflicts">
+        <${ShortList} class="stack" noun="conflicts" items=${summary?.conflicts.toReversed().map(conflict)} />
+      <//>`
+    }
+    ${summary?.usesGateway && html`<${UndoPlan} id=${id} isActive=${isActive} summary=${summary} />`}`;
 }

@@ -1,10 +1,12 @@
 // Sums up a run's operations and audit records, by the rules of `ringfence run changes`.
 
-import { RECEIPT } from "../records.js";
+import { RECEIPT, writeIdentity } from "../records.js";
+import { describeUnlisted, describeWritten } from "../written.js";
 
 /** @import { AuditRecord } from "../types.js" */
 
-/** @typedef {{kind: string, resource: string, action: string | null, detail: string | null}} Use */
+/** @typedef {{kind: string, resource: string, action: string | null, detail: string | null,
+ *   written?: string}} Use */
 /** @typedef {Use & {count: number}} Change */
 
 export const KINDS = ["changed", "unknown", "pending", "failed", "rejected", "leased", "read"];
@@ -35,7 +37,6 @@ function kindOf({ stage, event, error, to_state: state }, isRetained) {
   if (stage === "replayed") return null;
   if (stage === "rejected") return "rejected";
   if (event === "gateway.read") return "read";
-  if (event === "lease.acquire") return "leased";
   const isApplied = state === "succeeded" || (stage === "completed" && event === RECEIPT && !error);
   return isApplied && !isRetained ? "changed" : null;
 }
@@ -61,29 +62,64 @@ function count(all) {
   /** @type {Map<string, Change>} */
   const changes = new Map();
   for (const use of all) {
-    const key = [KINDS.indexOf(use.kind), use.resource, use.action, use.detail].join("\0");
+    const key = [KINDS.indexOf(use.kind), use.resource, use.action, use.detail, use.written].join("\0");
     changes.set(key, { ...use, count: (changes.get(key)?.count ?? 0) + 1 });
   }
   return [...changes].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, change]) => change);
 }
 
 /**
+ * Returns the resources that a receipt lists, and beyond its limit the scopes that cover the others.
+ * @param {AuditRecord} receipt
+ * @returns {Use[]}
+ */
+function listedBy(receipt) {
+  const { action, changes = [], change_scopes: scopes = [] } = receipt;
+  const use = { kind: "changed", action, detail: null };
+  return [
+    ...changes.map((change) => ({ ...use, resource: change.resource, written: describeWritten(change) })),
+    ...scopes.map((resource) => ({ ...use, resource, detail: describeUnlisted(receipt) })),
+  ];
+}
+
+/** @param {AuditRecord} record */
+const listsChanges = (record) => kindOf(record, false) === "changed" && Boolean(record.changes?.length);
+
+/**
  * @param {any[]} operations
  * @param {AuditRecord[]} records Oldest first.
+ * @param {import("../../waits/types.js").PastLease[]} [leases]
  * @returns {Change[]}
  */
-export function summarize(operations, records) {
+export function summarize(operations, records, leases = []) {
   const retained = new Set(operations.map(({ id }) => id));
   const recorded = new Set();
   const ofRecords = records.flatMap((record) => {
     const { operation, resource, resources, action, error } = record;
     const kind = kindOf(record, retained.has(operation));
-    if (!kind || (operation && recorded.has(`${kind} ${operation}`))) return [];
+    if (!kind || listsChanges(record) || (operation && recorded.has(`${kind} ${operation}`))) return [];
     recorded.add(`${kind} ${operation}`);
-    return uses(kind, resources?.length ? resources : resource ? [resource] : [], action, error);
+    // The further resources of a rejected receipt are its conflicts, which the write need not have touched.
+    const isSingle = !resources?.length || record.event === RECEIPT;
+    return uses(kind, isSingle ? (resource ? [resource] : []) : resources, action, error);
   });
-  const ofOperations = operations.flatMap((each) => usesOf(each, recorded.has(`rejected ${each.id}`)));
-  return count([...ofRecords, ...ofOperations]);
+
+  // A guard can deliver a receipt twice. One that lists its changes says more than the write's operation.
+  const receipts = [
+    ...new Map(records.filter(listsChanges).map((it) => [writeIdentity(it) ?? it.seq, it])).values(),
+  ];
+  const isListed = (/** @type {any} */ { id, state, resource, executor }) =>
+    state === "succeeded" &&
+    receipts.some((it) => it.operation === id || (it.lease === executor?.lease && it.resource === resource));
+  const ofOperations = operations
+    .filter((each) => !isListed(each))
+    .flatMap((each) => usesOf(each, recorded.has(`rejected ${each.id}`)));
+
+  const held = uses(
+    "leased",
+    leases.flatMap((lease) => lease.held.map(({ scope }) => scope)),
+  );
+  return count([...ofRecords, ...receipts.flatMap(listedBy), ...ofOperations, ...held]);
 }
 
 /**

@@ -1,6 +1,7 @@
 // One-sentence explanations of a timeline's bars and marks. They contain untrusted text.
 
 import { RECEIPT, describe, endReason, facts, version, wasNotSent } from "../records.js";
+import { describeParts, describeWritten } from "../written.js";
 
 /** @import { AuditRecord } from "../types.js" */
 /** @import { History, Mark, Span } from "./history.js" */
@@ -68,12 +69,33 @@ function staleFence({ seq, fence, lease }, { spans, marks }, nameOf) {
 }
 
 /**
+ * @param {import("../types.js").ResourceChanges} conflict
+ * @param {NameOf} nameOf
+ */
+function describeConflict({ resource, edits = [] }, nameOf) {
+  const described = edits.map((edit) => {
+    const author = edit.run ? nameOf(edit.run) : (edit.actor ?? "an unknown writer");
+    return `${author} had changed ${describeParts(edit) || "unknown columns"} of ${resource}`;
+  });
+  return described.join("; ") || `${resource} had changed`;
+}
+
+/**
  * @param {AuditRecord} record
  * @param {History} history
  * @param {NameOf} nameOf
  * @returns {Explanation}
  */
-function staleVersion({ seq, precondition }, { marks }, nameOf) {
+function staleVersion({ seq, precondition, conflicts = [] }, { marks }, nameOf) {
+  if (conflicts.length > 0) {
+    const rival = conflicts[0].edits?.[0]?.run;
+    const cause = marks.findLast(
+      ({ kind, run, record }) => kind === "accepted" && run === rival && record.seq < seq,
+    );
+    return { text: conflicts.map((conflict) => describeConflict(conflict, nameOf)).join("; "), cause };
+  }
+
+  // Only a guard with protected tables reports the changes.
   if (!precondition) return { text: "the version that it expected is stale" };
   const stale = `version ${version(precondition)} is stale`;
   for (const mark of marks.filter(({ kind, record }) => kind === "accepted" && record.seq < seq).reverse()) {
@@ -109,7 +131,9 @@ const CAUSES = { stale_fence: staleFence, stale_version: staleVersion, write_set
 function overwrite({ resource, origin, run, fields }, nameOf) {
   const verb = origin === "run" || origin === "outside" ? "Overwrote" : "May have overwritten";
   const author = run ? ` by ${nameOf(run)}` : origin === "outside" ? " from outside ringfence" : "";
-  const parts = fields.length > 0 ? ` (fields: ${fields.join(", ")})` : "";
+  // A name in parentheses stands for the whole object.
+  const names = fields.filter((field) => !field.startsWith("("));
+  const parts = names.length > 0 ? ` (fields: ${names.join(", ")})` : "";
   return `${verb} a change of ${resource}${author} that this run had not seen${parts}. The upstream is set to warn only.`;
 }
 
@@ -140,7 +164,8 @@ export function explainMark({ kind, record, records, replaced, change }, history
     const subject = kind === "conflict" ? "Lease request" : record.event === RECEIPT ? "Write" : "Operation";
     return { text: `${subject} rejected${times}: ${text}.`, cause };
   }
-  const details = facts(record).join(", ");
+  const written = (record.changes ?? []).map((change) => describeWritten({ ...change, version: null }));
+  const details = [...facts(record), ...written].join(", ");
   const summary =
     records.length > 1 && kind === "accepted"
       ? `${records.length} writes accepted`

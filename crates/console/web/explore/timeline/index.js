@@ -11,6 +11,7 @@ import { html, useMemo, useState } from "../../lib/ui.js";
 import { LoadOlderButton, useJournal } from "../journal.js";
 import { subtreeRoot } from "../queries.js";
 import { RecordLinks } from "../record-table.js";
+import { narrowTo } from "../written.js";
 import { OUTSIDE } from "./conflicts.js";
 import { useEvidence } from "./evidence.js";
 import { explainMark, explainSpan } from "./explain.js";
@@ -143,7 +144,12 @@ function Content({ resource, excerpt: { records, olderCursor }, holders, asTable
   const earlier = olderCursor ? holders : [];
   const { evidence, hasFailed } = useEvidence(records);
   const history = useMemo(
-    () => reconstruct(records, earlier, evidence),
+    () =>
+      reconstruct(
+        records.map((record) => narrowTo(record, resource)),
+        earlier,
+        evidence,
+      ),
     [records, evidence, earlier.map(({ lease }) => lease).join()],
   );
   const items = itemsOf(history, findName);
