@@ -5,6 +5,8 @@ import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { test } from "node:test";
 import Bluebird from "bluebird";
+import Bluebird2 from "bluebird2";
+import Bluebird34 from "bluebird34";
 import express4 from "express4";
 import pg from "pg";
 import { until } from "../../support/wait.js";
@@ -128,23 +130,38 @@ export default function marks() {
     assert.equal((await edit("agent")).outcome, "503 busy: a!");
   });
 
-  test("Bluebird runs each callback with the mark of its own request", async (t) => {
-    const pool = await notesPool();
-    let resume;
-    const together = new Bluebird((resolve) => (resume = resolve));
-    let arrivals = 0;
-    function append() {
-      // The second request schedules the callbacks of both.
-      if (++arrivals === 2) setImmediate(resume);
-      return together.then(() => pool.query(APPEND, [id]));
-    }
-    const setup = (_routes, _handler, app) => addRoute(EXPRESS, app, "get", "/touch", append);
-    const { id, send, text } = await serveNotes(t, { setup });
+  for (const [version, Library] of Object.entries({ 2.11: Bluebird2, 3.4: Bluebird34, 3.7: Bluebird })) {
+    test(`Bluebird ${version} runs each callback with the mark of its own request`, async (t) => {
+      const pool = await notesPool();
+      const ways = [
+        (together, write) => together.then(write),
+        (together, write) => Library.map([together], write),
+        (together, write) => Library.resolve([together]).each(write),
+        (together, write) => Library.join(together, together, write),
+        Library.coroutine(function* (together, write) {
+          yield together;
+          return yield write();
+        }),
+      ];
+      let way, together, resume;
+      let arrivals = 0;
+      function append() {
+        // The second request schedules the callbacks of both.
+        if (++arrivals % 2 === 1) together = new Library((resolve) => (resume = resolve));
+        else setImmediate(resume);
+        return way(together, () => pool.query(APPEND, [id]));
+      }
+      const setup = (_routes, _handler, app) => addRoute(EXPRESS, app, "get", "/touch", append);
+      const { id, send, text } = await serveNotes(t, { setup });
 
-    const [agent, person] = await Promise.all([send("GET", "/touch", BOT), send("GET", "/touch")]);
-    assert.match(agent.json.text, OUTSIDE);
-    assert.deepEqual([person.json.text, await text(id)], ["saved", "a!"]);
-  });
+      for (way of ways) {
+        const [agent, person] = await Promise.all([send("GET", "/touch", BOT), send("GET", "/touch")]);
+        assert.match(agent.json.text, OUTSIDE, String(way));
+        assert.equal(person.json.text, "saved", String(way));
+      }
+      assert.equal(await text(id), "a!!!!!");
+    });
+  }
 
   test("a preview and `prepare` cannot write past the checks", async (t) => {
     const pool = await notesPool();
