@@ -18,8 +18,8 @@
 --
 -- It adds these to the settings of section 10:
 --   ringfence.has_rules   `on` if the triggers must also note the rows of the subject, and changes of ignored columns.
---   ringfence.write       Gains `passed_stops`, the number of digests that have matched, and `approved`, whose keys are an action, a
---                         space, and a resource or a collection.
+--   ringfence.write       Gains `passed_stops`, the number of digests that have matched, and `approved`, whose keys are results
+--                         of `change_key`.
 
 -- The net effect of a write on one resource. `is_ignored` means that only ignored columns have changed. `part_actions` are those of
 -- the rows that an edit has added or removed.
@@ -202,7 +202,8 @@ DECLARE
     can_wait boolean := is_stopped AND (attempt @> '{"summary": true}' OR attempt @> '{"atomic": true}');
     item record;
     unleased text[] := '{}';
-    held text[] := '{}';
+    -- Maps each resource to the actions for which a rule holds it.
+    held jsonb := '{}';
     row_actions text[] := '{}';
     uses_statement boolean := false;
     rejection jsonb;
@@ -220,7 +221,8 @@ BEGIN
             INSERT INTO ringfence.postponed_checks VALUES (txid_current(), current_setting('ringfence.depth')::integer,
                 CASE WHEN item.held_action = ANY (ringfence.actions_of(attempt)) THEN 'own_action' ELSE item.held_action END, item.resources);
         ELSE
-            held := held || item.resources;
+            SELECT held || jsonb_object_agg(resource, coalesce(held->resource, '[]') || to_jsonb(item.held_action)) INTO held
+            FROM unnest(item.resources) AS resource;
             row_actions := row_actions || ARRAY(SELECT item.held_action WHERE item.held_action <> ALL (ringfence.actions_of(attempt) || row_actions));
         END IF;
     END LOOP;
@@ -239,22 +241,27 @@ BEGIN
     RETURN ringfence.lack_of_resource_approval(state, changes, held, row_actions, is_stopped, is_trial);
 END $$;
 
+-- Names a held change of a resource, or of any in a collection. An approved edit must not pass a later removal of parts that a rule holds.
+CREATE FUNCTION ringfence.change_key(action text, held_action text, name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT action || ' ' || held_action || ' ' || name
+$$;
+
 -- Does the work of `lack_of_rules` for the `held` resources of a route without `summary`.
 CREATE FUNCTION ringfence.lack_of_resource_approval(
-    state jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_stopped boolean, is_trial boolean
+    state jsonb, changes ringfence.resource_change[], held jsonb, row_actions text[], is_stopped boolean, is_trial boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     max_stops constant integer := 8;
     attempt jsonb := state->'attempt';
     passed_stops integer := coalesce((state->>'passed_stops')::integer, 0);
     stop text := (string_to_array(ringfence.sealed_field(attempt, 'resources'), ','))[passed_stops + 1];
-    is_held jsonb := jsonb_object(held, held);
     approved jsonb := coalesce(state->'approved', '{}');
     first ringfence.resource_change;
     is_whole boolean;
 BEGIN
-    SELECT * INTO first FROM unnest(changes) WHERE is_held ? resource
-        AND NOT approved ?| ARRAY[action || ' ' || resource, action || ' ' || ringfence.collection_of(resource, family)]
+    SELECT * INTO first FROM unnest(changes) WHERE EXISTS (SELECT FROM jsonb_array_elements_text(held->resource) AS held_action
+        WHERE NOT approved ?| ARRAY[ringfence.change_key(action, held_action, resource),
+            ringfence.change_key(action, held_action, ringfence.collection_of(resource, family))])
     ORDER BY resource <> attempt->>'resource', resource LIMIT 1;
     IF NOT FOUND THEN
         RETURN NULL;
@@ -279,8 +286,8 @@ BEGIN
             'the write changes other resources than its approval names');
     END IF;
 
-    SELECT approved || jsonb_object_agg(action || ' ' || name, true) INTO approved
-    FROM unnest(changes), LATERAL (VALUES (resource), (CASE WHEN is_held ? resource AND resource <> attempt->>'resource'
+    SELECT approved || jsonb_object_agg(ringfence.change_key(action, held_action, name), true) INTO approved
+    FROM unnest(changes), jsonb_array_elements_text(held->resource) AS held_action, LATERAL (VALUES (resource), (CASE WHEN resource <> attempt->>'resource'
         AND split_part(stop, ':', 2) = 'open' THEN ringfence.collection_of(resource, family) END)) AS names (name)
     WHERE name IS NOT NULL;
     PERFORM set_config('ringfence.write',
@@ -363,11 +370,10 @@ $$;
 -- Builds the rejection with which a route without `summary` asks for approval. Its summary has a row without columns for each resource.
 -- If the attempt has a statement, the request also includes all that this has approved.
 CREATE FUNCTION ringfence.request_for_resources(
-    attempt jsonb, changes ringfence.resource_change[], held text[], row_actions text[], is_open boolean
+    attempt jsonb, changes ringfence.resource_change[], held jsonb, row_actions text[], is_open boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     change_names constant jsonb := '{"create": "inserted", "edit": "updated", "delete": "deleted"}';
-    is_held jsonb := jsonb_object(held, held);
     stops text := concat_ws(',', ringfence.sealed_field(attempt, 'resources'),
         ringfence.resources_digest(attempt, changes) || CASE WHEN is_open THEN ':open' ELSE '' END);
     known_covers jsonb := (SELECT coalesce(jsonb_agg(DISTINCT scope), '[]')
@@ -381,7 +387,7 @@ BEGIN
         WHERE action = ANY (row_actions) OR ringfence.sealed_field(attempt, action || 's') IS NOT NULL);
     covers := ringfence.covers_for(jsonb_build_object('covers', known_covers), ARRAY(
         SELECT DISTINCT coalesce(CASE WHEN is_open AND resource <> attempt->>'resource' THEN ringfence.collection_of(resource, family) END, resource)
-        FROM unnest(changes) WHERE is_held ? resource), ringfence.as_written(attempt, changes));
+        FROM unnest(changes) WHERE held ? resource), ringfence.as_written(attempt, changes));
     summary := jsonb_strip_nulls(jsonb_build_object(
         'title', ringfence.resources_title(attempt, changes, strpos(stops, ':open') > 0), 'account', nullif(left(attempt->>'account', 256), ''),
         'tables', (SELECT jsonb_agg('{"inserted": 0, "updated": 0, "deleted": 0}' || counts || jsonb_build_object('table', table_name) ORDER BY table_name COLLATE "C")

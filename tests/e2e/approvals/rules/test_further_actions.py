@@ -135,11 +135,17 @@ def test_approved_delete_covers_its_cascade(bank):
     assert bank.ports() == ["uplink"]
 
 
-@pytest.mark.matrix
-def test_error_names_the_missing_declaration(bank):
-    problem = bank.job(DEVICES, "DELETE", "/undeclared/edge")
-    assert problem["error"] == "approval_required" and "the route's `covers`" in problem["detail"]
-    assert bank.ports() == ["a", "b", "uplink"]
+def test_an_approved_route_asks_again_for_an_undeclared_cascade(bank):
+    assert bank.job(DEVICES, "DELETE", "/undeclared/edge") is None
+    assert bank.approved == [(None, None), (None, ["port/a", "port/b"])]
+    assert "an earlier request was approved" in bank.effect
+    assert bank.ports() == ["uplink"]
+
+
+def test_a_handler_in_autocommit_mode_asks_for_each_kind_of_held_change(bank):
+    assert bank.job([*DEVICES, "sweep/all"], "POST", "/sweeps/all") is None
+    assert bank.approved == [(None, ["port/**"]), (None, ["device/**", "port/**"])]
+    assert bank.ports() == ["uplink"] and value(bank.db, "SELECT count(*) FROM devices") == 1
 
 
 @pytest.mark.matrix
@@ -149,7 +155,7 @@ def test_denial_of_a_covered_row_holds(bank):
     assert (bank.balances(), bank.ports()) == ({}, ["a", "b", "uplink"])
 
 
-def test_gateway_asks_once_for_what_the_guard_names(bank, binaries, tmp_path, cleanup):
+def test_gateway_asks_for_what_the_guard_names(bank, binaries, tmp_path, cleanup):
     tenant = bank.tenant
     draft = binaries.cli("gateway", "init", "--guarded", "--name=bank", "--upstream-url", bank.url).stdout
     config = "\n".join(line for line in draft.splitlines() if not line.startswith("listen ="))
@@ -177,6 +183,15 @@ def test_gateway_asks_once_for_what_the_guard_names(bank, binaries, tmp_path, cl
         (None, ["account/vip"]),
         (None, ["port/**"]),
     ]
+
+    # These routes do not name the other rows, so the run needs its own lease.
+    write_set = [{"scope": f"{name}/**", "mode": "optimistic"} for name in ("device", "port", "sweep")]
+    lease = run.call("POST", "/v1/leases", {"write_set": write_set, "ttl_ms": 120_000})
+    for method, path in [("DELETE", "/undeclared/edge"), ("POST", "/sweeps/all")]:
+        bank.approved.clear()
+        bank.db.execute("INSERT INTO devices VALUES ('edge'); INSERT INTO ports VALUES ('a', 'edge')")
+        assert (send(method, path), len(bank.approved)) == (200, 2)
+    run.call("DELETE", f"/v1/leases/{lease['id']}")
 
     assert transfer("frozen", 1) == 403
     assert (bank.balances(), bank.ports()) == ({"ann": -103, "bob": 102, "vip": 1}, ["uplink"])

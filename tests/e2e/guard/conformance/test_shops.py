@@ -25,6 +25,7 @@ from harness.ports import reserve_port
 SERVICES = Path(__file__).with_name("shops")
 AGENT = {"Authorization": "Bearer bot-token"}
 DENIED = (403, "action_not_permitted")
+CLAIM = ("resource", "action", "command", "read_positions", "covers", "summary")
 JOBS = 8
 POSITION = "Ringfence-Read-Position"
 # The Rust shop has no route that deletes, so a new price also cascades.
@@ -105,23 +106,43 @@ def shop(request, cluster, binaries, postgres, tmp_path_factory):
         yield shop
 
 
-def approved_write(cluster, shop, method, product):
-    """Send a write, get the approval that it asks for, and send it again."""
-    run, key, path = cluster.run(), str(uuid.uuid4()), f"/products/{product}"
-    lease = run.acquire(f"product/{product}/**", "optimistic")
+def approved_write(cluster, shop, method, product, requests=1):
+    """Send a write, and again with the approval of each request that it makes."""
+    run, path = cluster.run(), f"/products/{product}"
+    lease = run.acquire("product/**", "optimistic")
     read = HTTP.get(shop.url + path, headers=AGENT | {"Ringfence-Read": "true"})
-    headers = {"If-Match": read.headers["etag"], POSITION: read.headers[POSITION], "Idempotency-Key": key}
-    held = shop.write(method, path, lease, headers)
-    assert outcome(held) == (409, "approval_required")
+    headers = {"If-Match": read.headers["etag"], POSITION: read.headers[POSITION]}
+    response = shop.write(method, path, lease, headers)
 
-    claim = {name: held.json()[name] for name in ("resource", "action", "command", "read_positions")}
-    operation = run.call("POST", "/v1/operations", claim | {"lease": lease["id"]}, key)
-    approval = f"/v1/approvals/{operation['approval']}"
-    cluster.role("approver").call("POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]})
-    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
-    return shop.write(
-        method, path, lease, headers | {"Ringfence-Approval": run.call("GET", approval)["statement"]}
-    )
+    for _ in range(requests):
+        assert outcome(response) == (409, "approval_required")
+        claim, key = (
+            {name: each for name, each in response.json().items() if name in CLAIM},
+            str(uuid.uuid4()),
+        )
+        operation = run.call("POST", "/v1/operations", claim | {"lease": lease["id"]}, key)
+        approval = f"/v1/approvals/{operation['approval']}"
+        cluster.role("approver").call(
+            "POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]}
+        )
+        run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+        approved = {"Idempotency-Key": key, "Ringfence-Approval": run.call("GET", approval)["statement"]}
+        response = shop.write(method, path, lease, headers | approved)
+    return response
+
+
+def test_an_approved_route_asks_again_for_another_held_resource(cluster, shop):
+    set_rules(cluster, {"scope": "product/**", "approval": "per_operation"})
+    product, bundle = shop.add_product(), shop.add_product()
+    shop.db.execute(f"""
+        CREATE FUNCTION follow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            UPDATE products SET cents = NEW.cents WHERE id = {bundle}; RETURN NULL;
+        END $$;
+        CREATE TRIGGER follow AFTER UPDATE ON products FOR EACH ROW WHEN (NEW.id = {product})
+            EXECUTE FUNCTION follow()""")
+
+    assert approved_write(cluster, shop, "PUT", product, requests=2).is_success
+    assert value(shop.db, f"SELECT cents FROM products WHERE id = {bundle}") == 2
 
 
 def test_approval_does_not_extend_to_denied_rows(cluster, shop):

@@ -242,6 +242,13 @@ def test_an_approval_of_the_own_resource_does_not_open_its_cascade(inventory):
     ]
 
 
+def test_an_approved_edit_does_not_pass_a_later_removal_of_its_parts(inventory):
+    attempt = bulk(inventory, hold("delete"), hold("edit"))
+    handler = f"UPDATE devices SET cents = 9 WHERE id = 2{CHECK} {REMOVE_PART}{CHECK}"
+    first, second = requests_until_done(inventory, attempt, handler)
+    assert "removing" not in first["summary"]["title"] and "removing parts" in second["summary"]["title"]
+
+
 def test_a_write_that_would_ask_too_often_names_the_remedy(inventory, agent):
     for kind in range(9):
         agent.execute(f"CREATE TABLE t{kind} (id integer PRIMARY KEY)")

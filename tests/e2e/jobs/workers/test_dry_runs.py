@@ -1,6 +1,6 @@
 """A step makes the guard run a handler with a summary only while the outcome is not known."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import flask
 import psycopg
@@ -17,13 +17,13 @@ from .test_approvals import Inbox
 
 
 class Stock:
-    """A service whose one route labels all parcels of an order, and counts the runs of its handler."""
+    """A service that labels or merges the parcels of an order, and counts the runs of its handlers."""
 
     via = "guard"
 
     def __init__(self, dsn, tenant):
         self.db, self.front, self.runs = psycopg.connect(dsn, autocommit=True), MockUpstream(), 0
-        self._handlers_db = psycopg.connect(dsn)
+        self._handlers_db, self._autocommit = psycopg.connect(dsn), psycopg.connect(dsn, autocommit=True)
         migrate(self.db)
         self.db.execute("CREATE TABLE parcels (id serial PRIMARY KEY, name text, label text)")
         self.db.execute("SELECT ringfence.protect('parcels', 'order/{name}', show => '{label}')")
@@ -41,6 +41,18 @@ class Stock:
             )
             return {"id": 1}
 
+        plain = options | {"summary": False, "database": lambda: self._autocommit}
+
+        @app.post("/orders/<name>/merge")
+        @guarded(self._guard, "order/{name}", "merge", **plain)
+        def merge(name):
+            self.runs += 1
+            self._autocommit.execute(
+                "UPDATE parcels SET label = 'all' WHERE name = %s AND label = 'none'", [name]
+            )
+            self._autocommit.execute("DELETE FROM parcels WHERE name = %s AND label <> 'all'", [name])
+            return {"id": 1}
+
         def forward(request):
             response = app.test_client().open(
                 request.path, method=request.method, headers=dict(request.headers), data=request.body
@@ -54,7 +66,7 @@ class Stock:
         return dict(self.db.execute("SELECT id, label FROM parcels WHERE name = %s", [name]).fetchall())
 
     def close(self):
-        for each in (self._guard, self.front, self._handlers_db, self.db):
+        for each in (self._guard, self.front, self._handlers_db, self._autocommit, self.db):
             each.close()
 
 
@@ -130,3 +142,23 @@ def test_a_write_asks_again_with_one_dry_run_after_an_edit(stock, order, inbox, 
     inbox.approve()
     assert attempt() == (None, 1) and order.effects == ["air"]
     assert "data changed" in inbox.requests(state="consumed")[0]["effect"]
+
+
+def test_a_write_asks_again_for_a_further_held_change(tenant, stock, order, inbox):
+    def attempt():
+        stock.runs = 0
+        with order.take() as lease, suppress(ApprovalPending):
+            lease.step("merge", lambda: order.send(lease, "merge", "").status_code)
+        return stock.runs, sorted(each["state"] for each in inbox.requests())
+
+    rule = {"scope": order.resource, "approval": "per_operation"}
+    tenant.set_rules(rule | {"actions": ["delete"]}, rule | {"actions": ["edit"]})
+    stock.db.execute("INSERT INTO parcels (name, label) VALUES (%s, 'spare')", [order.name])
+    assert attempt() == (1, ["pending"])
+    inbox.approve()
+
+    # The first request, with which a later attempt begins, does not replace the second.
+    assert attempt() == attempt() == (1, ["pending", "superseded"])
+    assert sorted(order.effects) == ["none", "spare"]
+    assert "an earlier request was approved" in inbox.approve()["effect"]
+    assert attempt()[0] == 1 and order.effects == ["all"]

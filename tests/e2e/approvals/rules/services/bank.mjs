@@ -34,4 +34,15 @@ async function remove(req, res) {
 const deletion = { ...common, resource: "device/{id}", action: "delete" };
 routes.delete("/devices/:id", { ...deletion, covers: ["port/**"] }, remove);
 routes.delete("/undeclared/:id", deletion, remove);
+
+const sweep = { protected: true, positions: false, creates: true, resource: "sweep/{id}", action: "sweep" };
+routes.post("/sweeps/:id", sweep, async (req, res) => {
+  for (const [table, row] of [
+    ["ports", "a"],
+    ["ports", "b"],
+    ["devices", "edge"],
+  ])
+    await guard.db(req, pool).query(`DELETE FROM ${table} WHERE id = $1`, [row]);
+  res.json(null);
+});
 app.listen(Number(process.env.PORT), "127.0.0.1");

@@ -59,4 +59,11 @@ def delete_undeclared(id: str, db: Db) -> None:
     db.execute("DELETE FROM devices WHERE id = %s", [id])
 
 
+@app.post("/sweeps/{id}")
+@guarded(guard, "sweep/{id}", "sweep", protected=True, positions=False, creates=True)
+def sweep(id: str, db: Db) -> None:
+    for table, row in [("ports", "a"), ("ports", "b"), ("devices", "edge")]:
+        db.execute(f"DELETE FROM {table} WHERE id = %s", [row])
+
+
 uvicorn.run(app, host="127.0.0.1", port=int(os.environ["PORT"]), log_level="warning")
