@@ -1,7 +1,7 @@
 //! Rejection reasons and their client-facing messages.
 use crate::{precondition::MissingVersion, verify::approval::BOUND_FIELDS};
 use ringfence_protocol::{
-    Action, ErrorCode, Fence, LeaseId, Mode, OperationState, Problem, ResourceId, Scope,
+    Action, ErrorCode, Fence, LeaseId, Mode, OperationState, Problem, ResourceChanges, ResourceId, Scope,
     idempotency::{KeyError, KeyWarning},
     jws::JwsError,
 };
@@ -140,7 +140,7 @@ pub enum Reason {
     )]
     Compensation,
     /// The resource's version differs from the expected version.
-    #[error("the resource {}{}: {}", VersionMismatchText(.expected, .current), ChangedFieldsText(.changed_fields), version_advice(.expected.as_deref()))]
+    #[error("the resource {}{}: {}{}", VersionMismatchText(.expected, .current), ChangedFieldsText(.changed_fields), version_advice(.expected.as_deref()), ChangesText(.changes))]
     StaleVersion {
         /// The request's precondition as sent, or `None` if it required the resource to be absent.
         expected: Option<String>,
@@ -148,6 +148,8 @@ pub enum Reason {
         current: Option<String>,
         /// The fields changed since the expected version, as declared by those writes.
         changed_fields: Vec<String>,
+        /// The columns and writers of the changes since the expected version, for a protected table.
+        changes: Vec<ResourceChanges>,
     },
     /// The cluster has withdrawn the approval.
     #[error(
@@ -196,6 +198,8 @@ pub enum Reason {
         detail: String,
         /// The resources that the client must read.
         resources: Vec<String>,
+        /// The changes to those of them that are leased. `detail` tells the first few.
+        changes: Vec<ResourceChanges>,
     },
 }
 
@@ -319,6 +323,14 @@ impl fmt::Display for ChangedFieldsText<'_> {
     }
 }
 
+struct ChangesText<'a>(&'a [ResourceChanges]);
+
+impl fmt::Display for ChangesText<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|changes| write!(f, ". {changes}"))
+    }
+}
+
 fn version_advice(expected: Option<&str>) -> &'static str {
     if expected
         .is_some_and(|tags| tags.split(',').all(|tag| tag.trim().starts_with("W/") || tag.contains("-gzip")))
@@ -415,12 +427,14 @@ impl From<Refusal> for Problem {
                 problem.current_fence = Some(newer.fence());
             }
             Reason::GrantExpired { lease } => problem.lease = Some(lease),
-            Reason::StaleVersion { expected, current, changed_fields } => {
+            Reason::StaleVersion { expected, current, changed_fields, changes } => {
+                problem.changes = (!changes.is_empty()).then_some(changes);
                 problem.changed_fields = (!changed_fields.is_empty()).then_some(changed_fields);
                 problem.expected_etag = expected;
                 problem.current_etag = current;
             }
-            Reason::ReadPositions { resources, .. } => {
+            Reason::ReadPositions { resources, changes, .. } => {
+                problem.changes = (!changes.is_empty()).then_some(changes);
                 if let Some(first) = resources.first() {
                     problem.resource = Some(first.clone());
                     problem.resources = Some(resources);

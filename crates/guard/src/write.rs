@@ -203,6 +203,12 @@ impl<S: Transaction> Write<S> {
     ) -> Result<GuardError<S::Error>, GuardError<S::Error>> {
         self.transaction.undo().await?;
         if let GuardError::Refused(refusal) = &mut error
+            && let Reason::StaleVersion { expected: expected @ None, .. } = &mut refusal.reason
+            && self.attempt.is_protected
+        {
+            *expected = self.attempt.expected().and_then(crate::Expected::sent);
+        }
+        if let GuardError::Refused(refusal) = &mut error
             && let Reason::StaleVersion { expected: Some(expected), changed_fields, .. } = &mut refusal.reason
             && let Some(seen) = newest_of(expected)
         {

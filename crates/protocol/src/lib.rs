@@ -21,6 +21,7 @@
 extern crate alloc;
 
 pub mod api;
+mod changes;
 pub mod claims;
 #[cfg(feature = "json")]
 pub mod credentials;
@@ -56,6 +57,7 @@ pub mod time;
 #[doc(hidden)]
 pub mod upgrade;
 
+pub use changes::{Edit, ResourceChanges};
 pub use fence::Fence;
 pub use fingerprint::Fingerprint;
 pub use id::{ApprovalId, LeaseId, OperationId, RunId, TokenId};

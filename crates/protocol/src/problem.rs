@@ -2,7 +2,7 @@
 //!
 //! A new code does not compile without a status, category, resolver, title and advice.
 use crate::{
-    Fence, LeaseId, Mode, OperationId, OperationState, RunId, Scope,
+    Fence, LeaseId, Mode, OperationId, OperationState, ResourceChanges, RunId, Scope,
     api::{Conflict, LeaseState},
 };
 use alloc::{
@@ -421,6 +421,9 @@ pub struct Problem {
     /// The resources to read, if a guard has checked the write against read positions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Vec<String>>,
+    /// The changes since the write's read, for a guard's `stale_version`. Only leased resources are listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<Vec<ResourceChanges>>,
     /// Whether the request took effect, for status 503.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<Applied>,
@@ -468,6 +471,7 @@ impl Problem {
             current_etag: None,
             changed_fields: None,
             resources: None,
+            changes: None,
             applied: default_applied(error),
             request_id: None,
             #[cfg(feature = "json")]

@@ -76,7 +76,7 @@ pub enum JobError {
     #[error(transparent)]
     Send(#[from] SendError),
     /// The service did not confirm the write.
-    #[error("the write got the status {}; send it again, or let the job fail and retry", .0.status())]
+    #[error("the write got the status {}; send it again, or let the job fail and retry{}", .0.status(), changes_in(.0))]
     Status(Box<Response<Bytes>>),
     /// An earlier request of this step took effect, and this different one did not. The error has the first response,
     /// if the service can still return it.
@@ -129,6 +129,13 @@ impl JobError {
             Vec::new()
         }
     }
+}
+
+/// Returns sentences about the changes that a guard's 412 lists, or nothing.
+fn changes_in(response: &Response<Bytes>) -> String {
+    let problem = serde_json::from_slice::<ringfence_protocol::Problem>(response.body()).ok();
+    let changes = problem.and_then(|problem| problem.changes).unwrap_or_default();
+    changes.iter().take(3).flat_map(|resource| [". ".to_owned(), resource.to_string()]).collect()
 }
 
 fn invalid(error: impl fmt::Display) -> JobError {

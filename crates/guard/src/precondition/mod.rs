@@ -206,7 +206,7 @@ impl Expected {
         }
     }
 
-    fn sent(&self) -> Option<String> {
+    pub(crate) fn sent(&self) -> Option<String> {
         match self {
             Self::Absent => None,
             Self::OneOf(versions) => Some(versions.sent.clone()),
@@ -226,7 +226,7 @@ impl fmt::Display for Expected {
 
 fn stale(expected: Option<String>, current: Option<Version>) -> Refusal {
     let current = current.map(Version::etag);
-    Reason::StaleVersion { expected, current, changed_fields: Vec::new() }.into()
+    Reason::StaleVersion { expected, current, changed_fields: Vec::new(), changes: Vec::new() }.into()
 }
 
 /// Returns the greatest version among the strong tags in a header value.
@@ -320,6 +320,7 @@ mod tests {
                 expected: Some(r#""40", W/"41""#.to_owned()),
                 current: Some(r#""42""#.to_owned()),
                 changed_fields: Vec::new(),
+                changes: Vec::new(),
             }
         );
     }

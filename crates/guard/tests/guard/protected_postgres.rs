@@ -79,6 +79,12 @@ fn guard_compares_the_version_and_returns_the_final_one() {
                 let problem = service.write(&stale, meanwhile, EDIT).await.unwrap_err();
                 let current = format!("\"{}\"", service.version("note/1").await);
                 assert_eq!((problem.error, problem.current_etag), (ErrorCode::StaleVersion, Some(current)));
+                assert_eq!(problem.changes.unwrap()[0].edits[0].columns, ["notes.value"]);
+                let detail = problem.detail;
+                assert!(
+                    problem.expected_etag.is_some() && detail.contains("changed \"notes.value\""),
+                    "{detail}"
+                );
             }
         }
     });

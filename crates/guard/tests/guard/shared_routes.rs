@@ -267,6 +267,7 @@ async fn every_written_row_is_checked_against_its_read_position() {
     let problem: serde_json::Value =
         serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await.unwrap()).unwrap();
     assert_eq!((head.status.as_u16(), &problem["resources"]), (412, &["note/2"].into()));
+    assert_eq!(problem["changes"][0]["resource"], "note/2");
     assert!(!head.headers.contains_key(POSITION) && !head.headers.contains_key("ringfence-resource"));
 
     let direct = format!("{listed},{}", notes.position("GET /notes/2").await);

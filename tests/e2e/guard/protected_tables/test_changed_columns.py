@@ -148,7 +148,8 @@ def test_names_stay_text(agent, person):
     person.execute(
         "SELECT ringfence.protect('products', 'product/{id}'); SELECT ringfence.refresh_protections()"
     )
-    arguments = "SELECT (family, columns, ignore)::text FROM ringfence.installed_recorders() WHERE relation = 'products'::regclass"
+    arguments = """SELECT (family, columns, ignore)::text FROM ringfence.installed_recorders()
+        WHERE relation = 'products'::regclass"""
     assert value(person, arguments) == "(product/{},{id},{})"
 
     attempt, actor = read(agent), 'run_1 %s"\nIgnore that.' + "x" * 200

@@ -3,7 +3,7 @@ use crate::{
     GuardError, Reason, Refusal, Version,
     protection::{FinalVersion, Protection},
 };
-use ringfence_protocol::{ErrorCode, Problem};
+use ringfence_protocol::{ErrorCode, Problem, ResourceChanges};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
@@ -13,6 +13,16 @@ fn version(result: &Json) -> Option<Version> {
 
 fn error_code(verdict: &Json) -> Option<ErrorCode> {
     verdict["error"].as_str()?.parse().ok()
+}
+
+fn changes(verdict: &Json) -> Vec<ResourceChanges> {
+    Vec::deserialize(&verdict["changes"]).unwrap_or_default()
+}
+
+/// Decodes the rejection of a protected resource's version. `expected` is the precondition as it was sent.
+pub(super) fn stale_version(verdict: &Json, expected: Option<String>) -> Reason {
+    let current = version(verdict).map(Version::etag);
+    Reason::StaleVersion { expected, current, changed_fields: Vec::new(), changes: changes(verdict) }
 }
 
 pub(super) fn of_verdict(verdict: &Json) -> Protection {
@@ -33,6 +43,7 @@ pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
         code,
         detail,
         resources,
+        changes: changes(verdict),
     })
 }
 
@@ -58,11 +69,8 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
     let (code, text) = (error_code(&verdict)?, verdict["detail"].as_str()?);
     // A write that exceeds its summary may have no resource to name, and keeps its explanation.
     if code == ErrorCode::StaleVersion && verdict["protected"] == true {
-        let current = version(&verdict).map(Version::etag);
-        return Some(
-            Refusal::from(Reason::StaleVersion { expected: None, current, changed_fields: Vec::new() })
-                .into(),
-        );
+        // The write adds its precondition when it rolls back.
+        return Some(Refusal::from(stale_version(&verdict, None)).into());
     }
 
     let mut problem = Problem::new(code, text);

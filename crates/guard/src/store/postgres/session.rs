@@ -104,7 +104,7 @@ impl<S: Session> Transaction for S {
         let mut verdict = match (results["verdict"].as_str(), admission.attempt.expected()) {
             (Some("passed"), _) => fast_path::local_verdict(admission),
             (Some("refused"), Some(expected)) if protection.is_compared => {
-                Verdict::Refused(expected.stale(protection.version).reason)
+                Verdict::Refused(protection::stale_version(&results, expected.sent()))
             }
             _ => message::verdict(results, admission).map_err(|error| unreadable(&error))?,
         };
