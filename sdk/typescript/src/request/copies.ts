@@ -1,9 +1,12 @@
 /**
  * Finds the writes whose copy may be older than a write of another task in their run. This module does no I/O.
  *
- * JavaScript has no identity for a task, so only the order of requests can show that there are several. A resource is
+ * JavaScript has no identity for a task, so the order of requests must show that there are several. A resource is
  * shared once a write follows two reads of it, or a read or a write overlaps a write. That lasts, because no later
  * request shows whose copy it has. Letting each read pay for one write would lose edits when a task retries.
+ *
+ * The order cannot tell a task's second save of one copy from that of the task which has read since. The reads in a
+ * write's async context can, so a resource is also shared once a write's read precedes a write from another copy.
  */
 import { type CopyFacts, type DirectRead, put, urlsAbove } from "./remembered.js";
 
@@ -18,7 +21,15 @@ class Copies {
   /** The moments at which the last read and the last write ended. */
   readAt = 0;
   writtenAt = 0;
+  /** The read in the async context of the last write. */
+  writtenFrom?: Copy;
   isShared = false;
+}
+
+/** One read of a resource, and the moment at which it began. */
+export interface Copy {
+  readonly of: Copies;
+  readonly began: number;
 }
 
 /** A request of a step, in the form that a later attempt replays. */
@@ -56,7 +67,7 @@ export class RunCopies {
     read: DirectRead | undefined,
     began: number,
     step?: StepCopies,
-  ): void {
+  ): Copy {
     const atUrl = this.#byUrl.get(url);
     const copies =
       this.#byResource.get(resource) ?? (atUrl && !(resource && atUrl.resource) ? atUrl : new Copies());
@@ -65,16 +76,26 @@ export class RunCopies {
 
     copies.isShared ||= [copies, atUrl].some((each) => each && (each.writing > 0 || each.writtenAt > began));
     [copies.latest, copies.readAt] = [read, this.tick()];
-    if ((step?.firstReads.get(copies) ?? 0) > copies.writtenAt) return;
+    if ((step?.firstReads.get(copies) ?? 0) > copies.writtenAt) return { of: copies, began };
 
     copies.reads++;
     this.#hasHadTwoCopies ||= copies.reads > 1 && copies.resource !== undefined;
     step?.firstReads.set(copies, began);
     step?.events.push([copies.isShared ? "shared" : "read", url, resource]);
+    return { of: copies, began };
   }
 
-  /** `ownCopies` is 0 for a function with `rereads`, whose reads are not counted here, and otherwise 1. */
-  beginWrite(url: string, method: string, ownCopies: 0 | 1, step?: StepCopies): CopyWrite {
+  /**
+   * `ownCopies` is 0 for a function with `rereads`, whose reads are not counted here, and otherwise 1. `inContext` has the
+   * reads that precede the write in its async context, oldest first.
+   */
+  beginWrite(
+    url: string,
+    method: string,
+    ownCopies: 0 | 1,
+    step?: StepCopies,
+    inContext: readonly Copy[] = [],
+  ): CopyWrite {
     const [copies, began] = [this.#byUrl.get(url) ?? new Copies(), this.tick()];
     put(this.#byUrl, url, copies);
 
@@ -91,6 +112,10 @@ export class RunCopies {
       .map((each) => this.#byUrl.get(each))
       .find((each) => each?.resource);
     const own = known ?? copies;
+    const copy = own.resource || !isCollection ? inContext.findLast((each) => each.of === own) : undefined;
+    if (copy && copy !== own.writtenFrom && copy.began < own.writtenAt) own.isShared = true;
+    own.writtenFrom = copy;
+
     const isIdle = own.writing + copies.writing === 0 && !hasWriteBelow;
     const isCurrent = isIdle && (step?.firstReads.get(own) ?? 0) > own.writtenAt;
     const isShared = !isCurrent && (copies.isShared || own.isShared || (own !== copies && own.writing > 0));
@@ -111,6 +136,7 @@ export class RunCopies {
           copies.isShared || named.writing > 0 || Math.max(named.readAt, named.writtenAt) > began;
         noteWrite(named, ownCopies);
         named.writtenAt = copies.writtenAt;
+        named.writtenFrom = inContext.findLast((each) => each.of === named);
         put(this.#byUrl, url, named);
       }
       if (named.readAt) step?.events.push([named.isShared ? "shared" : "write", url, named.resource ?? ""]);

@@ -5,14 +5,15 @@
  * follows it in its async context.
  */
 import { InvalidRequest } from "../common/errors.js";
-import { type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
+import { type Copy, type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
 import { isSuccess, markUnsent, problemOf, resourcesToRead } from "./evidence.js";
 import { fitHeaders } from "./header-budget.js";
-import { markRead, markWrite } from "./lines.js";
+import { copiesOfLine, type MarkedRead, markRead, markWrite } from "./lines.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
 import { isWrite, type Prepared } from "./prepare.js";
 import {
   Actions,
+  type DirectRead,
   type DirectReads,
   directReads,
   type PendingWrite,
@@ -52,7 +53,7 @@ export interface Caller {
   rereader?: Rereader;
   step?: StepReads;
   /** Collects what a read without either has shown. */
-  shown?: DirectReads;
+  mark?: MarkedRead;
 }
 
 /** A program's stub for `fetch` can return a read without headers. */
@@ -78,21 +79,25 @@ export class RunReads {
 
   /** Call this before the read's first `await`. */
   beginRead(caller: Caller): Caller {
-    return caller.rereader || caller.step ? caller : { shown: markRead(this) };
+    return caller.rereader || caller.step ? caller : { mark: markRead(this) };
   }
 
   /** `began` is the moment of the request, from `copies.tick`. */
-  noteRead(address: string, response: Response, { rereader, step, shown }: Caller, began: number): void {
+  noteRead(address: string, response: Response, { rereader, step, mark }: Caller, began: number): void {
     const read = positionsIn(response);
     if (read.isEmpty || !URL.canParse(address)) return;
     const [{ origin, pathname }, direct] = [parseUrl(address), directReads(read)];
     const url = urlOf(origin, pathname);
     this.remembered.noteRead(origin, pathname, read);
 
-    for (const each of direct) shown?.set(...each);
+    const noteCopy = (resource: string, shown?: DirectRead) => {
+      const copy = this.copies.noteRead(url, resource, shown, began, step?.copies);
+      mark?.copies.push(copy);
+    };
+    for (const each of direct) mark?.shown.set(...each);
     if (rereader) rereader.hasRead = true;
-    else if (direct.size === 0) this.copies.noteRead(url, "", undefined, began, step?.copies);
-    else for (const each of direct) this.copies.noteRead(url, ...each, began, step?.copies);
+    else if (direct.size === 0) noteCopy("");
+    else for (const each of direct) noteCopy(...each);
     if ((rereader ?? this).actions.noteRead(url) && !rereader) step?.readUrls.push(url);
 
     const unrenewed = [...direct.keys()].filter((name) => !step?.renewed.has(name));
@@ -107,6 +112,7 @@ export class WriteReads {
   /** The remedy for the last response, if that is a conflict whose cause only the client knows. */
   advice?: string;
   readonly #reader: Reader;
+  readonly #inContext: readonly Copy[];
   #write?: PendingWrite;
   #copy?: CopyWrite;
   #began = 0;
@@ -118,6 +124,7 @@ export class WriteReads {
     private readonly caller: Caller,
   ) {
     this.#reader = caller.rereader ?? caller.step?.reader ?? markWrite(reads, reads.newReader());
+    this.#inContext = caller.rereader || caller.step ? [] : copiesOfLine(reads);
   }
 
   /** Sets the header before the first send. Every later copy keeps it. */
@@ -130,7 +137,8 @@ export class WriteReads {
     if (rereader && isChecked && remembered.mayReplace(url, method))
       this.#reserve(rereader, url, `${method} ${pathname}`);
     this.#began = copies.tick();
-    if (isWrite(address, init)) this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies);
+    if (isWrite(address, init))
+      this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies, this.#inContext);
     for (const each of [actions, this.#reader.actions]) each.noteWrite(url);
 
     if (isChecked) {

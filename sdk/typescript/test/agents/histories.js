@@ -95,13 +95,9 @@ async function runHistory(seed, id, lease) {
   await appendAsPerson(".");
   const kinds = [editor, downloader, poller, blindRetrier, saverAfterAction, doubleSaver];
   const actors = [person, person, ...Array.from({ length: 1 + below(3) }, () => kinds[below(kinds.length)])];
-  // Beside another task, a second write from one read looks like that task's, so the manual asks for `rereads`.
-  const needsRereads = (actor) => actors.length > 3 && [saverAfterAction, doubleSaver].includes(actor);
-  const sendOf = (actor) =>
-    needsRereads(actor) ? guardFetch(lease, { fetch: inTurns, rereads: [] }) : shared;
   const tasks = actors.map((actor, number) =>
     turn()
-      .then(() => actor(`w${number}.`, newTask(sendOf(actor))))
+      .then(() => actor(`w${number}.`, newTask(shared)))
       .finally(() => onYield()),
   );
   while (turns.length > 0)

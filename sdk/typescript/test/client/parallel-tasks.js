@@ -135,6 +135,41 @@ describe("the tasks of a run", () => {
     assert.ok((await write("PUT", "/doc/2")).ok);
   });
 
+  it("tells a second save of one copy from that of a task which has read since", async () => {
+    async function keepsWriter(work) {
+      const kept = [];
+      const fetch = async (_, { method, headers }) => {
+        if (method) kept.push(headers.get(POSITION).includes("writer"));
+        return new Response("", { headers: method ? {} : { [POSITION]: expandPositions("doc/1=A1") } });
+      };
+      const send = guardFetch(newLease(), { fetch });
+      const [read, save] = [{}, { method: "PUT" }].map((init) => () => send("http://shop.test/doc/1", init));
+      await setImmediate().then(() => work(read, save));
+      return kept;
+    }
+    /** Runs requests in a context of their own, as a helper does after an `await`. */
+    async function apart(...requests) {
+      await setImmediate();
+      for (const request of requests) await request();
+    }
+    const inOrder = (script) => keepsWriter((read, save) => apart(...script(read, save)));
+
+    assert.deepEqual(await inOrder((read, save) => [read, save, () => apart(read, save), save]), [
+      true,
+      true,
+      false,
+    ]);
+
+    // These are one task.
+    for (const script of [
+      (read, save) => [read, save, save, read, save],
+      (read, save) => [read, () => apart(save, save), save],
+      (read, save) => [read, save, ...[read, save, read, save].map((each) => () => apart(each))],
+      (read, save) => [read, save, () => apart(read, save), read, save],
+    ])
+      assert.deepEqual(await inOrder(script), [true, true, true], String(script));
+  });
+
   it("tells a program that polls to use `rereads`", async () => {
     const fetch = async (_, { method, headers }) => {
       if (!method) return new Response("", { headers: { [POSITION]: expandPositions("doc/1=A1") } });
