@@ -199,8 +199,11 @@ export default function positions() {
 
   test("only a command that is declared to leave the stock alone disregards a sale", async (t) => {
     const disregardsIndependent = ({ sql }) => !sql.includes("stock = 9");
-    const { a, read, row, sql, write } = await serveProducts(t, { route: { disregardsIndependent } });
+    const { a, lease, read, row, sql, write } = await serveProducts(t, { route: { disregardsIndependent } });
     const listed = await read();
+    const held = await write(listed, set("price = 90", a), lease({ apr: ["edit"] }));
+    assert.equal(held.json.read_positions, `${listed},disregards=independent`);
+
     await sql(set("stock = 4", a));
     assert.equal((await write(listed, set("stock = 9", a))).result, "412 stale_version");
     assert.equal((await write(listed, set("price = 90", a))).result, "200 created");

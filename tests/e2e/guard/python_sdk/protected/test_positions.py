@@ -316,7 +316,8 @@ def test_a_preview_and_a_request_for_approval_have_the_positions(guard, grants, 
     claims = jwt.decode(token := headers["Ringfence-Grant"], options={"verify_signature": False})
     claims["scopes"][0]["apr"] = ["*"]
     headers["Ringfence-Grant"] = jwt.encode(claims, grants._key, "EdDSA", jwt.get_unverified_header(token))
-    for options, expected in ((CHECKED, position), ({"versioned": False}, None)):
+    disregarding = (CHECKED | {"disregards_independent": True}, f"{position},disregards=independent")
+    for options, expected in ((CHECKED, position), disregarding, ({"versioned": False}, None)):
         problem = json.loads(note.write(headers, **options).body)
         assert (problem["error"], problem.get("read_positions")) == ("approval_required", expected)
 
