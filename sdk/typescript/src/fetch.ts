@@ -10,6 +10,7 @@ import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";
 import { Attempt } from "./once/attempt.js";
 import { warnIfBlockedByCaller } from "./once/nesting.js";
+import { problemOf } from "./request/evidence.js";
 import {
   type Fetch,
   isMcp,
@@ -151,7 +152,7 @@ export function guardFetch(
     const positions = observers.getStore() ? undefined : new WriteReads(reads, caller);
     const adapter = adapterOf(positions);
 
-    const sending = releasing(prepare(input, init), async (preparing) => {
+    const sending = releasing(afterFreeze(lease, prepare(input, init)), async (preparing) => {
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
       for (const header of Object.entries(headersOf(attempt ?? source))) request.init.headers.set(...header);
@@ -195,7 +196,16 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     async send(request) {
       lease?.check();
       request.init.headers.set("Authorization", `Bearer ${run.token}`);
-      const response = await sendUntil(now() + waitMs, fetch, request);
+      let response = await sendUntil(now() + waitMs, fetch, request);
+      while (
+        worker &&
+        (await mayBeFrozen(response)) &&
+        (await worker.lease.outlastFreeze(request.init.signal))
+      ) {
+        await response.body?.cancel();
+        worker.lease.check();
+        response = await sendUntil(now() + waitMs, fetch, request);
+      }
       observers.getStore()?.onResponse(request.init.method, request.url, response, true);
       return response;
     },
@@ -211,7 +221,8 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     if (mayWrite) checkStepRun(run);
     const isRecorded = worker && mayWrite;
 
-    return releasing(prepare(isRequest(input) ? input : url, init), async (preparing) => {
+    const prepared = prepare(isRequest(input) ? input : url, init);
+    return releasing(isRecorded ? afterFreeze(worker.lease, prepared) : prepared, async (preparing) => {
       if (isRecorded && isMcp(input, init)) return worker.sendMcp(adapter, preparing);
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
@@ -261,6 +272,25 @@ function withHeaders(init?: RequestInit): RequestInit | undefined {
   return init?.headers && Symbol.iterator in init.headers && "next" in init.headers
     ? { ...init, headers: new Headers(init.headers) }
     : init;
+}
+
+/** Holds a write back during a freeze. A job has not recorded it yet, so its outcome stays known if the worker dies. */
+function afterFreeze(lease: Lease, preparing: Promise<Prepared>): Promise<Prepared> {
+  if (!lease.isFrozen) return preparing;
+  return preparing.then(async (request) => {
+    await lease.waitWhileFrozen(request.init.signal).catch(async (error: unknown) => {
+      await release(request);
+      throw error;
+    });
+    return request;
+  });
+}
+
+/** A preset's error has no field, so only a new grant shows whether a freeze has caused it. */
+async function mayBeFrozen(response: Response): Promise<boolean> {
+  if (response.headers.get("Ringfence-Error") !== "forbidden") return false;
+  const { field, category } = await problemOf(response);
+  return field === "freeze" || !category;
 }
 
 /** Calls `use` before the body has been read, so that a step learns of a write that its function does not await. */

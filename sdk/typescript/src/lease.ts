@@ -1,4 +1,4 @@
-import { ConfigurationError, isError, StepError } from "./common/errors.js";
+import { ConfigurationError, isError, StepError, warn } from "./common/errors.js";
 import { rejectUnknown } from "./common/options.js";
 import { now, sleep } from "./common/time.js";
 import type { LeaseInfo, PreviousHolder } from "./common/types.js";
@@ -11,6 +11,7 @@ import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once
 import { noteWrite } from "./request/invocation.js";
 import type { Run, Work } from "./run.js";
 import { readGatewayUrl } from "./transport/directory.js";
+import { FREEZE_POLL_MS, freezeOf } from "./transport/freeze.js";
 import { quoteKey } from "./transport/wire.js";
 
 /** These would give a child process the worker's own tokens, or the run or the history of another job. */
@@ -72,15 +73,54 @@ export class Lease {
   }
 
   /**
-   * Renews the lease now, because a guard finds this grant outdated. Returns a newer grant, if one comes in time.
+   * Renews the lease now, because a guard finds this grant outdated. Returns a newer grant, if one comes in time, and
+   * waits for the end of any freeze.
    *
    * @internal
    */
-  async renewGrant(rejected: string | null): Promise<string | undefined> {
+  async renewGrant(rejected: string | null, signal?: AbortSignal): Promise<string | undefined> {
+    await this.#replaceGrant(rejected);
+    await this.waitWhileFrozen(signal);
+    return this.#state.grant === rejected || this.#state.reason() ? undefined : this.#state.grant;
+  }
+
+  /**
+   * Renews the lease now, and waits for the end of any freeze that this shows. Returns whether there was one.
+   *
+   * @internal
+   */
+  async outlastFreeze(signal?: AbortSignal): Promise<boolean> {
+    await this.#replaceGrant(this.#state.grant ?? null);
+    return this.waitWhileFrozen(signal);
+  }
+
+  /** @internal */
+  get isFrozen(): boolean {
+    return freezeOf(this.#state.grant) !== undefined;
+  }
+
+  /**
+   * Waits until the lease can write, or is lost. Returns whether it was frozen.
+   *
+   * @internal
+   */
+  async waitWhileFrozen(signal?: AbortSignal): Promise<boolean> {
+    const [state, reason] = [this.#state, freezeOf(this.#state.grant)];
+    if (reason === undefined) return false;
+
+    warn(`lease ${this.id} waits for \`ringfence unfreeze\`, because agents are frozen`, reason);
+    while (this.isFrozen && !state.reason()) {
+      // With a long TTL, the next renewal can be minutes away.
+      state.renewAt = Math.min(state.renewAt, now() + FREEZE_POLL_MS);
+      await sleep(FREEZE_POLL_MS / 10, signal);
+    }
+    return true;
+  }
+
+  async #replaceGrant(rejected: string | null): Promise<void> {
     const [state, deadline] = [this.#state, now() + MAX_GRANT_WAIT_MS];
     if (state.grant === rejected) state.renewAt = now();
     while (state.grant === rejected && !state.reason() && now() < deadline) await sleep(GRANT_POLL_MS);
-    return state.grant === rejected || state.reason() ? undefined : state.grant;
   }
 
   /** Throws `LeaseLost` after a loss, even if the event loop has been blocked since. */

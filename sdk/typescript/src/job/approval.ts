@@ -22,6 +22,7 @@ import type { TakenLease } from "../lease.js";
 import { isRunOver } from "../lease/keeper.js";
 import { problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
+import { isFreeze, waitUntilLifted } from "../transport/freeze.js";
 import { findByKey } from "../transport/operations.js";
 
 export const STATEMENT = "Ringfence-Approval";
@@ -114,6 +115,10 @@ export async function obtain(lease: TakenLease, key: string, claim: Claim, wait:
     return await claimUntilDecided(lease, key, claim, wait);
   } catch (error) {
     if (hasCode(error, "fingerprint_conflict", "key_retired")) return { kind: "spent" };
+    if (isFreeze(error)) {
+      await waitUntilLifted(lease.run, error, wait.signal);
+      return { kind: "outdated" };
+    }
     if (error instanceof Stale) return { kind: "outdated" };
     if (error instanceof Forbidden && error.problem?.field === "policy") {
       const message = `${claim.action} on ${claim.resource} was denied: ${error.problem.detail}`;

@@ -44,9 +44,12 @@ export async function lookUp(
   { keys, responses = false, isPatient = true }: { keys: string[]; responses?: boolean; isPatient?: boolean },
 ): Promise<LookupResult | undefined> {
   const [method, url] = target.split(" ") as [string, string];
-  const deadline = now() + (isPatient ? RETRY_FOR_MS : 0);
+  let deadline = now() + (isPatient ? RETRY_FOR_MS : 0);
 
   for (let failures = 0; ; failures++) {
+    // A guard accepts no lookup with the grant of a frozen lease.
+    if (lease.isFrozen && (await lease.waitWhileFrozen())) deadline = now() + RETRY_FOR_MS;
+
     const timeout = new AbortController();
     // `AbortSignal.timeout` would keep its timer for long after the response.
     const timer = setTimeout(() => timeout.abort(new Error("the lookup timed out")), TIMEOUT_MS).unref();

@@ -77,14 +77,18 @@ async function poll(
 ): Promise<PolledLease | "dropped"> {
   const polled = Poller.of(session).add(lease);
   try {
-    while (now() < deadline + LATE_MS) {
-      const outcome = await polled.outcome(deadline + LATE_MS, signal);
-      if (outcome) return outcome;
-    }
+    for (let until = deadline + LATE_MS; ; until = now() + LATE_MS) {
+      while (now() < until) {
+        const outcome = await polled.outcome(until, signal);
+        if (outcome) return outcome;
+      }
 
-    // The request has continued the longer wait of an earlier one, or the cluster is down.
-    const options = { body: { leases: [lease], describe: true }, readOnly: true, signal };
-    return (await session.send<{ results: [PolledLease] }>("POST", POLL_PATH, options)).body.results[0];
+      // A freeze has extended the wait, it continues the longer one of an earlier request, or the cluster is down.
+      const options = { body: { leases: [lease], describe: true }, readOnly: true, signal };
+      const [result] = (await session.send<{ results: [PolledLease] }>("POST", POLL_PATH, options)).body
+        .results;
+      if (!result.is_extended) return result;
+    }
   } catch (cause) {
     if (!(cause instanceof Unavailable) || signal?.aborted) throw cause;
     throw new OutcomeUnknown(`the job may have got its write set; retry the request (${cause.message})`, {

@@ -215,6 +215,10 @@ export class Worker {
     return checkNotRefused(request, await adapter.send(request));
   }
 
+  get lease(): TakenLease {
+    return this.#recorder.lease;
+  }
+
   async write(adapter: Adapter, preparing: Promise<Prepared>): Promise<Response> {
     if (this.#call) return this.#call.write(adapter, preparing);
     if (!this.#isResumed) {

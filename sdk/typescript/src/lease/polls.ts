@@ -31,6 +31,7 @@ export interface PolledLease {
   error?: Problem;
   queue_position?: number;
   blocker?: { run_name: string; scope: string };
+  is_extended?: boolean;
 }
 
 /** `dropped` means that the shared polls cannot serve the lease, so that the caller must poll by itself. */

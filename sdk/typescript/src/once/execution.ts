@@ -7,6 +7,7 @@ import type { Lease } from "../lease.js";
 import { enclosingAttempts } from "../request/invocation.js";
 import type { Run } from "../run.js";
 import type { Api } from "../transport/api.js";
+import { isFreeze, waitUntilLifted } from "../transport/freeze.js";
 import { enter, leave } from "./callers.js";
 import { type Claim, Claims } from "./claims.js";
 import { Executor } from "./executor.js";
@@ -62,6 +63,11 @@ export class Execution {
         const done = await this.#advance(await this.claims.current());
         if (done) return done.result;
       } catch (error) {
+        if (isFreeze(error) && !this.#executor?.invoked) {
+          await waitUntilLifted(this.api, error, this.intent.signal);
+          this.#deadline = now() + this.intent.waitMs;
+          continue;
+        }
         const blocked = hasCode(error, "operation_in_progress", "already_held", "write_set_conflict");
         // The function's own error is for the caller, even if it has one of these codes.
         if (!blocked || this.#executor?.invoked || now() >= this.#deadline) throw error;
@@ -123,9 +129,11 @@ export class Execution {
     const id = operation.approval!;
     this.#hasAwaitedApproval = true;
     await onApproval?.(await this.api.getApproval(id, { signal }));
-    const { state } = await this.api.waitForApproval(id, { waitMs: approvalWaitMs, signal });
+    const { state, reason } = await this.api.waitForApproval(id, { waitMs: approvalWaitMs, signal });
+    // Only a freeze gives a reason. The next claim then asks again.
     if (
       state === "superseded" &&
+      !reason &&
       (await this.api.getOperation(operation.id, { signal })).state !== "canceled"
     )
       throw new Stale(

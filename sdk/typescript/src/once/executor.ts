@@ -6,6 +6,7 @@ import type { Lease } from "../lease.js";
 import { type Invocation, invocations } from "../request/invocation.js";
 import type { Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
+import { isFreeze, waitUntilLifted } from "../transport/freeze.js";
 import { Attempt } from "./attempt.js";
 import { cancelAsReplaced } from "./claims.js";
 import { hasLostResponse } from "./evidence.js";
@@ -42,7 +43,15 @@ export class Executor {
     this.#isRetry = current.state === "unknown";
     signal?.throwIfAborted();
     this.lease.check();
-    const operation = current.state === "unknown" ? await this.#resume(current) : await this.#start(current);
+    let operation: Operation | undefined;
+    try {
+      operation = current.state === "unknown" ? await this.#resume(current) : await this.#start(current);
+    } catch (error) {
+      if (!isFreeze(error)) throw error;
+      // This waits under the lease, which keeps the callers' order.
+      await waitUntilLifted(this.run, error, signal);
+      return this.execute(claimed);
+    }
     return operation && { result: await this.#invoke(operation, await this.#prepare(operation)) };
   }
 
@@ -79,6 +88,7 @@ export class Executor {
       const resumed = await this.run.resumeOperation(operation.id, this.lease.id);
       return resumed.state === "unknown" ? resumed : undefined;
     } catch (error) {
+      if (isFreeze(error)) throw error;
       if (await this.#hasMoved(operation, error)) return undefined;
       throw unknown(operation, `it cannot be resumed: ${messageOf(error)}`, error);
     }

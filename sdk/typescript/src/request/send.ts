@@ -1,5 +1,6 @@
 import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
 import type { Lease } from "../lease.js";
+import { freezeOf } from "../transport/freeze.js";
 import { evidenceOf, markUnsent, problemOf, withAdvice } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
@@ -49,7 +50,9 @@ export async function send(
     let response = await fetch(url, init);
     let renewals = 0;
     const hasNewGrant = async () => renewals++ < MAX_RENEWALS && (await renewGrant(request, response, lease));
-    while ((response.status === 503 && (await hasNewGrant())) || (await reads?.receive(request, response))) {
+    const mayNeedGrant = () =>
+      response.status === 503 || (response.status === 409 && freezeOf(init.headers.get("Ringfence-Grant")));
+    while ((mayNeedGrant() && (await hasNewGrant())) || (await reads?.receive(request, response))) {
       await response.arrayBuffer();
       response = await fetch(url, init);
     }
@@ -75,13 +78,16 @@ export async function send(
 }
 
 /**
- * Returns whether a guard has asked for a newer grant, as after a change of policy or a failover, and the request now has
- * one. With a long TTL, the lease's next renewal can be minutes away.
+ * Returns whether a guard has asked for a newer grant, as after a change of policy, a failover or a freeze, and the request
+ * now has one. With a long TTL, the lease's next renewal can be minutes away.
  */
 async function renewGrant({ init }: Prepared, response: Response, lease?: Lease): Promise<boolean> {
   const { error, field } = (await problemOf(response).catch(() => undefined)) ?? {};
-  const grant =
-    error === "busy" && field === "grant" && (await lease?.renewGrant(init.headers.get("Ringfence-Grant")));
+  const rejected = init.headers.get("Ringfence-Grant");
+  // To a guard of 0.1.9, the grant of a frozen lease has expired.
+  const isOutdated =
+    (error === "busy" && field === "grant") || (error === "grant_expired" && freezeOf(rejected));
+  const grant = isOutdated && (await lease?.renewGrant(rejected, init.signal));
   if (grant) init.headers.set("Ringfence-Grant", grant);
   return Boolean(grant);
 }

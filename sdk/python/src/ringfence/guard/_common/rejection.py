@@ -118,6 +118,10 @@ def from_verdict(verdict: Json) -> Rejection:
     if verdict.get("failover"):
         detail = "the database has failed over; retry with the grant of the next renewal"
         return Rejection("busy", detail, field="grant")
+    if reason := verdict.get("frozen"):
+        advice = "after `ringfence unfreeze`, retry with the grant of the next renewal"
+        detail = f"agents are frozen ({reason}); {advice}"
+        return Rejection("busy", detail, field="grant")
     if verdict.get("policy"):
         detail = (
             "the policies have changed since this grant was signed; "
