@@ -16,6 +16,7 @@ use ringfence_protocol::{
         CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, Operation, OperationResult,
         ResolveOperation, SkippedStep, WriteCheck,
     },
+    gateway::{MARKER, OperationKind},
     idempotency::IdempotencyKey,
     name::{BusinessKey, Version},
 };
@@ -300,6 +301,24 @@ fn blocking(operation: &Operation) -> Option<String> {
     (operation.state == OperationState::Unknown).then_some(text)
 }
 
+/// Names the parts that the cluster has left out for this caller, which would otherwise seem to be empty.
+fn withheld(operation: &Operation) -> Option<String> {
+    let is_gateway = operation.kind() == OperationKind::Gateway;
+    let is_hidden = match &operation.command {
+        Some(command) => is_gateway && command.value()[MARKER].is_null(),
+        None => operation.steps.is_empty(),
+    };
+    if is_hidden {
+        let parts = if operation.result.is_some() { "the command" } else { "the command and any result" };
+        let runs = if is_gateway { " (among its runs, only this job's)" } else { "" };
+        return Some(format!("{parts}; readable by approvers, auditors and {}{runs}", operation.created_by));
+    }
+
+    let lacks_response = operation.result.as_ref().is_some_and(|it| it.status.is_some() && it.body.is_none());
+    (is_gateway && lacks_response && operation.resolved_by.is_none())
+        .then(|| "the response, because it has a credential or was not stored".to_owned())
+}
+
 /// Describes the findings of the gateway's check for lost updates.
 fn findings(check: &WriteCheck) -> String {
     let unseen = check
@@ -357,6 +376,7 @@ impl Rows for Operation {
             "result",
             self.result.as_ref().and_then(|result| result.body.as_ref()).map(|body| body.as_str().to_owned()),
         );
+        line("withheld", withheld(self));
         line("detail", self.detail.as_ref().map(ToString::to_string));
         Some(lines.join("\n"))
     }
@@ -366,6 +386,26 @@ impl Rows for Operation {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_withheld_part_is_named() {
+        let footer = |command: serde_json::Value, result: serde_json::Value| {
+            let stored = json!({"id": OperationId::from_bits(1), "state": "succeeded", "key": "k", "tenant": "default",
+                "fingerprint": format!("sha256:{}", "0".repeat(64)), "resource": "a/b", "action": "put",
+                "command": command, "result": result, "steps": [], "step_keys": [],
+                "created_by": "orchestrator:planner", "created_at": "2026-01-01T00:00:00Z"});
+            serde_json::from_value::<Operation>(stored).unwrap().footer().unwrap()
+        };
+        let (call, whole) = (json!({MARKER: {"request": "PUT /a/b"}}), json!({"status": 200, "body": {}}));
+
+        for hidden in [json!(null), json!({MARKER: null})] {
+            assert!(footer(hidden, json!(null)).contains("withheld: the command and any result"));
+        }
+        assert!(footer(json!(null), whole.clone()).contains("withheld: the command;"));
+        assert!(footer(call.clone(), json!({"status": 200})).contains("withheld: the response"));
+        assert!(!footer(call, whole).contains("withheld"));
+        assert!(!footer(json!({"amount": 1}), json!(null)).contains("withheld"));
+    }
 
     #[test]
     fn the_steps_of_a_stored_operation_are_shown() {
