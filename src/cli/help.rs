@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Run locally", &["demo", "demo-target", "up", "down", "ui"]),
     ("Inspect and coordinate", &["run", "lease", "op", "plan", "resource", "watch", "mcp"]),
     ("Check a service", &["collide", "adoption"]),
-    ("Control access and audit", &["approval", "policy", "token", "tenant", "audit"]),
+    ("Control access and audit", &["freeze", "unfreeze", "approval", "policy", "token", "tenant", "audit"]),
     ("Operate a cluster", &["serve", "cluster", "doctor", "health"]),
     ("Set up the shell", &["completions", "man"]),
 ];

@@ -8,6 +8,9 @@ use ringfence_protocol::{
 };
 use std::borrow::Cow;
 
+/// Precedes any clock and leeway. It is not 0, which some JWT libraries take for a missing claim.
+const FROZEN_EXPIRY: u64 = 1;
+
 /// A lease and, for each write set entry, the actions that require approval. The list is empty if none do.
 #[derive(Debug)]
 pub(crate) struct GrantInput {
@@ -60,6 +63,20 @@ impl GrantInput {
         }
         claims.denials = !self.wanted.is_empty() || !current.is_empty();
         self.set_rules(app, claims, RuleExtent::Complete);
+    }
+
+    /// Makes the grant of a frozen lease useless for a write, also at a guard that does not know the freeze.
+    pub(super) fn add_freeze(&self, app: &App, claims: &mut GrantPayload) {
+        let GrantedLease { lease, tenant, .. } = &self.granted;
+        let (last_freeze, frozen) = app.consensus.read(|state, _| {
+            (state.last_freeze(tenant), state.freeze_of(tenant, &lease.write_set).map(|it| it.reason.clone()))
+        });
+
+        // This node's state can be newer than the leader's reply, or older.
+        (claims.last_freeze, claims.frozen) = (last_freeze, frozen.or_else(|| lease.frozen.clone()));
+        if claims.frozen.is_some() {
+            claims.base.exp = FROZEN_EXPIRY;
+        }
     }
 
     /// Replaces the claims that state the rules.

@@ -123,6 +123,7 @@ const PATHS: &[fn() -> UtoipaMethodRouter<Arc<App>>] = &[
     || routes!(gateway::read),
     || routes!(gateway::statement),
     || routes!(gateway::freeze, gateway::show_freeze),
+    || routes!(handlers::freeze::set, handlers::freeze::show),
     || routes!(stream::fences),
     || routes!(stream::watch),
     || routes!(stream::revocations::follow),

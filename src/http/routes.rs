@@ -449,6 +449,12 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/freeze", Permission::Freeze).for_sessions().errors(&[InvalidTransition]),
     read("/v1/gateway/freeze", Permission::ReadTenant).for_sessions(),
+    write("POST", "/v1/freeze", Permission::Freeze).for_sessions().errors(&[
+        InvalidResource,
+        InvalidTransition,
+        LimitExceeded,
+    ]),
+    read("/v1/freeze", Permission::ReadTenant).for_sessions(),
     write("POST", "/v1/gateways", Permission::UseGateway),
     write("POST", "/v1/gateways/verify", Permission::Operate),
     read("/v1/gateways", Permission::ListGateways).for_sessions(),

@@ -47,6 +47,7 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
 pub(crate) fn sign_grant(issuer: &Issuer, input: &GrantInput) -> Result<String, ApiError> {
     let mut claims = GrantPayload::from(lease_claims(issuer, &input.granted)?);
     input.add_policy(&issuer.app, &mut claims);
+    input.add_freeze(&issuer.app, &mut claims);
 
     let token = sign(&issuer.app, GRANT_TYPE, &input.final_claims(&claims))?;
     if token.len() <= MAX_PORTABLE_GRANT_BYTES {

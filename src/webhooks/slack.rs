@@ -16,8 +16,8 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
         WebhookEvent::BreakGlass => "An admin used break-glass",
         WebhookEvent::JobStuck => "A job needs a person",
         WebhookEvent::JobUnapplied => "A job has finished with work undone",
-        WebhookEvent::Freeze => "Gateway calls are frozen",
-        WebhookEvent::Unfreeze => "Gateway calls are no longer frozen",
+        WebhookEvent::Freeze => "A freeze has begun",
+        WebhookEvent::Unfreeze => "A freeze was lifted",
     };
     let link = format!("<{}|Open in the ringfence console>", data.url);
     let resources = data.resources.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ");

@@ -91,6 +91,8 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/gateway/statement", "gateway"),
         ("POST /v1/gateway/freeze", "admin approver"),
         ("GET /v1/gateway/freeze", TENANT),
+        ("POST /v1/freeze", "admin approver"),
+        ("GET /v1/freeze", TENANT),
         ("POST /v1/gateways/verify", "orchestrator run"),
         ("POST /v1/gateways", "gateway"),
         ("GET /v1/gateways", "admin auditor"),

@@ -8,7 +8,7 @@ pub mod services;
 pub mod shared;
 mod start;
 
-use access::{approval, audit, policy, tenant, token};
+use access::{approval, audit, freeze, policy, tenant, token};
 use agents::{exec, lease, mcp, op, plan, resource, run, watch};
 use clap::Subcommand;
 use services::{adoption, collide, gateway};
@@ -51,6 +51,8 @@ pub enum Command {
     Approval(approval::ApprovalCommand),
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
+    Freeze(freeze::FreezeArgs),
+    Unfreeze(freeze::UnfreezeArgs),
     Collide(collide::CollideArgs),
     Adoption(adoption::AdoptionArgs),
     Mcp(mcp::McpArgs),
@@ -97,6 +99,8 @@ impl Command {
             Self::Op(command) => block_on(op::run(command, target, output)),
             Self::Approval(command) => block_on(approval::run(command, target, output)),
             Self::Policy(command) => block_on(policy::run(command, target, output)),
+            Self::Freeze(args) => block_on(freeze::freeze(args, target, output)),
+            Self::Unfreeze(args) => block_on(freeze::unfreeze(args, target, output)),
             Self::Collide(args) => block_on(collide::run(args, target, output)),
             Self::Adoption(args) => adoption::run(&args, output),
             Self::Mcp(args) => {

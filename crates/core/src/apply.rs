@@ -148,6 +148,7 @@ impl State {
             RequestKind::Session(session) => self.apply_session_request(&context, request.actor, *session),
 
             // The features that are built on leases.
+            RequestKind::Freeze(request) => self.set_freeze(context.subject.tenant()?, &request, apply),
             RequestKind::Intent(intent) => self.apply_operation_request(&context, *intent, apply),
             RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
             RequestKind::Assignment(request) => self.apply_assignment_request(&context, *request, apply),

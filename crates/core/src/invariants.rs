@@ -12,6 +12,7 @@ impl State {
         self.lessor.check_invariants(self.log_ms, &self.deadlines)?;
         self.access.check_invariants(&self.lessor)?;
         self.operations.check_invariants(&self.lessor)?;
+        self.freezes.check_invariants(&self.lessor)?;
         self.jobs.check_invariants(&self.lessor)?;
         self.gateway.check_invariants(&self.lessor, &self.operations, &self.deadlines)
     }

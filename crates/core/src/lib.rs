@@ -29,6 +29,7 @@ mod auth;
 mod collections;
 pub mod command;
 mod format;
+mod freeze;
 mod gateway;
 mod invariants;
 mod lease;

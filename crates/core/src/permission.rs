@@ -93,7 +93,7 @@ pub enum Permission {
     ReadMetrics,
     /// Execute operations on behalf of runs.
     UseGateway,
-    /// Freeze and unfreeze gateway calls.
+    /// Begin and lift a freeze.
     Freeze,
     /// Create, read and end sessions.
     SignIn,

@@ -371,6 +371,7 @@ impl State {
             // The next log entry will expire the lease, so reject writes now.
             return Err(Refusal::LeaseEnded { lease, reason: EndReason::Expired });
         }
+        crate::freeze::check_unfrozen(self.freeze_of_lease(lease))?;
         let entry = record.write_set.iter().find(|entry| entry.scope.covers(&question.resource));
         let entry = entry.ok_or_else(|| Refusal::OutOfScope(question.resource.clone()))?;
         let authority = self.lessor.run(record.run).map(|run| run.authority);

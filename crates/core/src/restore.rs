@@ -165,12 +165,17 @@ impl State {
         }
     }
 
-    /// Freezes the gateway calls of every tenant of a restored state. An existing freeze keeps its reason.
-    pub fn freeze_all(&mut self, reason: &Reason) {
+    /// Freezes every tenant of a restored state, as far as its level allows. An existing freeze keeps its reason.
+    pub fn freeze_all(&mut self, reason: &Reason, wall: Timestamp) {
         let of_tokens = self.access.tokens().values().map(|token| &token.tenant);
         for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
-            if self.features().has_gateway() && self.gateway.freezes().get(tenant).is_none() {
-                self.gateway.freeze(tenant.clone(), reason.clone());
+            let reason = self.freeze_reason(tenant).unwrap_or(reason).clone();
+            if self.features().freezes_agents() {
+                // The freeze needs a new number, or it would not stop the grants from after the backup.
+                self.freezes.lift(tenant, |freeze| freeze.scope.is_none());
+                self.freezes.begin(tenant, None, reason, wall);
+            } else if self.features().has_gateway() {
+                self.gateway.freeze(tenant.clone(), reason);
             }
         }
     }

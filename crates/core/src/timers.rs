@@ -27,6 +27,9 @@ impl State {
             && let Some((_, due)) = self.deadlines.pop_first()
         {
             left -= 1;
+            if self.postpones(due) {
+                continue;
+            }
             match due {
                 Timer::EndRun(run) | Timer::EndIdleRun(run) => {
                     let leases = self.lessor.run(run).map_or(0, |run| run.leases.len() + run.waiting.len());

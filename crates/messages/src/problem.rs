@@ -51,6 +51,10 @@ pub fn problem(refusal: Refusal) -> Problem {
         Refusal::LeaseEnded { lease, reason } => {
             (problem.lease, problem.reason) = (Some(lease), Some(reason));
         }
+        Refusal::Frozen(freeze) => {
+            (problem.field, problem.resource) =
+                (Some("freeze".into()), freeze.scope.map(|it| it.to_string()));
+        }
         Refusal::RequestRecordsFull => mark_table_full(&mut problem),
         Refusal::StaleFence { fence, current } => {
             (problem.fence, problem.current_fence) = (Some(fence), current);

@@ -76,6 +76,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
                 .into()
         }
         Refusal::Denied(text) => text.clone(),
+        Refusal::Frozen(freeze) => of_freeze(freeze),
         Refusal::IdTaken => "the generated ID or secret is already in use; retry the request".into(),
         Refusal::RequestRecordsFull => {
             "the table of idempotency keys, or this tenant's share of it, is full; wait for old \
@@ -106,6 +107,10 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         Refusal::PoolHeld { lease, scope } => of_held_pool(*lease, scope),
         Refusal::Deadlock(cycle) => of_deadlock(cycle),
     }
+}
+
+fn of_freeze(freeze: &ringfence_protocol::api::Freeze) -> String {
+    format!("agents are frozen ({}); an admin or approver can run `{}`", freeze.reason, freeze.remedy())
 }
 
 fn of_ended_run(run: RunId) -> String {

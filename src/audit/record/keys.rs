@@ -49,8 +49,8 @@ pub(crate) fn webhook_event(record: &AuditRecord) -> Option<WebhookEvent> {
         ("job.stuck", ..) => Some(WebhookEvent::JobStuck),
         ("job.unapplied", ..) => Some(WebhookEvent::JobUnapplied),
         ("lease.break_glass", ..) => Some(WebhookEvent::BreakGlass),
-        ("gateway.freeze", ..) => Some(WebhookEvent::Freeze),
-        ("gateway.unfreeze", ..) => Some(WebhookEvent::Unfreeze),
+        ("freeze" | "gateway.freeze", ..) => Some(WebhookEvent::Freeze),
+        ("unfreeze" | "gateway.unfreeze", ..) => Some(WebhookEvent::Unfreeze),
         _ => None,
     }
 }

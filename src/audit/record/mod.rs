@@ -655,6 +655,16 @@ fn request_record(
             };
             AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..asked(event, "POST", route) }
         }
+        RequestKind::Freeze(request) => {
+            // A record has one resource, so the reason names the other scopes.
+            let others = request.scopes.iter().skip(1).map(|scope| format!("; also {scope}"));
+            let reason: String = std::iter::once(request.reason.to_string()).chain(others).collect();
+            AuditRecord {
+                resource: request.scopes.first().cloned(),
+                reason: Some(truncate_evidence(&reason)),
+                ..asked(if request.frozen { "freeze" } else { "unfreeze" }, "POST", "/v1/freeze")
+            }
+        }
         RequestKind::ExtendRun { run, by_ms } => AuditRecord {
             run: Some(run),
             reason: Some(format!("by {by_ms} ms")),

@@ -6,6 +6,7 @@ pub(crate) mod assignments;
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod cluster_health;
+pub(crate) mod freeze;
 pub(crate) mod gateway;
 pub(crate) mod health;
 pub(crate) mod jwks;

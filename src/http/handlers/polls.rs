@@ -135,6 +135,7 @@ fn result(state: &State, subject: &Subject, lease: LeaseId, describes: bool) -> 
             let mut result = PolledLease::new(lease, LeaseState::Waiting);
             (result.queue_position, result.blocker) =
                 (Some(state.queue_position(lease)), state.first_blocker(lease));
+            result.is_extended = state.is_wait_extended(lease);
             Some(result)
         }
         WaitStatus::Held => Some(PolledLease::new(lease, LeaseState::Held)),

@@ -164,11 +164,18 @@ impl<'a> Survey<'a> {
                 "find them with `ringfence job list --state stuck`, and run `ringfence why JOB` for each";
             HealthProblem { tenant: Some(tenant), ..warning("jobs", message, next) }
         });
+        let frozen_agents = state.all_freezes().map(|(tenant, freeze)| {
+            let extent = freeze.scope.as_ref().map_or_else(String::new, |scope| format!(" on {scope}"));
+            let message = format!("the agents of tenant `{tenant}` are frozen{extent} ({})", freeze.reason);
+            let next = format!("when the incident has ended, run `{}`", freeze.remedy());
+            HealthProblem { tenant: Some(tenant.clone()), ..warning("freeze", message, &next) }
+        });
         let of_nodes = self.reports.iter().flat_map(|(node, report)| self.of_node(*node, report));
         of_nodes
             .chain(self.slow_links())
             .chain(self.of_gateways())
             .chain(frozen)
+            .chain(frozen_agents)
             .chain(unknown)
             .chain(stuck)
             .chain(upgrade::open_work(state))

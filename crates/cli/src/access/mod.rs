@@ -2,6 +2,7 @@
 mod allowance;
 pub(crate) mod approval;
 pub mod audit;
+pub(crate) mod freeze;
 pub(crate) mod policy;
 mod summary;
 pub(crate) mod tenant;

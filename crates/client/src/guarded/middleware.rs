@@ -186,6 +186,9 @@ impl Authorize {
         let (mut positions, mut renewals) = (extensions.get_or_insert_with(begin).clone(), 0);
 
         loop {
+            if let Some(lease) = &self.lease {
+                lease.wait_while_frozen().await;
+            }
             positions.set_header(request.headers_mut());
             let grant = self.grant().inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
             let grant = grant.map_err(reqwest_middleware::Error::middleware)?;

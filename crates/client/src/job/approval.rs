@@ -2,7 +2,7 @@
 //!
 //! The worker only claims an operation under the step's key. The cluster starts that operation once it is approved, and
 //! ends it according to the step's events.
-use super::{JobError, StrictJob, invalid};
+use super::{JobError, StrictJob, freeze::is_freeze, invalid};
 use crate::{Error, OperationFilter};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -109,7 +109,13 @@ impl StrictJob {
         loop {
             let operation = match client.api().create_operation(claim, key.clone()).await {
                 Ok(response) => response.body,
-                Err(error) => return decision_of(error),
+                Err(error) => {
+                    let Some(freeze) = error.problem().filter(|it| is_freeze(it)) else {
+                        return decision_of(error);
+                    };
+                    self.wait_until_lifted(freeze).await?;
+                    return Ok(Decision::Outdated);
+                }
             };
             tracing::debug!(%operation.id, %operation.state, "the write needs an approved operation");
 

@@ -149,6 +149,8 @@ impl StrictJob {
         let Some((method, url)) = target.split_once(' ') else {
             return Ok(None);
         };
+        // A guard accepts no lookup with the grant of a frozen lease.
+        Box::pin(self.taken.wait_while_frozen()).await;
         let lookup = Lookup {
             method: method.to_owned(),
             keys: entries.iter().map(|it| it.key.clone()).collect(),

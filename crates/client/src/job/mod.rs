@@ -18,6 +18,7 @@
 mod advice;
 mod approval;
 mod builder;
+mod freeze;
 mod history;
 mod lookup;
 mod probes;

@@ -388,10 +388,15 @@ impl<'a> JobWrite<'a> {
         result
     }
 
-    /// Sends the write, and again if the guard asks for a direct read or a newer grant.
+    /// Sends the write, and again if the guard asks for a direct read or a newer grant, or after a freeze.
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         let (mut request, mut renewals) = (request.clone(), 0);
         loop {
+            // The write is not announced yet, so its outcome stays known if the worker dies meanwhile.
+            if self.job.taken.is_frozen() {
+                self.report().await?;
+                Box::pin(self.job.taken.wait_while_frozen()).await;
+            }
             if let Some(positions) = &self.positions {
                 positions.set_header(request.headers_mut());
             }
@@ -403,6 +408,11 @@ impl<'a> JobWrite<'a> {
                 Err(_) => return result,
             };
 
+            if Box::pin(self.job.is_stopped_by_freeze(response, &grant)).await {
+                // With its status, the rejection would count as the step's outcome.
+                self.finding.iter_mut().for_each(|finding| finding.status = None);
+                continue;
+            }
             let may_renew = renewals < MAX_GRANT_RENEWALS && self.announcement.target.is_some();
             if may_renew && wants_newer_grant(response) && Box::pin(self.job.taken.renew_grant(&grant)).await
             {

@@ -75,6 +75,7 @@ impl State {
             expected_version: None,
             decision: Some(Decision { by, reason: None, beforehand: true }),
             moved: None,
+            freeze: None,
         };
         self.store_approval(request.id, record, apply);
         self.apply_allowances(request.run, apply);

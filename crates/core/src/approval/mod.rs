@@ -76,6 +76,7 @@ impl State {
             expected_version: operation.expected_version.clone(),
             decision: None,
             moved: None,
+            freeze: None,
         };
         match allowed
             .or_else(|| self.lock_approval(&operation, apply))

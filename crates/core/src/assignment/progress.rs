@@ -19,7 +19,8 @@ impl State {
         let id = worker.assignment;
         let is_canceled =
             self.lessor.run(id).is_none_or(|own| matches!(own.state, RunState::Ended | RunState::Revoked));
-        if is_canceled {
+        // A frozen attempt could not have applied a write.
+        if is_canceled || self.freezes.postponed_until_ms(run).is_some() {
             return;
         }
 

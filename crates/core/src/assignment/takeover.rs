@@ -56,6 +56,8 @@ impl State {
         let (tenant, owner) = (context.subject.tenant()?, owner_of(&context.subject));
         let worker = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
         let reject = |refusal| Refusal::Assignment(id, refusal);
+        // The worker's run gets what is left of the job's lifetime.
+        self.credit_pause(id);
         let record = self.open_assignment(tenant, id).map_err(reject)?;
         let (phase, job) = (record.phase, record.job);
         let own = self.run_view(id, self.log_ms).expect("an open assignment has a run");

@@ -100,6 +100,7 @@ impl State {
             awaits_admission,
         };
         self.lessor.start_run(request.id, record, &mut self.deadlines);
+        self.pause_frozen_run(request.id);
     }
 
     /// Ends or revokes a run. Repeating the request succeeds, but changing a run's final state is rejected.
@@ -186,6 +187,7 @@ impl State {
             }
         }
 
+        self.freezes.resume(run);
         self.cancel_admission(run, apply);
         self.operations.end_run(run);
         self.gateway.end_run(&tenant, run);

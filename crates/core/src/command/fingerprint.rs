@@ -39,6 +39,7 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
         RequestKind::Assignment(request) => request.clear_generated_ids(),
         RequestKind::EndRun { .. }
         | RequestKind::ExtendRun { .. }
+        | RequestKind::Freeze(_)
         | RequestKind::Renew { .. }
         | RequestKind::RenewMany { .. }
         | RequestKind::Heartbeat { .. }

@@ -316,6 +316,8 @@ pub enum RequestKind {
         /// The reason for ending the run.
         reason: Reason,
     },
+    /// Begins or lifts a freeze.
+    Freeze(Box<ringfence_protocol::api::SetFreeze>),
     /// Adds to the lifetime of a run, or of a job with its worker's run.
     ExtendRun {
         /// The run to extend.
@@ -420,6 +422,7 @@ impl RequestKind {
             }
             Self::EndRun { .. }
             | Self::ExtendRun { .. }
+            | Self::Freeze(_)
             | Self::Renew { .. }
             | Self::RenewMany { .. }
             | Self::Heartbeat { .. }

@@ -63,6 +63,9 @@ impl RequestKind {
                 check_count("labels", labels.len(), 0..=MAX_LABELS)?;
                 allow.as_ref().map_or(Ok(()), |scopes| check_allow(scopes))
             }
+            Self::Freeze(request) => {
+                check_count("scopes", request.scopes.len(), 0..=ringfence_protocol::api::MAX_FREEZES)
+            }
             Self::ExtendRun { by_ms, .. } => check_range("by_ms", *by_ms, &limits::EXTENSION_MS),
             Self::Acquire { write_set, terms, attributes, break_glass, .. } => {
                 check_terms(terms)?;

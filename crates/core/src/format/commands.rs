@@ -53,6 +53,7 @@ variant_layout! {
         14 => Session(request),
         15 => Assignment(request),
         16 => ExtendRun { run, by_ms },
+        17 => Freeze(request),
     }
     write {
         CreateToken { id, tenant, role, name, secret_hash } => v0_1_1::write_create_token,

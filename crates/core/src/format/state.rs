@@ -10,7 +10,7 @@ use crate::{
         },
         jobs::records::{Entry, History, JobRecord},
     },
-    stored::archive_entry::ArchiveEntry,
+    stored::{approval::ApprovalRecord, archive_entry::ArchiveEntry},
 };
 use core::fmt;
 use ringfence_protocol::{
@@ -75,6 +75,13 @@ record_layout!(binary Basis {
 record_layout!(binary ChangeRecord {
     released { version, change, reach, is_certain, is_informed, state, [altered] }
     tagged { 1 => follows_read since 17 }
+});
+
+record_layout!(binary ApprovalRecord {
+    released {
+        tenant, about, state, requested_at, expires_at, until_ms, effect, reversible, expected_version, decision, [moved]
+    }
+    tagged { 1 => freeze since 17 }
 });
 
 record_layout!(binary ArchiveEntry {
@@ -287,4 +294,6 @@ tagged_tables! {
     40 => lessor.backlog,
     50 => operations.permanent,
     51 => operations.earlier_keys,
+    60 => freezes.tenants,
+    61 => freezes.paused_runs,
 }

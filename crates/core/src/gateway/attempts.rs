@@ -150,6 +150,7 @@ impl State {
             return Err(OperationRefusal::StaleVersion(operation.resource).into());
         }
         let lease = lease.map_or_else(|| self.own_lease(context, &operation, start), Ok)?;
+        self.check_may_write(&operation, lease)?;
         self.check_order(&operation)?;
         if is_resend {
             if context.subject.run.is_some_and(|run| self.uses_other_runs_allowance(&operation, run)) {

@@ -18,6 +18,7 @@ pub(crate) use transparent::is_related;
 use crate::{
     auth::{RequestContext, Subject, done},
     command::{Actor, gateway::GatewayRequest, validation::invalid},
+    freeze::check_unfrozen,
     outcome::{Refusal, Reply, Success},
     permission::Caller,
     state::{ApplyContext, State, empty_reply, operations::tables::ApprovalIndex},
@@ -90,7 +91,12 @@ impl State {
             GatewayRequest::Join(id, request) => self.join_run(context, id, request, apply),
             GatewayRequest::Freeze(freeze) => {
                 let (tenant, events) = (context.subject.tenant()?, apply.events.len());
-                let was_so = self.freeze_reason(tenant) == freeze.frozen.then_some(&freeze.reason);
+                if !freeze.frozen && self.freeze_of_tenant(tenant).is_some() {
+                    return Err(Refusal::InvalidTransition(
+                        "all agents are frozen, and not only gateway calls; run `ringfence unfreeze`".into(),
+                    ));
+                }
+                let was_so = self.gateway.freezes().get(tenant) == freeze.frozen.then_some(&freeze.reason);
                 self.freeze(tenant, freeze, apply);
                 // The request has no key, so a retry is recognized by having no effect.
                 let replayed =
@@ -106,6 +112,7 @@ impl State {
         if subject.tenant != gateway.subject.tenant {
             return Err(Refusal::Forbidden(Violation::OtherTenant.into()));
         }
+        check_unfrozen(self.freeze_of_tenant(subject.tenant()?))?;
         if let Some(reason) = self.freeze_reason(subject.tenant()?) {
             return Err(Refusal::Forbidden(Violation::Frozen(reason.clone()).into()));
         }
@@ -136,13 +143,15 @@ impl State {
             .map(|token| &token.secret_hash)
     }
 
-    /// Returns why a tenant's gateway calls are frozen, if they are.
+    /// Returns why all of a tenant's gateway calls are frozen, if they are.
     #[must_use]
     pub fn freeze_reason(&self, tenant: &Tenant) -> Option<&Reason> {
-        self.gateway.freezes().get(tenant)
+        self.freeze_of_tenant(tenant)
+            .map(|freeze| &freeze.reason)
+            .or_else(|| self.gateway.freezes().get(tenant))
     }
 
-    /// Returns the tenants whose gateway calls are frozen.
+    /// Returns the tenants that have a freeze of gateway calls alone.
     pub fn frozen_tenants(&self) -> impl Iterator<Item = &Tenant> {
         self.gateway.freezes().iter().map(|(tenant, _)| tenant)
     }

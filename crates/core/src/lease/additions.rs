@@ -92,6 +92,10 @@ impl State {
                 .for_each(|entry| self.gateway.run_histories_mut().record_grant(run, &entry.scope));
         }
         self.displace_locks(run, &request.write_set);
+        if self.lessor.run(run).is_some_and(|it| self.freeze_of(&it.tenant, &request.write_set).is_some()) {
+            self.pause_run(run);
+        }
+        self.credit_pause(run);
 
         let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
         self.lessor.grant(run, request, key, previous, context);

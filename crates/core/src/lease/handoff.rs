@@ -55,6 +55,8 @@ impl State {
             return self.leave_queue(lease, WaitEnd::Forbidden, apply);
         }
 
+        // The unused part of a job's wait must not count the time of a freeze.
+        self.credit_pause(waiter.run);
         let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
         let Some(waiter) = self.lessor.dequeue(lease, context) else { return };
         self.start_job_lifetime(lease, &waiter);

@@ -36,6 +36,7 @@ impl State {
         progress: Option<u64>,
     ) -> Result<Renewed, Refusal> {
         let run = self.run_of_lease(context, lease)?;
+        self.credit_pause(run);
         let holder = self.acts_for(context, lease, run)?;
         if holder.state != RunState::Active && self.lessor.is_held(lease) {
             return Err(Refusal::LeaseEnded { lease, reason: EndReason::RunEnded });
@@ -54,6 +55,7 @@ impl State {
         if self.owned_run(&context.subject, run)?.state != RunState::Active {
             return Err(Refusal::RunEnded(run));
         }
+        self.credit_pause(run);
         let result = self.lessor.heartbeat(run, progress, self.log_ms, &mut self.deadlines);
         Ok(done(Reply::Beats(Box::new(result))))
     }

@@ -44,6 +44,7 @@ impl State {
         view.expires_in_ms = expires_in_ms;
         view.granted_at = Some(record.granted_at);
         view.previous = self.previous_of(record);
+        view.frozen = self.freeze_of_lease(lease).map(|freeze| freeze.reason.clone());
         record.attributes.describe(&mut view);
         Some(view)
     }

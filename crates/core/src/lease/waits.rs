@@ -53,9 +53,11 @@ impl State {
         key: Option<KeyId>,
         apply: &mut ApplyContext,
     ) {
-        let present_until_ms = self.present_until_ms(self.log_ms);
+        let (lease, present_until_ms) = (request.id, self.present_until_ms(self.log_ms));
+        self.credit_pause(run);
         let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
         self.lessor.join_queue(tenant, run, request, key, present_until_ms, context);
+        self.pause_frozen_waiter(lease);
     }
 
     /// Returns whether a request would queue behind other waiters, in which case briefly delaying its

@@ -32,6 +32,7 @@ mod invariants;
 mod lock_delay;
 mod overtaking;
 pub(crate) mod pools;
+mod postponement;
 mod presence;
 mod queue;
 mod reads;

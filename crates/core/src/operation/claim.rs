@@ -3,6 +3,7 @@ use super::names::Name;
 use crate::{
     approval::supersede::update_expected_versions,
     auth::{RequestContext, owner_of},
+    freeze::check_unfrozen,
     limits,
     outcome::{
         Refusal, Reply, Success,
@@ -74,6 +75,7 @@ impl State {
         let requirements = self.with_gateway_rules((&tenant, context.subject.run), call, requirements);
         self.check_one_at_a_time(&tenant, &requirements.alone, claim.spec.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
+        check_unfrozen(self.freeze_of_operation(&operation))?;
         self.check_operation_capacity(&operation)?;
         self.operations.bind_key(id, claim.id);
         if let Some(name) = name {
@@ -133,6 +135,7 @@ impl State {
             return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
         if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
+            check_unfrozen(self.freeze_of_operation(operation))?;
             let mut operation = operation.clone();
 
             // A write that is sent again without its statement makes its first request, which a later one includes.

@@ -2,6 +2,7 @@
 use crate::{
     approval::reason,
     auth::{RequestContext, Subject},
+    freeze::check_unfrozen,
     limits,
     outcome::{
         Event, ObjectKind, Refusal,
@@ -206,6 +207,9 @@ impl State {
         if state == OperationState::Unknown {
             return Err(OperationRefusal::OutcomeUnknown(id).into());
         }
+        if operation.has_not_begun() {
+            check_unfrozen(self.freeze_of_operation(&operation))?;
+        }
         let requirements = self.requirements_of(&operation)?;
         if operation.state != OperationState::Queued {
             if state == OperationState::AwaitingApproval || self.was_refused(&operation) {
@@ -222,6 +226,7 @@ impl State {
             )
         })?;
         let run = self.check_lease_covers(context, lease, &operation)?;
+        check_unfrozen(self.freeze_of_lease(lease))?;
         self.check_job_start(run, &operation)?;
         self.check_approved(&operation, &requirements)?;
         if (!requirements.needs_no_approval() && self.uses_other_runs_allowance(&operation, run))

@@ -261,7 +261,7 @@ impl State {
             state: record.state,
             approved_by: yes.map(|decision| decision.by.clone()),
             denied_by: no.map(|decision| decision.by.clone()),
-            reason: no.and_then(|decision| decision.reason.clone()),
+            reason: no.and_then(|decision| decision.reason.clone()).or_else(|| record.freeze.clone()),
             requested_at: record.requested_at,
             expires_at: expires_at(record, here, wall),
             expires_in_ms: if record.is_open() { record.until_ms.saturating_sub(log_ms) } else { 0 },

@@ -75,7 +75,8 @@ impl State {
 
     /// Returns a started operation to the queue, and makes its approval usable again unless a freeze voids it.
     pub(crate) fn return_to_queue(&mut self, mut operation: Operation, apply: &mut ApplyContext) {
-        let (approval, is_frozen) = (operation.approval, self.freeze_reason(&operation.tenant).is_some());
+        let (approval, is_frozen) =
+            (operation.approval, self.gateway.freezes().contains_key(&operation.tenant));
         (operation.state, operation.executor, operation.started_at) = (OperationState::Queued, None, None);
         self.store_operation(operation, apply);
         if let Some(id) = approval
@@ -83,6 +84,7 @@ impl State {
         {
             let record = ApprovalRecord { state: ApprovalState::Approved, ..record.as_ref().clone() };
             self.store_approval(id, record, apply);
+            self.void_if_frozen(id, apply);
             if is_frozen {
                 self.expire_approval(id, apply);
             }
@@ -109,6 +111,7 @@ impl State {
             ));
         }
         let run = self.check_lease_covers(context, lease, &operation)?;
+        self.check_may_write(&operation, lease)?;
         self.check_job_start(run, &operation)?;
         // The earlier attempt may never have arrived, so this one must satisfy the current policy.
         let requirements = self.requirements_of(&operation)?;

@@ -293,12 +293,12 @@ pub enum Event {
         /// The event for targets.
         withdrawal: ringfence_protocol::api::Withdrawal,
     },
-    /// A tenant has new policies, so its earlier grants must be renewed.
+    /// A tenant has new policies or freezes, so its earlier grants must be renewed.
     PoliciesChanged {
         /// The tenant.
         tenant: Tenant,
-        /// The new version.
-        version: u64,
+        /// The event for targets.
+        change: ringfence_protocol::api::PolicyChange,
     },
     /// A job changed. No stream has this event.
     Job {

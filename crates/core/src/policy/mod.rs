@@ -389,7 +389,7 @@ impl State {
         self.operations.put_policies(tenant.clone(), PolicyRecord { version, policies, put_by });
         self.supersede_unbacked_approvals(&tenant, apply);
         if self.features().announces_policies() {
-            apply.events.push(crate::Event::PoliciesChanged { tenant, version });
+            self.announce_policies(&tenant, apply);
         }
         Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }

@@ -3,6 +3,7 @@
 //! A part's fields are private. Its methods keep its tables and their indexes consistent, and its `check_invariants`
 //! states what that means. A transition that concerns several parts is a method of [`State`].
 pub(crate) mod access;
+pub(crate) mod freezes;
 pub(crate) mod gateway;
 pub(crate) mod jobs;
 pub(crate) mod operations;
@@ -18,6 +19,7 @@ use crate::{
 };
 use access::Access;
 use alloc::vec::Vec;
+use freezes::Freezes;
 use gateway::Gateway;
 use jobs::Jobs;
 use operations::Operations;
@@ -43,6 +45,7 @@ pub struct State {
     pub(crate) operations: Operations,
     pub(crate) jobs: Jobs,
     pub(crate) gateway: Gateway,
+    pub(crate) freezes: Freezes,
     /// For each webhook, the audit record up to which it has nothing left to deliver.
     pub(crate) webhook_cursors: OrdMap<Name, u64>,
 }

@@ -7,7 +7,7 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ApprovalRecord {
     pub(crate) tenant: Tenant,
     pub(crate) about: ApprovalSubject,
@@ -21,6 +21,8 @@ pub(crate) struct ApprovalRecord {
     pub(crate) decision: Option<Decision>,
     /// The resource change that superseded the approval, if any.
     pub(crate) moved: Option<StaleResource>,
+    /// The reason for the freeze that superseded the approval, if any.
+    pub(crate) freeze: Option<Reason>,
 }
 
 /// An approver's decision.

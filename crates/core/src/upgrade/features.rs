@@ -208,6 +208,8 @@ predicates! {
         fn keeps_names;
         /// A change of the policies is an event for targets.
         fn announces_policies;
+        /// A freeze can stop guards, jobs and run-once functions, and a restore begins such a freeze.
+        fn freezes_agents;
         /// Read positions are kept and compared by database.
         fn tells_databases_apart;
         /// An approval is superseded by the changes that a receipt lists.

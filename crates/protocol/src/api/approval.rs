@@ -187,7 +187,7 @@ pub struct Approval {
     pub approved_by: Option<Principal>,
     /// The principal that denied the request.
     pub denied_by: Option<Principal>,
-    /// Reason for the denial.
+    /// Reason for the denial, or for the freeze that has superseded the approval.
     pub reason: Option<Reason>,
     /// Time of the request.
     pub requested_at: Timestamp,

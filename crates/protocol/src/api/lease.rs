@@ -552,6 +552,9 @@ pub struct Lease {
     /// Whether the wait has ended because its client had stopped polling.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub abandoned: bool,
+    /// The reason for the freeze that keeps a held lease from writing, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<Reason>,
 }
 
 impl Lease {
@@ -579,6 +582,7 @@ impl Lease {
             pool: Vec::new(),
             chosen: None,
             abandoned: false,
+            frozen: None,
         }
     }
 }

@@ -10,6 +10,7 @@ mod approval;
 mod assignment;
 mod audit;
 mod cluster;
+mod freeze;
 mod health;
 mod job;
 mod job_events;
@@ -51,6 +52,7 @@ pub use assignment::{
 };
 pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
 pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
+pub use freeze::{Freeze, FreezeStatus, MAX_FREEZES, SetFreeze};
 pub use health::{
     ClusterDiagnosis, ClusterHealth, DifferingSettings, DiskStatus, NodeHealth, TableUsage, WebhookHealth,
 };

@@ -63,6 +63,9 @@ pub struct PolledLease {
     /// The first blocker of a waiting lease. Holders come before earlier waiters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocker: Option<WaitBlocker>,
+    /// Whether a freeze has made a waiting lease's wait longer than its `wait_ms`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_extended: bool,
 }
 
 impl PolledLease {
@@ -70,7 +73,7 @@ impl PolledLease {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(lease: LeaseId, state: LeaseState) -> Self {
-        Self { lease, state, error: None, queue_position: None, blocker: None }
+        Self { lease, state, error: None, queue_position: None, blocker: None, is_extended: false }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Stream events for authority that ended early.
-use super::FenceEvent;
+use super::{FenceEvent, Freeze};
 use crate::{ApprovalId, LeaseId, problem::EndReason};
+use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// An approval whose statements must no longer be accepted.
@@ -22,19 +23,28 @@ impl Withdrawal {
     }
 }
 
-/// The version of a tenant's policies. A grant whose claim `policy` is lower must be renewed.
+/// A tenant's current policies and freezes. A grant that predates them must be renewed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PolicyChange {
-    /// The version.
+    /// The version of the policies, which a grant has in its claim `policy`.
     pub policy: u64,
+    /// All freezes in force.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub freezes: Vec<Freeze>,
 }
 
 impl PolicyChange {
     /// Creates the event.
     #[must_use]
     pub const fn new(policy: u64) -> Self {
-        Self { policy }
+        Self { policy, freezes: Vec::new() }
+    }
+
+    /// Sets the freezes.
+    #[must_use]
+    pub fn with_freezes(self, freezes: Vec<Freeze>) -> Self {
+        Self { freezes, ..self }
     }
 }
 
@@ -47,7 +57,7 @@ pub enum TargetEvent {
     Fence(FenceEvent),
     /// An approval was withdrawn.
     Withdrawal(Withdrawal),
-    /// The policies have changed.
+    /// The policies or the freezes have changed.
     Policy(PolicyChange),
 }
 

@@ -113,6 +113,12 @@ pub struct GrantPayload {
     /// The version of the tenant's policies that the grant reflects, or 0 if it has none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub policy: u64,
+    /// The number of the tenant's latest freeze when the grant was signed, or 0 if it has had none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub last_freeze: u64,
+    /// The reason for the freeze that stops this lease. Such a grant has also expired, for targets that do not know this claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<crate::Reason>,
     /// Further scopes of a compact grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: Vec<ScopeGroup>,
@@ -227,6 +233,8 @@ impl From<GrantClaims> for GrantPayload {
             omitted_rules: Vec::new(),
             deletions: Vec::new(),
             policy: 0,
+            last_freeze: 0,
+            frozen: None,
             groups: Vec::new(),
         }
     }

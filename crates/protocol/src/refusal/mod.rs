@@ -16,7 +16,7 @@ pub use write::{BlockingWrite, Change, WriteCause, WriteRefusal};
 
 use crate::{
     Action, ErrorCode, Fence, LeaseId, OperationId, ResourceId, RunId, Scope,
-    api::Conflict,
+    api::{Conflict, Freeze},
     problem::{EndReason, WaitsFor},
 };
 use alloc::{boxed::Box, string::String, vec::Vec};
@@ -134,6 +134,8 @@ pub enum Refusal {
         /// The 1-based queue position that it lost.
         queue_position: u64,
     },
+    /// This freeze stops the write.
+    Frozen(Box<Freeze>),
 }
 
 /// The kind of object that was not found.
@@ -161,7 +163,7 @@ impl Refusal {
             Self::Unauthenticated => ErrorCode::Unauthenticated,
             Self::CredentialExpired => ErrorCode::CredentialExpired,
             Self::CredentialRevoked => ErrorCode::CredentialRevoked,
-            Self::Forbidden(_) | Self::Denied(_) => ErrorCode::Forbidden,
+            Self::Forbidden(_) | Self::Denied(_) | Self::Frozen(_) => ErrorCode::Forbidden,
             Self::RunEnded(_) => ErrorCode::RunEnded,
             Self::NotFound(_) => ErrorCode::NotFound,
             Self::InvalidTransition(_) => ErrorCode::InvalidTransition,

@@ -75,6 +75,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
                 .into()
         }
         Refusal::Denied(text) => text.clone(),
+        Refusal::Frozen(freeze) => format!("agents are frozen ({})", freeze.reason),
         Refusal::IdTaken => "the generated ID or secret is already in use; retry the request".into(),
         Refusal::RequestRecordsFull => {
             "the table of idempotency keys, or this tenant's share of it, is full; wait for old \

@@ -52,8 +52,8 @@ pub(crate) struct RestoreArgs {
     /// Keep role tokens valid. By default they are invalidated, because a restore often follows an incident.
     #[arg(long)]
     keep_tokens: bool,
-    /// Start with the gateway calls of all tenants frozen, so that no write since the backup is sent again before you have
-    /// checked the upstreams. `ringfence gateway unfreeze` lifts it.
+    /// Start with the agents of all tenants frozen, so that no write since the backup is sent again before you have
+    /// checked the targets. `ringfence unfreeze` lifts it.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     freeze: bool,
@@ -183,14 +183,18 @@ impl RestoreArgs {
                  restore again before you start a node"));
         }
         let gateways = match self.freeze {
+            true if source.can_freeze_agents() => {
+                "Agents are frozen: check the targets, and then run `ringfence unfreeze` for each tenant. \
+                 Freeze a tenant that is newer than the backup before you start its agents"
+            }
             true if source.can_freeze() => {
-                "Gateway calls are frozen: check the upstreams, and then run `ringfence gateway unfreeze` for each tenant. \
-                 Freeze a tenant that is newer than the backup before you start its gateway"
+                "The source is from an earlier release, so only gateway calls are frozen: run `ringfence freeze` for each tenant \
+                 before you start its agents, check the targets, and then run `ringfence unfreeze`"
             }
             true => {
-                "The source predates the gateway and could not be frozen: run `ringfence gateway freeze` before you start one"
+                "The source predates the freeze and could not be frozen: run `ringfence freeze` before you start any agent"
             }
-            false => "Keep the gateways stopped until you have checked the upstreams",
+            false => "Keep the agents and gateways stopped until you have checked the targets",
         };
         notes.push(format!(
             "warning: everything after {since} is lost, including any freeze, revoked token or policy change, and a retry of a \

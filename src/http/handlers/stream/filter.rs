@@ -3,7 +3,7 @@ use crate::http::{app::App, handlers::approvals};
 use ringfence_core::{Actor, Event};
 use ringfence_protocol::{
     Scope, Timestamp,
-    api::{ApprovalState, Happening, MAX_MESSAGE, PolicyChange},
+    api::{ApprovalState, Happening, MAX_MESSAGE},
 };
 use serde::Serialize;
 use std::mem;
@@ -34,9 +34,8 @@ impl EventFilter {
         if let Event::Withdrawn { withdrawal, .. } = event {
             return matches!(self, Self::Fences { withdrawals: true, .. }).then(|| json(withdrawal));
         }
-        if let Event::PoliciesChanged { version, .. } = event {
-            return matches!(self, Self::Fences { policy: true, .. })
-                .then(|| json(&PolicyChange::new(*version)));
+        if let Event::PoliciesChanged { change, .. } = event {
+            return matches!(self, Self::Fences { policy: true, .. }).then(|| json(change));
         }
         match self {
             Self::Fences { .. } => event.for_targets().map(|rendered| json(&rendered)),

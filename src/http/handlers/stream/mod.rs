@@ -49,7 +49,7 @@ use subscriber::{StartPosition, Subscriber};
     ("withdrawals" = Option<bool>, Query,
         description = "Also send withdrawn approvals, as `{\"withdrawn\": ID, \"until_unix_ms\": N}`. Default: false."),
     ("policy" = Option<bool>, Query,
-        description = "Also send each version of the policies, as `{\"policy\": N}`. Default: false."),
+        description = "Also send each version of the policies and each change of the freezes, as `{\"policy\": N, \"freezes\": […]}`. Default: false."),
     ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`."),
     ("Ringfence-Heartbeats" = Option<String>, Header, description = "Set to `1` to get a comment every second while the node is healthy.")),
     responses((status = 200, body = Vec<FenceEvent>, content_type = "text/event-stream",

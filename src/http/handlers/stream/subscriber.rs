@@ -235,9 +235,9 @@ impl Subscriber {
                 if matches!(self.view, EventFilter::Fences { withdrawals: true, .. }) {
                     self.send_withdrawals(&mut lists).await?;
                 }
-                let version = self.app.consensus.read(|state, _| state.policy_version(&self.tenant));
-                if version > 0 && matches!(self.view, EventFilter::Fences { policy: true, .. }) {
-                    let change = ringfence_protocol::api::PolicyChange::new(version);
+                // Even an empty one is sent, because a restore can have removed the policies or a freeze.
+                if matches!(self.view, EventFilter::Fences { policy: true, .. }) {
+                    let change = self.app.consensus.read(|state, _| state.policy_change(&self.tenant));
                     self.push_item(&mut lists, Some(json(&change))).await?;
                 }
                 self.send(Some(begun_at), lists.finish().as_deref().unwrap_or("[]")).await?;

@@ -101,7 +101,7 @@ pub struct RestoreOptions {
     pub fence_above: u64,
     /// Whether role tokens remain valid.
     pub keep_tokens: bool,
-    /// Whether the gateway calls of all tenants start frozen.
+    /// Whether all tenants start frozen.
     pub freeze: bool,
 }
 
@@ -121,6 +121,12 @@ impl Source {
     #[must_use]
     pub const fn taken(&self) -> ringfence_protocol::Timestamp {
         self.taken
+    }
+
+    /// Whether the state's level allows a freeze of all agents.
+    #[must_use]
+    pub fn can_freeze_agents(&self) -> bool {
+        self.state.features().freezes_agents()
     }
 
     /// Whether the state knows the gateway, and so can be frozen.
@@ -187,7 +193,10 @@ pub fn restore(
     let mut state =
         state.restored(&Restore { incarnation, wall: clock::wall(), taken, fence_above, keep_tokens })?;
     if freeze {
-        state.freeze_all(&ringfence_protocol::Reason::shortened("the cluster was restored from a backup"));
+        state.freeze_all(
+            &ringfence_protocol::Reason::shortened("the cluster was restored from a backup"),
+            clock::wall(),
+        );
     }
     let genesis = state.identity().ok_or(Refusal::NothingThere)?;
     let restored =

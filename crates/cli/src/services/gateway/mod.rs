@@ -71,13 +71,13 @@ enum GatewayCommand {
         /// Name of the upstream.
         name: String,
     },
-    /// Stop all new gateway calls of the tenant, and void its open approvals.
+    /// Stop all new gateway calls of the tenant, and void its open approvals. `ringfence freeze` also stops all other writes.
     Freeze {
         /// Reason, shown to agents and recorded in the audit journal.
         #[arg(long, default_value = "emergency")]
         reason: Reason,
     },
-    /// Lift the freeze.
+    /// Lift the freeze of gateway calls.
     Unfreeze {
         /// Reason, recorded in the audit journal.
         #[arg(long, default_value = "lifted")]

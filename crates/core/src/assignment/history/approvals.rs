@@ -42,6 +42,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         // The claim checks that this lease covers the write. A business key could lead to another job's operation.
         (claim.spec.lease, claim.spec.business_key) = (Some(worker.lease), None);
+        crate::freeze::check_unfrozen(self.freeze_of_lease(worker.lease))?;
         let mut claimed = self.claim(context, &claim, apply)?;
         let Reply::Intent(reply) = &mut claimed.reply else { return Ok(claimed) };
         let OperationReply::Operation(shown) = &mut **reply else { return Ok(claimed) };

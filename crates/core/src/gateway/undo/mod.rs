@@ -55,7 +55,7 @@ impl State {
         })
     }
 
-    pub(super) fn void_undo_approvals(&mut self, tenant: &Tenant) {
+    pub(crate) fn void_undo_approvals(&mut self, tenant: &Tenant) {
         let is_active = |run| {
             self.lessor.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
         };

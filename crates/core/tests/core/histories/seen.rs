@@ -35,6 +35,7 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
         | Refusal::Assignment(..)
         | Refusal::IdTaken
         | Refusal::Denied(_)
+        | Refusal::Frozen(_)
         | Refusal::PoolHeld { .. }
         | Refusal::LimitExceeded(_)
         | Refusal::RequestRecordsFull => panic!("nothing in a history is refused as {refusal:?}"),

@@ -41,6 +41,13 @@ pub(in crate::upstream) fn classify(
     if outcome == Succeeded {
         return response.test(&declared.body).unwrap_or(Succeeded);
     }
+    // A freeze or a new policy has reached the guard while the write was on its way.
+    if is_guarded && status == 503 {
+        let problem = json_of(response);
+        if problem["error"] == ErrorCode::Busy.as_str() && problem["field"] == "grant" {
+            return NoEffect;
+        }
+    }
     if !is_guarded || outcome != Failed {
         return outcome;
     }
@@ -147,6 +154,11 @@ mod tests {
         let declared = Statuses { no_effect: vec![503], unknown: vec![200], ..Statuses::default() };
         assert_eq!(
             [503, 200].map(|status| classify(&declared, false, &response(status, ""))),
+            [NoEffect, Unknown]
+        );
+        let frozen = response(503, r#"{"error": "busy", "field": "grant"}"#);
+        assert_eq!(
+            [true, false].map(|guarded| classify(&Statuses::default(), guarded, &frozen)),
             [NoEffect, Unknown]
         );
         for (error, outcome) in
