@@ -290,7 +290,7 @@ const fn is_recorded(event: &Event) -> bool {
 fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Option<Cause> {
     if let Refusal::Intent(of_operation) = &refusal
         && let OperationRefusal::Write(write) = &**of_operation
-        && matches!(&write.cause, WriteCause::Unseen(change) | WriteCause::OtherResponse(change) if change.origin == ChangeOrigin::Outside)
+        && matches!(&write.cause, WriteCause::Unseen(change) | WriteCause::OtherResponse(change) | WriteCause::EarlierCopy(change) if change.origin == ChangeOrigin::Outside)
     {
         record.from_state = Some("changed_outside".to_owned());
     }

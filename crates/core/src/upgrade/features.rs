@@ -212,6 +212,8 @@ predicates! {
         fn freezes_agents;
         /// Read positions are kept and compared by database.
         fn tells_databases_apart;
+        /// The command of a gateway's operation hides the credentials in its query and headers.
+        fn hides_credentials;
         /// An approval is superseded by the changes that a receipt lists.
         fn supersedes_by_changes;
         /// An attempt at a job records how and when it ended.

@@ -82,7 +82,7 @@ impl State {
     /// Gives a claim a command that hides its credentials, if the level allows. A step still recognizes the request.
     pub fn replace_claimed_command(&self, claim: &mut GatewayClaim, hidden: &Json) {
         let mut command = hidden.value();
-        if self.features().tracks_copies()
+        if self.features().hides_credentials()
             && let Some(details) = command.get_mut(DETAILS).and_then(|details| details.as_object_mut())
         {
             let identity = u128::from_be_bytes(request_of(claim).to_bytes());
