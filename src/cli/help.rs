@@ -15,7 +15,7 @@ Start from what you have:
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Protect writes", &["exec", "job", "gateway"]),
     ("Run locally", &["demo", "demo-target", "up", "down", "ui"]),
-    ("Inspect and coordinate", &["run", "lease", "op", "plan", "resource", "watch", "mcp"]),
+    ("Inspect and coordinate", &["why", "run", "lease", "op", "plan", "resource", "watch", "mcp"]),
     ("Check a service", &["collide", "adoption"]),
     ("Control access and audit", &["freeze", "unfreeze", "approval", "policy", "token", "tenant", "audit"]),
     ("Operate a cluster", &["serve", "cluster", "doctor", "health"]),

@@ -59,6 +59,7 @@ pub enum Command {
     #[command(subcommand)]
     Resource(resource::ResourceCommand),
     Watch(watch::WatchArgs),
+    Why(agents::why::WhyArgs),
     #[command(subcommand)]
     Token(token::TokenCommand),
     #[command(subcommand)]
@@ -113,6 +114,7 @@ impl Command {
                 code
             }
             Self::Watch(args) => block_on(watch::run(args, target, output)),
+            Self::Why(args) => block_on(agents::why::run(args, target, output)),
             Self::Token(command) => block_on(token::run(command, target, output)),
             Self::Resource(command) => block_on(resource::run(command, target, output)),
             Self::Audit(command) => block_on(audit::run(command, target, output)),

@@ -19,7 +19,7 @@ use ringfence_protocol::{
     ErrorCode, Reason, Role, RunId, Scope,
     api::{
         AssignedJob, AttemptEnd, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt,
-        JobFilter, JobState, ResolveStep, StepResolution, UnappliedCall, WriteSetEntry,
+        JobFilter, JobState, ResolveStep, StepResolution, StuckBecause, UnappliedCall, WriteSetEntry,
     },
 };
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
@@ -73,8 +73,8 @@ pub(crate) enum JobCommand {
     /// List jobs. A table has the open ones first, and then the newest.
     List {
         /// Filter by state: waiting, reserved, taken, paused, finished, canceled or expired. `ready` selects the jobs
-        /// that can continue after an approval, and `stuck` those that need a person or keep retrying without a write.
-        /// Only those that need a person have `attention` in the JSON output.
+        /// that can continue after an approval, and `stuck` those that need a person, keep retrying without a write, or
+        /// hold their write set with a missing or hung worker or after a denial. Only those that need a person have `attention` in the JSON output.
         #[arg(long)]
         state: Option<JobFilter>,
         #[command(flatten)]
@@ -116,8 +116,8 @@ pub(crate) struct ResolveArgs {
     evidence: String,
 }
 
-const STUCK_INCLUDES_RETRIES: &str = "note: this list includes jobs that are only retrying, and a cancel can leave one half \
-    done; to select the jobs that need a person, keep those with `attention` in `--output json`";
+const STUCK_INCLUDES_RETRIES: &str = "note: this list includes jobs that are only retrying or slow, and a cancel can leave one \
+    half done; to select the jobs that need a person, keep those with `attention` in `--output json`";
 
 pub(crate) async fn run(
     command: JobCommand,
@@ -233,7 +233,7 @@ impl Rows for AssignedJob {
                 "{}{}{}{}",
                 self.status().as_str(),
                 if self.is_ready { " (ready)" } else { "" },
-                if self.is_stuck() { " (stuck)" } else { "" },
+                stuck_cause(self).map(|cause| format!(" (stuck: {cause})")).unwrap_or_default(),
                 self.unapplied_count.map(|count| format!(" ({count} not applied)")).unwrap_or_default()
             ),
             if self.strict { "yes" } else { "no" }.to_owned(),
@@ -256,10 +256,31 @@ impl Rows for AssignedJob {
         };
         let (steps, calls) = (steps_without_writes(&self.history), tool_calls(&self.history));
         let unapplied = undone_work(self).or_else(|| unapplied_calls(&self.history));
-        let sections = [Some(attempts), Some(history), steps, calls, unapplied, awaited(self), advice(self)];
+        let sections = [
+            Some(attempts),
+            Some(history),
+            steps,
+            calls,
+            unapplied,
+            awaited(self),
+            advice(self),
+            holdup(self),
+        ];
         let text = sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n");
         (!self.attempts.is_empty()).then(|| format!("\n{text}"))
     }
+}
+
+/// Returns the name under which the runbook lists the reason that a job is stuck.
+fn stuck_cause(job: &AssignedJob) -> Option<&'static str> {
+    let attention = job.attention.as_ref().map(|attention| attention.cause.as_str());
+    attention.or(job.stuck_because.map(StuckBecause::as_str)).or(job.idle_attempts.map(|_| "no_progress"))
+}
+
+fn holdup(job: &AssignedJob) -> Option<String> {
+    let advice =
+        || format!("The job holds its write set and does nothing with it; see `ringfence why {}`.", job.id);
+    job.stuck_because.is_some().then(advice)
 }
 
 fn steps_without_writes(history: &[HistoryEntry]) -> Option<String> {

@@ -1,4 +1,5 @@
 //! `ringfence resource`: inspects resources and converts names to resource IDs.
+use super::past_holders;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
@@ -9,7 +10,7 @@ use crate::shared::{
 use clap::Subcommand;
 use ringfence_client::Call;
 use ringfence_protocol::{
-    OperationState, ResourceId, Role, Scope,
+    OperationState, ResourceId, Role, Scope, Timestamp,
     api::{Holder, Waiter},
     gateway::{ResourceReport, ResourceWrite, WriteRole},
 };
@@ -27,6 +28,9 @@ pub(crate) enum ResourceCommand {
     Show {
         /// ID of the resource to show.
         resource: ResourceId,
+        /// Show the holders at this earlier time instead, such as 2027-01-05T12:00:00Z. Needs an auditor's token.
+        #[arg(long, value_name = "TIME", value_parser = past_holders::time)]
+        at: Option<Timestamp>,
     },
 }
 
@@ -36,7 +40,10 @@ pub(crate) async fn run(
     how: Output,
 ) -> Result<ExitCode, Failure> {
     match command {
-        ResourceCommand::Show { resource } => {
+        ResourceCommand::Show { resource, at: Some(at) } => {
+            past_holders::run(&resource, at, target, how).await
+        }
+        ResourceCommand::Show { resource, at: None } => {
             let read = Call::get(format!("/v1/resources/{resource}"));
             show_named::<ResourceReport>(target, how, &target.client(Role::Orchestrator)?.ask(read).await?)
                 .await

@@ -75,6 +75,8 @@ struct Changes {
     recorded: BTreeSet<(Kind, OperationId)>,
     /// The resource and hashed key of each receipt of a change, which a guard can deliver twice.
     receipts: BTreeSet<(Scope, String)>,
+    /// The leases that the run has requested, and that were not granted at once.
+    waiting: BTreeSet<ringfence_protocol::LeaseId>,
     /// The histories of the written objects.
     objects: BTreeMap<Scope, UndoItem>,
 }
@@ -111,7 +113,12 @@ impl Changes {
             (Stage::Replayed, _) => return,
             (Stage::Rejected, _) => Kind::Rejected,
             (_, "gateway.read") => Kind::Read,
+            // A request that waits has held nothing yet, and does not know its member of a pool.
+            (Stage::Attempted, "lease.acquire") => return self.waiting.extend(record.lease),
             (_, "lease.acquire") => Kind::Leased,
+            (_, "lease.granted") if record.lease.is_some_and(|lease| self.waiting.remove(&lease)) => {
+                Kind::Leased
+            }
             _ if !is_retained && is_change(record) => Kind::Changed,
             _ => return,
         };

@@ -26,14 +26,16 @@ impl State {
         causes
     }
 
+    /// Returns the freeze of the tenant, or of a lease that the run or its job holds. A waiter is granted as usual.
     pub(super) fn freeze_cause(&self, run: RunId) -> Option<WaitCause> {
-        let runs = self.working_runs(run);
-        let mut active = runs.iter().filter_map(|run| self.lessor.run(*run));
-        let reason = active.find_map(|record| {
-            self.freeze_reason(&record.tenant).filter(|_| record.state == RunState::Active)
+        let records = self.working_runs(run).into_iter().filter_map(|run| self.lessor.run(run));
+        let freeze = records.filter(|record| record.state == RunState::Active).find_map(|record| {
+            let of_leases = || record.leases.iter().find_map(|lease| self.freeze_of_lease(*lease));
+            self.freeze_of_tenant(&record.tenant).or_else(of_leases)
         })?;
+
         let mut cause = WaitCause::new(WaitCauseKind::Freeze);
-        cause.reason = Some(reason.clone());
+        (cause.reason, cause.freeze) = (Some(freeze.reason.clone()), Some(freeze.clone()));
         Some(cause)
     }
 

@@ -1,5 +1,5 @@
 //! The explanation of what a job, a run or a lease waits for.
-use super::{Conflict, JobAttention, Lease};
+use super::{Conflict, Freeze, JobAttention, Lease};
 use crate::{ApprovalId, OperationId, Reason, RunId};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -107,6 +107,9 @@ pub struct WaitCause {
     /// The run of a worker that hangs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunId>,
+    /// The freeze.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<Freeze>,
     /// The reason that was given for the denial or the freeze.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
@@ -128,6 +131,7 @@ impl WaitCause {
             operation: None,
             attention: None,
             run: None,
+            freeze: None,
             reason: None,
             for_ms: None,
             text,

@@ -51,7 +51,8 @@ fn of_cause(cause: &WaitCause, name: &str, job: Option<RunId>) -> Option<Remedy>
 
     let (text, command) = match cause.kind {
         WaitCauseKind::Freeze => {
-            ("When agents may write again, end the freeze".to_owned(), "unfreeze".to_owned())
+            let text = "When agents may write again, lift the freeze";
+            return Some(Remedy::new(text.to_owned(), cause.freeze.as_ref()?.remedy()));
         }
         WaitCauseKind::Approval => {
             let approval = cause.approval?;
