@@ -251,6 +251,37 @@ async fn receipt_and_cluster_records_are_found_by_the_same_key() {
 }
 
 #[tokio::test]
+async fn receipt_is_found_by_each_resource_that_it_lists_or_covers() {
+    let world = World::start().await;
+    let auditor = auditor(&world).await;
+    let edit =
+        json!({"resource": "invoice/7", "kind": "edited", "columns": ["invoices.status"], "version": "42"});
+    let bulk = json!({"stage": "completed", "resource": "invoices/bulk", "changes": [edit], "change_count": 70,
+        "change_scopes": ["line/**"], "writer": "w", "transaction": "t"});
+    let conflict =
+        json!({"resource": "customer/3", "edits": [{"actor": "ann", "columns": ["customers.tier"]}]});
+    let rejected = json!({"stage": "rejected", "resource": "invoice/8", "conflicts": [conflict]});
+    for receipt in [bulk, rejected] {
+        eventually("all members know receipts", async || {
+            (world.post("/v1/audit", &receipt).by(&world.target).send().await.status == 204).then_some(())
+        })
+        .await;
+    }
+
+    for resource in ["invoices/bulk", "invoice/7", "line/1"] {
+        let records = journal(&world, &format!("?resource={resource}"), &auditor).await;
+        let [record] = &records[..] else { panic!("{resource}: {records:?}") };
+        assert_eq!(
+            (&record["changes"][0]["columns"], &record["change_count"]),
+            (&edit["columns"], &json!(70))
+        );
+        assert!(record.get("writer").is_none());
+    }
+    assert_eq!(journal(&world, "?resource=customer/3", &auditor).await[0]["conflicts"], json!([conflict]));
+    assert!(journal(&world, "?resource=invoice/9", &auditor).await.is_empty());
+}
+
+#[tokio::test]
 async fn executor_journal_includes_an_operation_claimed_by_another_run() {
     let world = World::start().await;
     let (first, second) = (world.run().await, world.run().await);

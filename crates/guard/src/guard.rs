@@ -231,7 +231,7 @@ impl Guard {
             return preview::build_result(attempt, None, Some(refusal.into()));
         }
         let receipt =
-            Receipt::of(attempt, Stage::Rejected, self.now_unix_ms()).refused(refusal.reason.code());
+            Receipt::of(attempt, Stage::Rejected, self.now_unix_ms()).refused_with(&refusal.clone().into());
         self.commit(transaction, &receipt).await?;
         Err(refusal.into())
     }

@@ -1,5 +1,7 @@
 //! Writes to tables that `ringfence.protect` has given triggers. The rules are in `sql/`.
-use crate::{Attempt, Version, WriteResponse, idempotency::response::VERSION_HEADER};
+use crate::{
+    Attempt, Version, WriteResponse, effects::receipt::Written, idempotency::response::VERSION_HEADER,
+};
 use ringfence_protocol::{ErrorCode, Problem};
 
 /// The part of a protected write that the store has taken over.
@@ -63,6 +65,15 @@ pub struct FinalVersion {
     pub(crate) version: Option<Version>,
     /// Whether the write gave its own resource that version.
     pub(crate) is_own_change: bool,
+}
+
+/// The result of checking the rows that a write has changed.
+#[derive(Debug, Default)]
+pub struct CheckedRows {
+    pub(crate) version: FinalVersion,
+    /// The resource that the write has created, if the version is that one's.
+    pub(crate) created: Option<String>,
+    pub(crate) written: Option<Written>,
 }
 
 impl FinalVersion {

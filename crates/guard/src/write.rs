@@ -4,7 +4,7 @@ use crate::{
     effects::{
         external::stable_key,
         outbox::{OutboxMessage, Sender},
-        receipt::{Receipt, Stage},
+        receipt::{Receipt, Stage, Written},
     },
     error::GuardError,
     fence::Permit,
@@ -16,7 +16,7 @@ use crate::{
         response::{Done, Outcome, WriteResponse},
     },
     precondition::{etag::Version, newest_of},
-    protection::FinalVersion,
+    protection::{CheckedRows, FinalVersion},
     refusal::Reason,
     store::Transaction,
 };
@@ -44,6 +44,7 @@ pub struct Write<S> {
     /// The version before the write, for preview responses.
     seen: Option<Version>,
     final_version: Option<FinalVersion>,
+    written: Option<Written>,
     /// Whether the handler is known to have sent no write in this transaction.
     pub(crate) wrote_nothing: bool,
 }
@@ -82,6 +83,7 @@ impl<S: Transaction> Write<S> {
             changed_fields,
             seen,
             final_version: None,
+            written: None,
             wrote_nothing: false,
         }
     }
@@ -162,12 +164,22 @@ impl<S: Transaction> Write<S> {
                 if has_changed && self.wrote_nothing && !(self.attempt.preview || is_summarized) {
                     return self.leave_unknown().await;
                 }
-                checked.map(|(version, created)| {
+                checked.map(|CheckedRows { version, created, written }| {
+                    self.written = written;
                     let resource = created.unwrap_or_else(|| self.record.request.resource.to_string());
                     self.final_version
                         .insert(version)
                         .apply_to(response)
                         .with_header(RESOURCE_HEADER, resource)
+                })
+            }
+            // A route that keeps its own version can also change protected tables.
+            Ok(response)
+                if self.permit.protection.is_tracked && response.status < 400 && !self.attempt.preview =>
+            {
+                self.transaction.check_created_rows(&self.record.id).await.map(|checked| {
+                    self.written = checked.written;
+                    response
                 })
             }
             other => other,
@@ -244,7 +256,8 @@ impl<S: Transaction> Write<S> {
         }
         let done = Done { outcome: Outcome::Created, state, answer: response };
         let receipt = Receipt::of(&self.attempt, Stage::Completed, now_unix_ms).with_result(&done);
-        let receipt = receipt.with_changes(&self.changed_fields, self.record.reference.as_deref());
+        let mut receipt = receipt.with_changes(&self.changed_fields, self.record.reference.as_deref());
+        receipt.written = self.written.as_ref();
         self.messages.extend(self.guard.receipt_message(&receipt)?);
         self.transaction.conclude(&self.record, &self.messages).await?;
         #[cfg(feature = "tracing")]
@@ -295,8 +308,14 @@ impl<S: Transaction> Write<S> {
             let admission = self.guard.admission(&self.attempt, Effect::Inside)?;
             self.transaction.note_failed_approval(&admission, columns).await?;
         }
-        let receipt =
-            Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms()).refused(error.code());
+        let receipt = Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms());
+        let receipt = match &error {
+            GuardError::Refused(refusal) => receipt.refused_with(&refusal.clone().into()),
+            GuardError::Service(problem) | GuardError::Final(problem) => receipt.refused_with(problem),
+            GuardError::Busy | GuardError::Store(_) | GuardError::Uncertain(_) => {
+                receipt.refused(error.code())
+            }
+        };
         self.guard.commit(self.transaction, &receipt).await?;
         Err(error)
     }

@@ -438,6 +438,7 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
         changes: Vec::new(),
         change_count: None,
         change_scopes: Vec::new(),
+        conflicts: Vec::new(),
         job: None,
     }
 }
@@ -727,8 +728,9 @@ fn request_record(
 fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
     // A search for any of these finds the record.
     let mut scopes = vec![receipt.resource.scope()];
-    let listed = receipt.changes.iter().map(|change| &change.resource);
-    for scope in listed.map(ResourceId::scope).chain(receipt.change_scopes.iter().cloned()) {
+    let changed = receipt.changes.iter().map(|change| change.resource.scope());
+    let conflicting = receipt.conflicts.iter().filter_map(|conflict| conflict.resource.parse().ok());
+    for scope in changed.chain(conflicting).chain(receipt.change_scopes.iter().cloned()) {
         if !scopes.contains(&scope) {
             scopes.push(scope);
         }
@@ -755,6 +757,7 @@ fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
         changes: receipt.changes,
         change_count: receipt.change_count,
         change_scopes: receipt.change_scopes,
+        conflicts: receipt.conflicts,
         ..blank(at, receipt.stage, RECEIPT)
     };
     set_scopes(&mut record, scopes);

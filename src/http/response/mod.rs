@@ -214,6 +214,18 @@ impl ApiError {
         Some((resource.as_ref()?.parse().ok()?, self.index?))
     }
 
+    /// Returns the resource if the error reports that it does not have the expected version.
+    pub(crate) fn stale_resource(&self) -> Option<ResourceId> {
+        self.problem.resource.as_ref().filter(|_| self.code() == ErrorCode::StaleVersion)?.parse().ok()
+    }
+
+    /// Names the latest write of that resource.
+    pub(crate) fn with_latest_write(mut self, change: ringfence_protocol::refusal::Change) -> Self {
+        self.problem.detail +=
+            &format!(". {} last wrote it at {} ({})", change.run, change.at, change.operation);
+        self
+    }
+
     /// Adds the resource's current version and changed fields.
     pub(crate) fn with_last_write(mut self, there: &LastWrite) -> Self {
         let fields = there.changed_fields.iter().map(ToString::to_string).collect();

@@ -99,6 +99,7 @@ impl RequestKind {
             }
             Self::Receipt(receipt) => {
                 check_count("changes", receipt.changes.len(), 0..=MAX_LISTED_CHANGES)?;
+                check_count("conflicts", receipt.conflicts.len(), 0..=MAX_LISTED_CHANGES)?;
                 check_count("change_scopes", receipt.change_scopes.len(), 0..=MAX_LISTED_CHANGES)?;
                 check_count("changed_fields", receipt.changed_fields.len(), 0..=MAX_CHANGED_FIELDS)
             }

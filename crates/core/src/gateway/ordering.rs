@@ -20,7 +20,7 @@ use ringfence_protocol::{
     api::{Authority, Operation},
     gateway::{GatewayRead, GatewayStatus, OperationKind, ReadAccess, WriteEffect},
     name::Version,
-    refusal::{BlockingWrite, WriteCause, WriteRefusal},
+    refusal::{BlockingWrite, Change, WriteCause, WriteRefusal},
 };
 
 /// Returns the members of an index at, above and below a resource. `key` and `parts` convert its keys.
@@ -254,6 +254,17 @@ impl State {
 
     pub(super) fn current_tag(&self, tenant: &Tenant, resource: &ResourceId) -> String {
         self.tag(tenant, resource, self.gateway.versions().sample(tenant, resource))
+    }
+
+    /// Returns the latest write of a resource that has taken effect, unless it has moved to the archive.
+    #[must_use]
+    pub fn latest_write(&self, tenant: &Tenant, resource: &ResourceId) -> Option<Change> {
+        const MAX_SEARCHED: usize = 64;
+        let index = OperationIndex::Resource(tenant.clone(), resource.clone());
+        let latest = self.operations.listed_backwards(index, None).take(MAX_SEARCHED);
+        let written =
+            latest.filter(|it| it.state == OperationState::Succeeded).max_by_key(|it| it.ended_at)?;
+        Some(Change { operation: written.id, run: written.executor?.run, at: written.ended_at? })
     }
 
     /// The checksum ties a version to its resource, and to the incarnation because a restore rewinds the counter.

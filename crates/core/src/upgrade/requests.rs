@@ -114,6 +114,7 @@ impl RequestKind {
         if level < HANDOFF {
             receipt.changes.clear();
             receipt.change_scopes.clear();
+            receipt.conflicts.clear();
             (receipt.change_count, receipt.writer, receipt.transaction) = (None, None, None);
         }
         Self::Receipt(receipt.into())

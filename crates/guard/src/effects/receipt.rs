@@ -5,8 +5,8 @@
 //! gateway.
 use crate::idempotency::{Record, attempt::Attempt, key, response::Done};
 use ringfence_protocol::{
-    Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason,
-    ResourceId, RunId, Scope, Tenant, Timestamp,
+    Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Problem, Reason,
+    ResourceChanges, ResourceId, RunId, Scope, Tenant, Timestamp,
     api::{self, AuditReceipt, MAX_CHANGED_FIELDS, WrittenResource},
     jws::{JwsError, Signer25519, unverified},
 };
@@ -44,7 +44,7 @@ pub struct Trace {
     pub route: Option<String>,
 }
 
-/// The resources of protected tables that a write has changed, as `ringfence.written` reports them.
+/// The resources of protected tables that a write has changed, as `ringfence.settle` reports them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Written {
@@ -91,6 +91,10 @@ pub struct Receipt<'a> {
     pub resulting_etag: Option<&'a str>,
     /// The warning for a collision-prone idempotency key, if any.
     pub key_warning: Option<key::KeyWarning>,
+    #[serde(flatten)]
+    pub(crate) written: Option<&'a Written>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    conflicts: Vec<ResourceChanges>,
 }
 
 impl<'a> Receipt<'a> {
@@ -123,6 +127,8 @@ impl<'a> Receipt<'a> {
             error: None,
             resulting_etag: None,
             key_warning: attempt.key.warning(),
+            written: None,
+            conflicts: Vec::new(),
         }
     }
 
@@ -155,6 +161,8 @@ impl<'a> Receipt<'a> {
             error: None,
             resulting_etag: None,
             key_warning: None,
+            written: None,
+            conflicts: Vec::new(),
         }
     }
 
@@ -181,6 +189,12 @@ impl<'a> Receipt<'a> {
         self.error = Some(code);
         self.status = Some(code.status());
         self
+    }
+
+    /// Records a rejection with the changes that it lists.
+    pub(crate) fn refused_with(mut self, problem: &Problem) -> Self {
+        self.conflicts = problem.changes.clone().unwrap_or_default();
+        self.refused(problem.error)
     }
 
     /// Emits the receipt as a `tracing` event.
@@ -240,6 +254,8 @@ struct ReceiptClaims {
     error: Option<String>,
     #[serde(flatten)]
     written: Written,
+    #[serde(default)]
+    conflicts: Vec<ResourceChanges>,
 }
 
 /// Converts a signed receipt to the format of `POST /v1/audit`. Returns `None` if `signed` is not a receipt.
@@ -279,6 +295,7 @@ pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
         changes: said.written.changes,
         change_count: said.written.change_count,
         change_scopes: said.written.change_scopes,
+        conflicts: said.conflicts,
         writer: said.written.writer,
         transaction: said.written.transaction,
     })

@@ -151,6 +151,12 @@ impl GuardedAction {
         self.base.input = self.base.declarations.as_ref().map(|_| input.clone());
     }
 
+    /// Notes whether the command disregards the independent columns, for the response that asks for its approval.
+    #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+    pub(super) fn set_disregards_independent(&self, disregards: bool) {
+        self.base.command.disregards_independent.get_or_init(|| disregards);
+    }
+
     /// Makes the request as sent the command, with all of its query, and with the route's headers and these.
     #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
     pub(super) fn set_sent(&mut self, mut sent: Command, mut headers: serde_json::Map<String, Value>) {

@@ -44,6 +44,7 @@ pub(super) struct BuiltCommand {
     pub(super) plain: OnceLock<Command>,
     /// Set by admission, if an approver gets another form.
     pub(super) shown: Arc<OnceLock<Command>>,
+    pub(super) disregards_independent: OnceLock<bool>,
 }
 
 /// The part of a request's [`Route`](super::Route) that identifies its command.

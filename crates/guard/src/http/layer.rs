@@ -128,6 +128,9 @@ where
                     Err(reply) => (reply.into_response(), None),
                 };
             let mut response = apply_resolver(resolver, response);
+            // Without this item, the receipt of any change would supersede the approval.
+            let disregards = command.disregards_independent.get() == Some(&true);
+            let positions = positions.map(|it| if disregards { it + ",disregards=independent" } else { it });
             let command = command.shown.get().or_else(|| command.plain.get());
             describe(route, resource.as_ref(), command, positions.as_deref(), &mut response);
             if let Some(warning) = warning {

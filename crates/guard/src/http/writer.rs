@@ -184,6 +184,8 @@ impl AgentWrite {
                 .disregards_independent
                 .is_some_and(|holds| holds(command.form())),
         });
+        self.request
+            .set_disregards_independent(positions.as_ref().is_some_and(|it| it.disregards_independent));
 
         let mut parameters = route.parameters(path);
         parameters.retain(|name, _| !route.resource.contains(&format!("{{{name}}}")));

@@ -18,7 +18,7 @@ use crate::{
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
     precondition::etag::Version,
-    protection::FinalVersion,
+    protection::{CheckedRows, FinalVersion},
 };
 use ringfence_protocol::{
     ErrorCode, Mode, Problem, ResourceId, Scope,
@@ -71,14 +71,14 @@ pub trait Transaction: Sized + Send {
         async { Err(Problem::new(ErrorCode::Internal, "this store has no protected tables").into()) }
     }
 
-    /// Like [`Self::check_rows`], and names the resource that the write has created if the version is that one's.
+    /// Like [`Self::check_rows`], and names the resources that the write has changed.
     #[doc(hidden)]
     fn check_created_rows(
         &mut self,
         id: &RecordId,
-    ) -> impl Future<Output = Result<(FinalVersion, Option<String>), GuardError<Self::Error>>> + Send {
+    ) -> impl Future<Output = Result<CheckedRows, GuardError<Self::Error>>> + Send {
         let checked = self.check_rows(id);
-        async { Ok((checked.await?, None)) }
+        async { Ok(CheckedRows { version: checked.await?, ..CheckedRows::default() }) }
     }
 
     /// Returns the version of a resource in a protected table.

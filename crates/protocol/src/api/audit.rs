@@ -129,6 +129,9 @@ pub struct AuditRecord {
     /// Scopes that cover all changed resources, if `changes` lists only some.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub change_scopes: Vec<Scope>,
+    /// For a write that a guard has rejected as stale, the changes since its read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<crate::ResourceChanges>,
     /// Name of the job, if `run` is its ID or one of its attempts.
     #[serde(default)]
     pub job: Option<Reason>,
@@ -222,6 +225,9 @@ pub struct AuditReceipt {
     /// Scopes that cover all changed resources, if `changes` lists only some.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub change_scopes: Vec<Scope>,
+    /// For a write that a guard has rejected as stale, the changes since its read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<crate::ResourceChanges>,
     /// The writer in the write's read positions, whose own approvals the changes do not supersede. Not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<Reason>,

@@ -285,6 +285,14 @@ pub(super) async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiEr
     Ok(run)
 }
 
+/// Adds to the rejection of a version the run that has last written the resource, which a version does not record.
+async fn name_latest_writer(call: &Call, error: ApiError) -> ApiError {
+    let Some(resource) = error.stale_resource() else { return error };
+    let Ok(tenant) = call.tenant().await else { return error };
+    let latest = call.app.consensus.read(|state, _| state.latest_write(&tenant, &resource));
+    latest.into_iter().fold(error, ApiError::with_latest_write)
+}
+
 async fn write(call: &Call, mut request: GatewayRequest) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     request.lower_to(call.app.consensus.read(|state, _| state.level()));
 
@@ -295,7 +303,11 @@ async fn write(call: &Call, mut request: GatewayRequest) -> Result<ApiResponse<G
             object.fields.iter_mut().for_each(|field| field.digest = key.digest(field.digest));
         }
     }
-    let written = call.write(RequestKind::Gateway(Box::new(request))).await.map_err(ApiError::of_run)?;
+    let is_explicit = matches!(request, GatewayRequest::Begin(..) | GatewayRequest::Start(..));
+    let written = match call.write(RequestKind::Gateway(Box::new(request))).await.map_err(ApiError::of_run) {
+        Err(error) if is_explicit => return Err(name_latest_writer(call, error).await),
+        result => result?,
+    };
     let mut status = if let Reply::Intent(reply) = &written.reply
         && let OperationReply::Archived(location) = **reply
     {

@@ -45,6 +45,7 @@ const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
     ("AuditReceipt", "changed_fields", 0..=api::MAX_CHANGED_FIELDS),
     ("AuditReceipt", "changes", 0..=api::MAX_LISTED_CHANGES),
     ("AuditReceipt", "change_scopes", 0..=api::MAX_LISTED_CHANGES),
+    ("AuditReceipt", "conflicts", 0..=api::MAX_LISTED_CHANGES),
     ("CreateAssignment", "write_set", 0..=api::MAX_WRITE_SET),
     ("CreateAssignment", "pool", 0..=api::MAX_POOL),
     ("BeginStep", "reads/items", 2..=2),

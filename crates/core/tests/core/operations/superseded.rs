@@ -103,6 +103,82 @@ fn receipt_invalidates_nothing_unless_it_replaced_the_expected_version() {
     }
 }
 
+const EPOCH: &str = "81a2c6f0e4d87be01c53";
+const WRITER: &str = "writer=0123456789abcdef0123456789abcdef";
+
+/// Returns whether an approval with these read positions outlasts an edit from version 41 to 42 in transaction 0x20.
+fn outlasts_edit(positions: &str, change: &Value, receipt: &Value) -> bool {
+    let mut stage = stage();
+    let header = positions.replace('@', &format!("{EPOCH}.00000000000"));
+    let request = with(deploy("a"), |spec| spec.read_positions = header.parse().ok());
+    let claimed = stage.claim(Actor::Run(stage.run), "k", request).unwrap();
+
+    let merged = |mut base: Value, other: &Value| {
+        base.as_object_mut().unwrap().extend(other.as_object().unwrap().clone());
+        base
+    };
+    let edit =
+        json!({"resource": "release/prod-eu", "kind": "edited", "replaced_version": "41", "version": "42"});
+    let bulk = json!({"resource": "release/bulk", "changes": [merged(edit, change)], "transaction": format!("{EPOCH}.20")});
+    stage.tell(&merged(bulk, receipt));
+    stage.in_the_way(claimed.id) == ApprovalRefusal::Pending
+}
+
+#[test]
+fn listed_change_supersedes_an_approval_unless_its_read_has_shown_it() {
+    for (positions, is_kept) in [
+        ("@10,release/prod-eu=@10,release/prod-eu;41=@10", false),
+        ("@10,release/prod-eu=@10,release/prod-eu;39=@10", false),
+        // The receipt is late. The version counts, even if the position has missed the change.
+        ("@10,release/prod-eu=@10,release/prod-eu;42=@10", true),
+        ("@20,release/other;99=@20", false),
+        ("@21", true),
+        ("@10,release/prod-eu=@21", true),
+        // Transaction 0x20 was in progress, and then another one.
+        ("@22-3", false),
+        ("@22-2", true),
+        ("91a2c6f0e4d87be01c53.0000000000010", true),
+        ("@zz", true),
+    ] {
+        assert_eq!(outlasts_edit(positions, &json!({}), &json!({})), is_kept, "{positions}");
+    }
+}
+
+#[test]
+fn approval_outlasts_the_changes_that_its_write_disregards() {
+    let (read, none) = (format!("@10,release/prod-eu;41=@10,{WRITER}"), json!({}));
+    let (disregarding, sale) = (format!("{read},disregards=independent"), json!({"is_independent": true}));
+
+    assert!(outlasts_edit(&disregarding, &sale, &none));
+    assert!(!outlasts_edit(&disregarding, &none, &none));
+    assert!(!outlasts_edit(&read, &sale, &none));
+
+    assert!(outlasts_edit(&read, &none, &json!({"writer": WRITER.strip_prefix("writer=")})));
+    assert!(!outlasts_edit(&read, &none, &json!({"writer": "another"})));
+    assert!(outlasts_edit(&read, &json!({"resource": "release/other"}), &none));
+}
+
+#[test]
+fn listed_change_supersedes_the_approval_of_exactly_the_version_that_it_replaced() {
+    let mut stage = stage();
+    let [old, new] = ["41", "42"].map(|it| stage.claim(Actor::Run(stage.run), it, seen(it)).unwrap());
+    let deletion = json!({"resource": "release/prod-eu", "kind": "deleted", "replaced_version": "41"});
+    stage.tell(&json!({"resource": "release/bulk", "changes": [deletion]}));
+
+    assert!(matches!(stage.in_the_way(old.id), ApprovalRefusal::Overtaken(_)));
+    assert_eq!(stage.in_the_way(new.id), ApprovalRefusal::Pending);
+}
+
+#[test]
+fn receipt_loses_its_changes_below_their_level() {
+    let receipt = json!({"stage": "completed", "resource": "a/b", "changes": [{"resource": "a/c", "kind": "created"}],
+        "change_count": 70, "change_scopes": ["a/**"], "conflicts": [{"resource": "a/b"}], "writer": "w", "transaction": "t"});
+    let level_at =
+        |level| RequestKind::receipt_at(level, serde_json::from_value(receipt.clone()).unwrap()).level();
+    assert!(level_at(16) <= 16);
+    assert_eq!(level_at(17), 17);
+}
+
 #[test]
 fn step_whose_resource_changed_requires_a_new_approval() {
     let mut stage = stage();

@@ -1,7 +1,7 @@
 //! Decodes what the SQL functions report about protected tables.
 use crate::{
     GuardError, Reason, Refusal, Version,
-    protection::{FinalVersion, Protection},
+    protection::{CheckedRows, FinalVersion, Protection},
 };
 use ringfence_protocol::{ErrorCode, Problem, ResourceChanges};
 use serde::Deserialize;
@@ -48,10 +48,12 @@ pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
 }
 
 /// Decodes the result of `ringfence.settle`.
-pub(super) fn final_version(result: &Json) -> FinalVersion {
-    FinalVersion {
-        version: version(result),
-        is_own_change: result["unchanged"] != true && result["created"].is_null(),
+pub(super) fn checked_rows(result: &Json) -> CheckedRows {
+    let is_own_change = result["unchanged"] != true && result["created"].is_null();
+    CheckedRows {
+        version: FinalVersion { version: version(result), is_own_change },
+        created: result["created"].as_str().map(str::to_owned),
+        written: Deserialize::deserialize(&result["written"]).ok(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
     precondition::etag::Version,
-    protection::FinalVersion,
+    protection::{CheckedRows, FinalVersion},
     store::Transaction,
     verify::VerifiedGrant,
 };
@@ -132,18 +132,15 @@ impl<S: Session> Transaction for S {
     }
 
     async fn check_rows(&mut self, id: &RecordId) -> Result<FinalVersion, GuardError<S::Error>> {
-        Ok(self.check_created_rows(id).await?.0)
+        Ok(self.check_created_rows(id).await?.version)
     }
 
-    async fn check_created_rows(
-        &mut self,
-        id: &RecordId,
-    ) -> Result<(FinalVersion, Option<String>), GuardError<S::Error>> {
+    async fn check_created_rows(&mut self, id: &RecordId) -> Result<CheckedRows, GuardError<S::Error>> {
         let attempt = Value::Json(Some(serde_json::json!({"key": id.key})));
         let result = send_one(self, Statement::new("SELECT ringfence.settle($1)", [attempt]))
             .await?
             .unwrap_or_default();
-        Ok((protection::final_version(&result), result["created"].as_str().map(str::to_owned)))
+        Ok(protection::checked_rows(&result))
     }
 
     async fn version_of(&mut self, resource: &ResourceId) -> Result<Option<Version>, GuardError<S::Error>> {

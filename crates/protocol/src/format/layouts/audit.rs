@@ -14,6 +14,7 @@ record_layout!(with_json AuditRecord {
         1 => changes since 17,
         2 => change_count since 17,
         3 => change_scopes since 17,
+        4 => conflicts since 17,
         5 => job since 17,
         10 => lease_details since 17,
     }
@@ -28,6 +29,7 @@ record_layout!(with_json AuditReceipt {
         1 => changes since 17,
         2 => change_count since 17,
         3 => change_scopes since 17,
+        4 => conflicts since 17,
         5 => writer since 17,
         6 => transaction since 17,
     }

@@ -1,5 +1,6 @@
 // A handler's explicit commit is real, unless its route is `atomic`.
 import assert from "node:assert/strict";
+import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Rejection } from "ringfence/guard";
@@ -38,6 +39,27 @@ export default function commits() {
       assert.ok((await guard.unknown()).some(({ key }) => key === headers["idempotency-key"]));
     });
   }
+
+  test("a receipt lists committed rows, also after a failure and on a route with its own version", async (t) => {
+    const work = (id, _body, db) => append(db, id).then(fail);
+    const setup = (routes) =>
+      routes.post("/notes/:id", { resource: "note/{id}", action: "edit", versioned: false }, async (write) => {
+        await write.db.query(APPEND, [id]);
+        return { body: {} };
+      });
+    const { agent, etag, guard, id, lease, path, send } = await serveNotes(t, { work, setup });
+    guard.engine.settings.receiptKey = generateKeyPairSync("ed25519").privateKey;
+    await send("POST", path, lease(), {});
+    await agent(await etag());
+
+    const { rows } = await guard.engine.pool.query("SELECT body FROM ringfence.outbox ORDER BY number");
+    const receipts = rows.map(({ body }) => JSON.parse(Buffer.from(body.split(".")[1], "base64url")));
+    const own = receipts.filter(({ resource }) => resource === `note/${id}`);
+    assert.deepEqual(
+      own.map(({ stage, changes }) => `${stage} ${changes[0].columns}`),
+      ["completed notes.text", "accepted notes.text"],
+    );
+  });
 
   test("each commit is visible at once, and the response has the last version", async (t) => {
     const service = await serveHandler(t, async (db, id) => {

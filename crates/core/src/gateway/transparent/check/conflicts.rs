@@ -80,6 +80,15 @@ impl Comparison<'_> {
         strictest(conflicts).map(|conflict| Conflict { fields, ..conflict })
     }
 
+    /// Returns the fields that no longer have the value of the basis, if both states have fields.
+    fn differing_fields(&self) -> Vec<FieldKey> {
+        let (read, current) = (&self.basis.state, &self.current);
+        if !read.has_comparable_fields(current) {
+            return Vec::new();
+        }
+        self.known_fields().into_iter().filter(|field| read.field(*field) != current.field(*field)).collect()
+    }
+
     /// Returns the fields of the basis, of the current state and of the changes between them.
     fn known_fields(&self) -> BTreeSet<FieldKey> {
         let present = self.basis.state.fields().iter().chain(self.current.fields()).map(|(key, _)| *key);
@@ -190,7 +199,7 @@ impl State {
         let recorded = if (is_partial_view || !is_structured)
             && let Some(conflict) = comparison.conflict_with_other_runs()
         {
-            Some(conflict)
+            Some(Conflict { fields: comparison.differing_fields(), ..conflict })
         } else if is_structured {
             comparison.conflict_in_fields(altered)
         } else {

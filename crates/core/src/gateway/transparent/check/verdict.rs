@@ -14,7 +14,9 @@ use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{
     ResourceId, Timestamp,
     api::{ChangeOrigin, UnseenChange, WriteCheck},
-    gateway::{CheckRules, InspectedObject, Inspection, InspectionDepth, InspectionRequest, ObjectState},
+    gateway::{
+        CheckRules, InspectedObject, Inspection, InspectionDepth, InspectionRequest, ObjectState, WriteKind,
+    },
     refusal::{Change, WriteCause},
 };
 
@@ -74,7 +76,11 @@ fn objects_to_inspect(write: &Candidate<'_>, findings: &[Finding<'_>], inspects_
     let is_final =
         |finding: &Finding<'_>| finding.rule == Rule::UnseenChange && finding.conflict.is_after_read;
     if write.rules.edit.is_partial_view && findings.iter().any(is_final) {
-        return BTreeSet::new();
+        // It can only name the changed fields. A deletion would pass if the view had become a 404.
+        let has_fields = |basis: &Basis| matches!(basis.state, StoredState::Fields(..)) && !basis.is_guess;
+        let described =
+            write.bases.iter().filter(|(_, it)| has_fields(it) && write.rules.kind != WriteKind::Delete);
+        return described.map(|(position, _)| *position).collect();
     }
 
     // Any other inspection can dismiss a conflict.
