@@ -24,12 +24,12 @@ impl Job {
         job
     }
 
-    fn operate(&mut self, actor: Actor, key: Option<RequestKey>, request: OperationRequest) {
+    pub(super) fn operate(&mut self, actor: Actor, key: Option<RequestKey>, request: OperationRequest) {
         self.ask_loaded(actor, key, RequestKind::Intent(Box::new(request))).unwrap();
     }
 
     /// Runs a step whose run-once function awaits approval.
-    fn request_approval(&mut self, step: &str) -> ApprovalId {
+    pub(super) fn request_approval(&mut self, step: &str) -> ApprovalId {
         let entry = self.event(&begin(step, 0, None)).unwrap().entry.unwrap();
         let (id, spec) = (self.world.id(), json!({"resource": "orders/7", "action": step, "command": 1}));
         let claim = OperationRequest::Claim {
@@ -53,7 +53,7 @@ impl Job {
         );
     }
 
-    fn pause_for(&mut self, approvals: &[ApprovalId]) {
+    pub(super) fn pause_for(&mut self, approvals: &[ApprovalId]) {
         self.ask(Actor::Run(self.worker), AssignmentRequest::PauseFor(self.id, approvals.to_vec())).unwrap();
     }
 

@@ -44,6 +44,7 @@ mod identity;
 mod progress;
 mod recovery;
 mod scopes;
+mod stuck;
 
 fn begin(step: &str, argument: u8, undoes: Option<&str>) -> Value {
     json!({"begin": {"step": step, "arguments": format!("sha256:{argument:064}"), "undoes": undoes}})

@@ -18,6 +18,7 @@ mod pool_histories;
 mod pools;
 mod presence;
 mod support;
+mod why;
 
 use crate::world::{World, entry};
 use ringfence_core::{
