@@ -1,7 +1,10 @@
 //! `ringfence run changes`: what a run read, changed and had rejected, from its operations and its audit records.
 use super::writer::Writer;
 use crate::{
-    access::audit::records::{PAGE_SIZE, RECEIPT},
+    access::audit::{
+        changes::{of_change, of_conflict, unlisted},
+        records::{PAGE_SIZE, RECEIPT},
+    },
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
@@ -15,7 +18,7 @@ use ringfence_client::{Call, Client, OperationFilter, PageOf};
 use ringfence_core::limits::{MAX_ALLOW, MIN_SEGMENTS};
 use ringfence_protocol::{
     Action, ErrorCode, OperationId, OperationState, ResourceId, Role, RunId, Scope,
-    api::{AuditRecord, Operation, Page, Stage, UndoItem},
+    api::{AuditRecord, ChangeKind, Operation, Page, Stage, UndoItem},
     gateway::{ADMISSION_PREFIX, OperationKind},
 };
 use serde::Serialize;
@@ -26,6 +29,9 @@ use std::{
 };
 
 /// List what a run or a job read, changed and had rejected.
+///
+/// For a guard's protected tables, it shows each resource with its columns and version. For a write that was rejected
+/// as stale, it shows who had changed which columns.
 ///
 /// Needs the run's own credential, or the token of its creator or of an auditor.
 #[derive(Debug, Args)]
@@ -60,12 +66,25 @@ enum Kind {
     Read,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Item {
     kind: Kind,
     resource: Scope,
     action: Option<Action>,
     detail: Option<String>,
+    /// What was changed, or for a rejection, what another writer had changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    description: Option<String>,
+    /// Whether the write would need no scope for it, as for a new row whose ID the service chooses.
+    #[serde(skip)]
+    is_incidental: bool,
+}
+
+impl Item {
+    fn of(record: &AuditRecord, kind: Kind, resource: Scope, description: String) -> Self {
+        let (action, detail) = (record.action.clone(), record.error.clone());
+        Self { kind, resource, action, detail, description: Some(description), is_incidental: false }
+    }
 }
 
 #[derive(Default)]
@@ -77,6 +96,10 @@ struct Changes {
     receipts: BTreeSet<(Scope, String)>,
     /// The leases that the run has requested, and that were not granted at once.
     waiting: BTreeSet<ringfence_protocol::LeaseId>,
+    /// The entry of a receipt behind an item, with its name in the JSON output.
+    entries: BTreeMap<Item, (&'static str, serde_json::Value)>,
+    /// The resources of retained operations that a receipt has described.
+    described: BTreeSet<(OperationId, Scope)>,
     /// The histories of the written objects.
     objects: BTreeMap<Scope, UndoItem>,
 }
@@ -90,11 +113,65 @@ impl Changes {
         detail: Option<&String>,
     ) {
         for resource in resources.into_iter().filter(|scope| !scope.as_str().starts_with(ADMISSION_PREFIX)) {
-            *self
-                .counts
-                .entry(Item { kind, resource, action: action.cloned(), detail: detail.cloned() })
-                .or_default() += 1;
+            let (action, detail) = (action.cloned(), detail.cloned());
+            self.count(Item { kind, resource, action, detail, description: None, is_incidental: false });
         }
+    }
+
+    fn count(&mut self, item: Item) {
+        *self.counts.entry(item).or_default() += 1;
+    }
+
+    /// Returns false for a receipt that a guard has delivered before.
+    fn is_new_receipt(&mut self, record: &AuditRecord) -> bool {
+        record
+            .resource
+            .clone()
+            .zip(record.key_hash.clone())
+            .is_none_or(|receipt| self.receipts.insert(receipt))
+    }
+
+    /// Adds the resources that a guard's receipt lists. `operation` is the write's, if that is retained.
+    fn add_written(&mut self, record: &AuditRecord, operation: Option<OperationId>) {
+        for change in &record.changes {
+            let mut item = Item::of(record, Kind::Changed, change.resource.scope(), of_change(change));
+            item.is_incidental =
+                change.kind == ChangeKind::Created && record.resource.as_ref() != Some(&item.resource);
+            self.described.extend(operation.map(|id| (id, item.resource.clone())));
+            self.entries.insert(item.clone(), ("change", json!(change)));
+            self.count(item);
+        }
+
+        for scope in &record.change_scopes {
+            let description =
+                format!("may have some of the {} resources that the receipt does not list", unlisted(record));
+            self.count(Item::of(record, Kind::Changed, scope.clone(), description));
+        }
+
+        // A route such as `POST /invoices/bulk` has a resource of its own.
+        let is_listed = |scope: &Scope| record.changes.iter().any(|change| change.resource.scope() == *scope);
+        let own = record.resource.clone().filter(|scope| operation.is_none() && !is_listed(scope));
+        self.add(Kind::Changed, own, record.action.as_ref(), record.error.as_ref());
+    }
+
+    /// Adds a rejection for a stale read, if the record says what had changed. Returns whether it does.
+    fn add_conflicts(&mut self, record: &AuditRecord) -> bool {
+        for conflict in &record.conflicts {
+            let Ok(resource) = conflict.resource.parse() else { continue };
+            let item = Item::of(record, Kind::Rejected, resource, of_conflict(conflict));
+            self.entries.insert(item.clone(), ("conflict", json!(conflict)));
+            self.count(item);
+        }
+
+        // A gateway's rejection has a sentence instead.
+        let is_stale = record.error.as_deref() == Some(ErrorCode::StaleVersion.as_str());
+        let Some(reason) = record.reason.as_ref().filter(|_| is_stale) else {
+            return !record.conflicts.is_empty();
+        };
+        for scope in record.scopes() {
+            self.count(Item::of(record, Kind::Rejected, scope.clone(), reason.clone()));
+        }
+        true
     }
 
     /// `operations` are still retained, and say more than their records.
@@ -105,10 +182,17 @@ impl Changes {
                 && operation.executor.as_ref().is_some_and(|it| Some(it.lease) == record.lease)
                 && record.scopes().contains(&operation.resource.scope())
         };
-        let is_retained = match record.operation {
-            Some(id) => operations.contains_key(&id),
-            None => record.event == RECEIPT && operations.values().any(is_receipt_of),
+        let retained = match record.operation {
+            Some(id) => operations.get(&id),
+            None => operations.values().find(|it| record.event == RECEIPT && is_receipt_of(it)),
         };
+        if !record.changes.is_empty() || record.change_count.is_some() {
+            if self.is_new_receipt(record) {
+                self.add_written(record, retained.map(|operation| operation.id));
+            }
+            return;
+        }
+
         let kind = match (record.stage, record.event.as_str()) {
             (Stage::Replayed, _) => return,
             (Stage::Rejected, _) => Kind::Rejected,
@@ -119,17 +203,17 @@ impl Changes {
             (_, "lease.granted") if record.lease.is_some_and(|lease| self.waiting.remove(&lease)) => {
                 Kind::Leased
             }
-            _ if !is_retained && is_change(record) => Kind::Changed,
+            _ if retained.is_none() && is_change(record) => Kind::Changed,
             _ => return,
         };
-        if kind == Kind::Changed
-            && record.event == RECEIPT
-            && let Some(receipt) = record.resource.clone().zip(record.key_hash.clone())
-            && !self.receipts.insert(receipt)
-        {
+        if kind == Kind::Changed && record.event == RECEIPT && !self.is_new_receipt(record) {
             return;
         }
-        if record.operation.is_none_or(|id| self.recorded.insert((kind, id))) {
+
+        // An approved write is rejected for lack of its approval before it meets a conflict.
+        let is_new = record.operation.is_none_or(|id| self.recorded.insert((kind, id)))
+            || !record.conflicts.is_empty();
+        if is_new && !(kind == Kind::Rejected && self.add_conflicts(record)) {
             self.add(kind, record.scopes().to_vec(), record.action.as_ref(), record.error.as_ref());
         }
     }
@@ -153,7 +237,11 @@ impl Changes {
             .and_then(|check| check.unseen_change.as_ref())
             .map(|_| "replaced an unseen change".to_owned());
         let detail = unseen.or(operation.cancel_reason.as_ref().map(wire_name));
-        self.add(kind, operation.resources().map(|it| it.scope()), Some(&operation.action), detail.as_ref());
+        let is_described =
+            |scope: &Scope| kind == Kind::Changed && self.described.contains(&(operation.id, scope.clone()));
+        let resources =
+            Vec::from_iter(operation.resources().map(|it| it.scope()).filter(|it| !is_described(it)));
+        self.add(kind, resources, Some(&operation.action), detail.as_ref());
         self.add(
             Kind::Read,
             operation.sources.iter().filter(|_| kind != Kind::Rejected).map(|it| it.scope()),
@@ -165,9 +253,9 @@ impl Changes {
     /// Returns scopes that do not overlap, each with whether it is written. The deepest are widened until they fit a list.
     fn scopes(&self) -> BTreeMap<Scope, bool> {
         let used = || {
-            self.counts
-                .keys()
-                .filter(|item| item.kind != Kind::Rejected && item.resource.segments() >= MIN_SEGMENTS)
+            self.counts.keys().filter(|item| {
+                item.kind != Kind::Rejected && !item.is_incidental && item.resource.segments() >= MIN_SEGMENTS
+            })
         };
         let mut scopes = BTreeMap::new();
         for depth in (MIN_SEGMENTS..=ringfence_protocol::scope::MAX_SEGMENTS).rev() {
@@ -208,6 +296,9 @@ impl Changes {
     fn json(&self, item: &Item, count: u64) -> serde_json::Value {
         let (mut fields, mut object) = (json!(item), json!(self.object_of(item)));
         fields["count"] = count.into();
+        if let Some((name, entry)) = self.entries.get(item) {
+            fields[*name] = entry.clone();
+        }
         for name in ["effect", "written_at", "later_writer"] {
             if let Some(value) = object.get_mut(name) {
                 fields[name] = value.take();
@@ -219,6 +310,7 @@ impl Changes {
     fn table(&self) -> String {
         // Only a gateway records the history of an object.
         let has_objects = !self.objects.is_empty();
+        let has_descriptions = self.counts.keys().any(|item| item.description.is_some());
         let row = |(item, count): (&Item, &u64)| {
             let mut row = vec![
                 wire_name(&item.kind),
@@ -235,6 +327,7 @@ impl Changes {
                     optional(object.and_then(|it| it.later_writer.as_ref())),
                 ]);
             }
+            row.extend(has_descriptions.then(|| optional(item.description.as_ref())));
             row
         };
 
@@ -242,6 +335,7 @@ impl Changes {
         if has_objects {
             header.extend(["EFFECT", "AT", "LATER WRITER"]);
         }
+        header.extend(has_descriptions.then_some("CHANGES"));
         columns(&header, self.counts.iter().map(row).collect())
     }
 }

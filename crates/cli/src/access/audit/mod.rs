@@ -1,4 +1,5 @@
 //! `ringfence audit`: queries, exports, verifies and decrypts the audit journal.
+pub(crate) mod changes;
 mod explain;
 mod reconcile;
 pub(crate) mod records;
@@ -146,7 +147,11 @@ pub(crate) async fn run(
                 }
             };
             let filter = AuditFilter { run, resource, operation, after, page: paging.page() };
-            show(how, &client()?.audit(&filter).await?)
+            let mut response = client()?.audit(&filter).await?;
+            if let Some(scope) = filter.resource.as_ref().filter(|_| how == Output::Table) {
+                changes::show_first(&mut response.body.items, scope);
+            }
+            show(how, &response)
         }
         AuditCommand::Run { run: RunArg::Job(name), paging } => {
             let url_of = |run| format!("/v1/runs/{run}/journal");
@@ -315,7 +320,7 @@ fn show_records(how: Output, mut items: Vec<AuditRecord>) -> Result<ExitCode, Fa
 
 /// Column headers for audit records.
 const HEADER: &[&str] =
-    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "OUTCOME", "JOB"];
+    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "OUTCOME", "JOB", "CHANGES"];
 
 fn row(record: &AuditRecord) -> Vec<String> {
     vec![
@@ -330,6 +335,7 @@ fn row(record: &AuditRecord) -> Vec<String> {
         optional(record.fence.as_ref()),
         optional(record.error.as_ref().or(record.to_state.as_ref())),
         optional(record.job.as_ref()),
+        optional(changes::of_record(record).as_ref()),
     ]
 }
 
