@@ -520,10 +520,14 @@ BEGIN
             SELECT ctid FROM ringfence.changes WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id
                 AND is_independent IS NOT DISTINCT FROM independent
             ORDER BY transaction_id DESC LIMIT max_records FOR UPDATE SKIP LOCKED))
-        RETURNING weight, coalesce(newest_merged_id, transaction_id) AS id, changed_at, changes AS whole),
+        RETURNING weight, coalesce(newest_merged_id, transaction_id) AS id, changed, actor, run, changed_at, newest),
+    grouped AS (
+        SELECT sum(weight)::bigint AS weight, id, changed, actor, run, max(changed_at) AS changed_at, newest
+        FROM merged GROUP BY id, changed, actor, run, newest),
     summed AS (
-        SELECT sum(weight) AS weight, max(id) AS id, min(coalesce(changed_at, '-infinity')) AS changed_at, array_agg(whole) AS records
-        FROM merged HAVING count(*) > 0)
+        SELECT sum(weight) AS weight, max(id) AS id, min(coalesce(changed_at, '-infinity')) AS changed_at,
+            array_agg((of_resource, weight, id, 0, NULL, NULL, NULL, changed, actor, run, changed_at, newest)::ringfence.changes) AS records
+        FROM grouped HAVING count(*) > 0)
     INSERT INTO ringfence.changes (resource, weight, transaction_id, is_independent, newest_merged_id, changed_at, newest)
     SELECT of_resource, weight, txid_current(), independent, id, changed_at, (
         SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight))
