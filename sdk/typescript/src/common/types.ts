@@ -352,9 +352,12 @@ export interface FenceEvent {
   end_fence: number | null;
 }
 
-/** The version of the tenant's policies. A grant whose claim `policy` is lower must be renewed. */
+/** The tenant's current policies and freezes. A grant that predates them must be renewed. */
 export interface PolicyChange {
+  /** The version of the policies, which a grant has in its claim `policy`. */
   policy: number;
+  /** The freezes in force. A grant whose claim `last_freeze` is below a `number` predates that freeze. */
+  freezes?: { number: number; scope: string | null; reason: string }[];
 }
 
 /** An approval whose statements a target must reject. */

@@ -4,6 +4,7 @@ import type { FenceEvent, PolicyChange, Withdrawal } from "../../common/types.js
 import { DEADLINE_MS, evaluate, inTransaction } from "../database/database.js";
 import type { Refusal } from "../database/verdict.js";
 import type { Attempt } from "../write/attempt.js";
+import { freezeReason } from "./freezes.js";
 
 /** Longer than any grant or approval statement is valid. */
 const RETENTION_MS = 2 * 3_600_000;
@@ -22,8 +23,9 @@ type StreamEvent = FenceEvent | Withdrawal;
 /** The events that the stream has delivered and the database has not yet stored. */
 export class PendingEvents {
   readonly #entries = new Map<string, { event: StreamEvent; receivedAt: number }>();
-  /** The version of the policies. It is never stored, because each snapshot has it. */
+  /** The version of the policies, and the freezes. They are never stored, because each snapshot has them. */
   #policy = 0;
+  #freezes: PolicyChange["freezes"];
 
   get isEmpty(): boolean {
     return this.#entries.size === 0;
@@ -38,6 +40,7 @@ export class PendingEvents {
     for (const event of events) {
       if ("policy" in event) {
         this.#policy = event.policy;
+        this.#freezes = event.freezes;
         continue;
       }
       const id = "withdrawn" in event ? event.withdrawn : event.lease;
@@ -58,7 +61,10 @@ export class PendingEvents {
         newer: { fence: event.end_fence },
       };
     }
-    if ((grant.policy ?? 0) < this.#policy) return { verdict: "refused", error: "grant_expired", policy: true };
+    const frozen = freezeReason(grant, this.#freezes);
+    if (frozen) return { verdict: "refused", error: "grant_expired", frozen };
+    if ((grant.policy ?? 0) < this.#policy)
+      return { verdict: "refused", error: "grant_expired", policy: true };
     if (!approval?.approval || !this.#entries.has(approval.approval)) return undefined;
     return { verdict: "refused", error: "approval_expired", withdrawn: true };
   }

@@ -12,6 +12,10 @@ export interface GrantClaims {
   inc?: string;
   /** @internal */
   policy?: number;
+  /** @internal */
+  last_freeze?: number;
+  /** @internal */
+  frozen?: string;
   /** The tenant of the run. */
   tenant: string;
   /** The run ID. */

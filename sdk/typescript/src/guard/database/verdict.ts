@@ -47,6 +47,8 @@ export interface Refusal {
   withdrawn?: boolean;
   failover?: boolean;
   policy?: boolean;
+  /** The reason for a freeze. */
+  frozen?: string;
   other_cluster?: string;
   other_account?: true;
   /** The next five members come from the checks of protected tables. */
@@ -124,6 +126,10 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (refusal.failover) {
     const detail = "the database has failed over; retry with the grant of the next renewal";
     return new Rejection("busy", detail, { field: "grant" });
+  }
+  if (refusal.frozen) {
+    const advice = "after `ringfence unfreeze`, retry with the grant of the next renewal";
+    return new Rejection("busy", `agents are frozen (${refusal.frozen}); ${advice}`, { field: "grant" });
   }
   if (refusal.policy) {
     const detail =

@@ -176,6 +176,9 @@ export class Execution {
     if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
     // Any other refusal holds whatever the actions are, and may describe an earlier write with this key.
     if (failed && verdict.verdict === "refused" && verdict.error.startsWith("approval_")) return failed;
+    // A freeze replaces the errors that would end the write or send it to an approver.
+    const delayed = ["grant_expired", "approval_required", "approval_expired"];
+    if (refusal?.frozen && verdict.verdict === "refused" && delayed.includes(verdict.error)) return refusal;
     if (verdict.verdict !== "permitted") return verdict;
     if (refusal && (!refusal.withdrawn || verdict.needs_approval || verdict.summary)) {
       // Freeing the key instead would delete the record of an unknown effect.
@@ -255,7 +258,13 @@ export class Execution {
     const { state, response, changed } = completion;
     if (this.attempt.protection && state === "succeeded") return this.#conclude(completion);
     if (state === "succeeded") await this.#record.settleWritten();
-    const decision: Decision = { stage: "completed", state, changed, written: this.#record.written, ...response };
+    const decision: Decision = {
+      stage: "completed",
+      state,
+      changed,
+      written: this.#record.written,
+      ...response,
+    };
     this.#checkFloor(response);
     if (this.#record.isDeferred) await this.#complete(completion, decision);
     else if (await this.#record.finish(completion)) await this.#receipt(decision);
@@ -266,7 +275,13 @@ export class Execution {
   async #conclude(completion: Completion): Promise<Outcome> {
     const response = await this.#record.conclude(completion);
     const { written } = this.#record;
-    await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, written, ...response });
+    await this.#receipt({
+      stage: "completed",
+      state: "succeeded",
+      changed: completion.changed,
+      written,
+      ...response,
+    });
     return { response: withOutcome(response, "created"), stored: true };
   }
 
