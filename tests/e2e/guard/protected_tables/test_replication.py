@@ -50,11 +50,11 @@ class Pair:
     def administer(self, database, script):
         self.server.sql(dsn_of(database, "postgres"), script)
 
-    def follow_manual(self, install=migrate):
+    def follow_manual(self, install=migrate, resume=RESUME):
         self.administer(self.subscriber, PAUSE)
         install(self.publisher)
         install(self.subscriber)
-        self.administer(self.subscriber, RESUME)
+        self.administer(self.subscriber, resume)
         wait_until("the tables are copied", lambda: value(self.subscriber, IS_COPIED), 120)
 
     def catch_up(self):
@@ -69,7 +69,8 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     if start == "halted":
         migrate(pair.publisher)
     elif start == "0.1.5":
-        pair.follow_manual(lambda database: database.execute(SCHEMA_0_1_5))
+        without_seal_key = RESUME.replace(", ringfence.seal_key", "")
+        pair.follow_manual(lambda database: database.execute(SCHEMA_0_1_5), without_seal_key)
         pair.publisher.execute(PROTECT + edit(1) * 20)
         pair.catch_up()
 

@@ -19,7 +19,7 @@ PARTITIONS = """
     CREATE TABLE late PARTITION OF events FOR VALUES IN (2);
     INSERT INTO events VALUES (1, 1), (1, 2);"""
 LEFTOVERS = """SELECT (SELECT count(*) FROM pg_trigger WHERE tgname ~ '^ringfence')
-    + (SELECT count(*) FROM pg_proc WHERE proname ~ '^(record|find)_[0-9]')
+    + (SELECT count(*) FROM pg_proc WHERE proname ~ '^(record|find|lock)_[0-9]')
     + (SELECT count(*) FROM ringfence.changes) + (SELECT count(*) FROM ringfence.protected_tables)"""
 
 
