@@ -1,4 +1,4 @@
-//! The end of every run: its last backup must restore, with higher fences and the same keys.
+//! The end of every run: its last backup must restore, with higher fences, the same keys and a freeze.
 use super::Scenario;
 use crate::testbed::OPERATOR;
 use anyhow::{Context, Result, ensure};
@@ -65,6 +65,11 @@ impl Scenario {
         let run = self.new_run().await?;
         let fence = next_fence(&run).await?;
         ensure!(fence > lost_fence, "the fence {fence} followed {lost_fence}");
+        let new = Call::post("/v1/operations", &json!({"resource": "final/frozen", "action": "pay"}));
+        let refusal = run.ask::<Operation>(new).await.err();
+        let field = refusal.as_ref().and_then(|error| error.problem()?.field.as_deref());
+        ensure!(field == Some("freeze"), "the restore's freeze did not stop a new operation: {refusal:?}");
+
         let after = self.stage.operations().await?;
         for old in &before {
             let is_kept = |new: &Operation| {

@@ -112,8 +112,9 @@ pub(super) async fn restore(scenario: &mut Scenario) -> FaultResult {
     let first = scenario.spares.pop().context("no spare node remains")?;
     let config = scenario.testbed.node(first)?.config().to_owned();
     let mut command = tokio::process::Command::from(scenario.testbed.ringfence());
-    let restored =
-        command.args(["cluster", "restore"]).arg(&backup).arg("--config").arg(config).output().await?;
+    // The workloads continue at once. The restore at the end of each run checks the freeze.
+    command.args(["cluster", "restore", "--freeze=false"]);
+    let restored = command.arg(&backup).arg("--config").arg(config).output().await?;
     ensure_restored(&restored)?;
     scenario.testbed.start_node(first)?;
     scenario.set_members(|members| *members = vec![first]);

@@ -357,6 +357,14 @@ impl Guard {
         // Read first, because an event leaves the memory once the store has it.
         let revocation = self.unstored.rejection(attempt);
         let verdict = transaction.judge(&self.admission(attempt, effect)?).await?;
+        // A freeze replaces the errors that would end the write or send it to an approver.
+        if let Verdict::Refused(
+            Reason::GrantExpired { .. } | Reason::ApprovalRequired | Reason::ApprovalExpired,
+        ) = verdict
+            && let Some(frozen @ Reason::Frozen { .. }) = revocation
+        {
+            return Ok(Verdict::Refused(frozen));
+        }
         if let (Verdict::Permitted { permit, .. }, Some(reason)) = (&verdict, revocation)
             && (permit.needs_approval() || reason != Reason::ApprovalWithdrawn)
         {

@@ -169,6 +169,14 @@ pub enum Reason {
         "the policies have changed since this grant was signed; renew the lease, and retry with the new grant"
     )]
     OutdatedPolicy,
+    /// A freeze stops the grant's lease.
+    #[error(
+        "agents are frozen ({reason}); after `ringfence unfreeze`, retry with the grant of the next renewal"
+    )]
+    Frozen {
+        /// The reason for the freeze.
+        reason: String,
+    },
     /// The grant lacks a scope that the route covers.
     #[error(
         "the write can change {scope}, which no scope of the grant covers; acquire a lease that includes it"
@@ -366,7 +374,7 @@ impl Reason {
             Self::FingerprintConflict { .. } => ErrorCode::FingerprintConflict,
             Self::OperationInProgress { .. } => ErrorCode::OperationInProgress,
             Self::OutcomeUnknown | Self::OtherCluster(_) => ErrorCode::OutcomeUnknown,
-            Self::Failover | Self::OutdatedPolicy => ErrorCode::Busy,
+            Self::Failover | Self::OutdatedPolicy | Self::Frozen { .. } => ErrorCode::Busy,
             Self::ReadPositions { code, .. } => *code,
             Self::Superseded => ErrorCode::InvalidTransition,
             Self::AnswerTooLarge { .. } => ErrorCode::AnswerTooLarge,
@@ -448,7 +456,9 @@ impl From<Refusal> for Problem {
                 // Cap the delay, because most operations finish well before their deadline.
                 problem.retry_after_ms = left_ms.map(|left| left.clamp(100, 1000)).or(problem.retry_after_ms);
             }
-            Reason::Failover | Reason::OutdatedPolicy => problem.field = Some("grant".to_owned()),
+            Reason::Failover | Reason::OutdatedPolicy | Reason::Frozen { .. } => {
+                problem.field = Some("grant".to_owned());
+            }
             Reason::OutcomeUnknown => problem.state = Some(OperationState::Unknown),
             Reason::Unauthenticated(_)
             | Reason::InvalidPrecondition { .. }

@@ -621,6 +621,17 @@ fn version_etag(version: u64) -> Option<Reason> {
     version.to_string().parse().ok()
 }
 
+fn freeze_record(at: Timestamp, request: &ringfence_protocol::api::SetFreeze) -> AuditRecord {
+    // A record has one resource, so the reason names the other scopes.
+    let others = request.scopes.iter().skip(1).map(|scope| format!("; also {scope}"));
+    let reason: String = std::iter::once(request.reason.to_string()).chain(others).collect();
+    AuditRecord {
+        resource: request.scopes.first().cloned(),
+        reason: Some(truncate_evidence(&reason)),
+        ..http_record(at, if request.frozen { "freeze" } else { "unfreeze" }, "POST", "/v1/freeze")
+    }
+}
+
 fn reason_text(text: Option<Reason>) -> Option<String> {
     text.map(|text| text.as_str().to_owned())
 }
@@ -656,16 +667,7 @@ fn request_record(
             };
             AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..asked(event, "POST", route) }
         }
-        RequestKind::Freeze(request) => {
-            // A record has one resource, so the reason names the other scopes.
-            let others = request.scopes.iter().skip(1).map(|scope| format!("; also {scope}"));
-            let reason: String = std::iter::once(request.reason.to_string()).chain(others).collect();
-            AuditRecord {
-                resource: request.scopes.first().cloned(),
-                reason: Some(truncate_evidence(&reason)),
-                ..asked(if request.frozen { "freeze" } else { "unfreeze" }, "POST", "/v1/freeze")
-            }
-        }
+        RequestKind::Freeze(request) => freeze_record(at, &request),
         RequestKind::ExtendRun { run, by_ms } => AuditRecord {
             run: Some(run),
             reason: Some(format!("by {by_ms} ms")),

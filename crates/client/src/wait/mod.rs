@@ -137,10 +137,17 @@ impl<'a> Wait<'a> {
         self.waiter.send_replace(Some(lease));
         // The creator's token polls for all its runs together.
         let creator = self.client.as_creator_of(run);
-        let polled = poller::poll_until_settled(creator.as_ref().unwrap_or(self.client), lease);
-        let outcome = match timeout_at(self.until + self.client.deadline, polled).await {
-            Ok(outcome) => outcome,
-            Err(_) => self.final_outcome(lease).await.map_err(|error| in_doubt(key, &error))?,
+        let mut polled =
+            std::pin::pin!(poller::poll_until_settled(creator.as_ref().unwrap_or(self.client), lease));
+        let mut until = self.until;
+        let outcome = loop {
+            if let Ok(outcome) = timeout_at(until + self.client.deadline, &mut polled).await {
+                break outcome;
+            }
+            match self.final_outcome(lease).await.map_err(|error| in_doubt(key, &error))? {
+                Some(outcome) => break outcome,
+                None => until = Instant::now() + REPORT_INTERVAL,
+            }
         };
 
         match outcome {
@@ -153,14 +160,18 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Ends a wait that the cluster has not ended in time. Its clock stops while it has no leader.
-    async fn final_outcome(&self, lease: LeaseId) -> Result<PollOutcome, Error> {
+    /// Ends a wait that the cluster has not ended in time, as its clock stops while it has no leader. Returns `None` if a
+    /// freeze has extended the wait.
+    async fn final_outcome(&self, lease: LeaseId) -> Result<Option<PollOutcome>, Error> {
         let described = self.describe(lease).await?;
-        Ok(described.as_ref().and_then(PollOutcome::of).unwrap_or_else(|| {
+        if described.as_ref().is_some_and(|polled| polled.is_extended) {
+            return Ok(None);
+        }
+        Ok(described.as_ref().and_then(PollOutcome::of).or_else(|| {
             let detail = "the write set did not become free in time; retry with a longer wait";
             let mut problem = Problem::new(ErrorCode::WriteSetConflict, detail);
             problem.queue_position = described.as_ref().and_then(|polled| polled.queue_position);
-            PollOutcome::Ended(Box::new(problem))
+            Some(PollOutcome::Ended(Box::new(problem)))
         }))
     }
 

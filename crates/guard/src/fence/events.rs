@@ -16,7 +16,7 @@ const ENDED_LEASE_RETENTION_MS: u64 = 2 * 3_600_000;
 
 impl Guard {
     /// Records a message of `/v1/fences?withdrawals=true&policy=true`: [`learn_in`](Self::learn_in), plus withdrawn
-    /// approvals and changes of policy.
+    /// approvals, changes of policy and freezes.
     ///
     /// # Errors
     /// The store's error. Nothing was recorded; retry with the same events.

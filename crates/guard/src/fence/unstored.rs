@@ -1,8 +1,8 @@
 //! Revocations that the stream has delivered, and that must take effect even while the store cannot record them.
 //!
-//! The version of the policies is never stored, because each snapshot of the stream has it.
+//! The version of the policies and the freezes are never stored, because each snapshot of the stream has them.
 use crate::{Attempt, Reason, StaleCause};
-use ringfence_protocol::{ApprovalId, Fence, LeaseId};
+use ringfence_protocol::{ApprovalId, Fence, LeaseId, api::Freeze, claims::GrantPayload};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{PoisonError, RwLock},
@@ -13,6 +13,16 @@ struct Revocations {
     leases: BTreeMap<LeaseId, Fence>,
     approvals: BTreeSet<ApprovalId>,
     policy: u64,
+    freezes: Vec<Freeze>,
+}
+
+impl Revocations {
+    /// A grant from after a freeze began says itself whether that stops it, even if the stream is behind.
+    fn freeze_reason(&self, grant: &GrantPayload) -> Option<String> {
+        let written = || grant.base.scopes.iter().filter(|entry| entry.m.may_write()).map(|entry| &entry.s);
+        let announced = self.freezes.iter().find(|it| it.number > grant.last_freeze && it.stops(written()));
+        grant.frozen.as_ref().or_else(|| announced.map(|freeze| &freeze.reason)).map(ToString::to_string)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -24,17 +34,21 @@ impl Unstored {
         if let Some(&fence) = known.leases.get(&grant.lease) {
             return Some(Reason::StaleFence { fence: grant.fence, newer: StaleCause::End { fence } });
         }
+        if let Some(reason) = known.freeze_reason(&attempt.grant.0) {
+            return Some(Reason::Frozen { reason });
+        }
         if attempt.grant.0.policy < known.policy {
             return Some(Reason::OutdatedPolicy);
         }
         known.approvals.contains(&attempt.approval.as_ref()?.0.approval?).then_some(Reason::ApprovalWithdrawn)
     }
 
-    /// Takes the latest version of the policies from `events`.
+    /// Takes the latest version of the policies, and the freezes, from `events`.
     pub(crate) fn note_policy(&self, events: &[ringfence_protocol::api::TargetEvent]) {
         for event in events {
             if let ringfence_protocol::api::TargetEvent::Policy(change) = event {
-                self.0.write().unwrap_or_else(PoisonError::into_inner).policy = change.policy;
+                let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+                (known.policy, known.freezes) = (change.policy, change.freezes.clone());
             }
         }
     }

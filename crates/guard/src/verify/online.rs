@@ -67,6 +67,12 @@ impl Guard {
         let question = Verify::new(token.to_owned(), request.resource, request.action);
         let doubt = match (cluster.ask(question).await, when_down) {
             (Ok(()), _) | (Err(VerifyError::Down(_)), OutagePolicy::GoOn) => None,
+            // The client must wait for a newer grant, and not take this for the write's outcome.
+            (Err(VerifyError::Refused(problem)), _) if problem.field.as_deref() == Some("freeze") => {
+                let mut busy = Problem::new(ErrorCode::Busy, problem.detail);
+                busy.field = Some("grant".to_owned());
+                Some(Box::new(busy))
+            }
             (Err(VerifyError::Refused(problem)), _) => Some(problem),
             (Err(VerifyError::Down(_)), OutagePolicy::Refuse) => {
                 let detail = "cannot verify the lease because the cluster is unavailable; retry the request";

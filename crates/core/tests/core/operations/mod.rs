@@ -3,6 +3,7 @@ mod agreement;
 mod approvals;
 mod archive;
 mod extent;
+mod freeze;
 mod lifecycle;
 mod names;
 mod policies;

@@ -7,6 +7,7 @@ mod collection;
 mod day;
 mod deadlocks;
 mod extension;
+mod freeze;
 mod judged;
 mod keys;
 mod leaders;
