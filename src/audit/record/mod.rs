@@ -4,10 +4,10 @@
 //! level or a new peer protocol version.
 mod assignment;
 mod command;
+mod events;
 mod gateway;
 mod job_names;
 pub(super) mod keys;
-mod leases;
 
 pub(crate) use command::QueuedCommand;
 pub(crate) use job_names::JobNames;
@@ -15,13 +15,13 @@ pub(crate) use job_names::JobNames;
 use crate::upgrade;
 use ringfence_audit::RecordCipher;
 use ringfence_core::{
-    Actor, ClientRequest, Command, Denial, Event, Features, GrantedLease, Identity, JobChange,
-    OperationReply, OperationRequest, Recovery, Refusal, Reply, Request, RequestKey, RequestKind,
-    RetentionClasses, SessionRequest, Success, WaitEnd,
+    Actor, ClientRequest, Command, Denial, Event, Features, GrantedLease, Identity, OperationReply,
+    OperationRequest, Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses,
+    SessionRequest, Success,
 };
 use ringfence_protocol::{
-    Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Reason, ResourceId, RunId, Scope,
-    Tenant, Timestamp,
+    Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Reason, RunId, Scope, Tenant,
+    Timestamp,
     api::{AuditReceipt, AuditRecord, ClaimOutcome, OperationResult, Stage, WriteSetEntry},
     refusal::Cause,
 };
@@ -248,24 +248,8 @@ pub(super) fn records<'a>(
         | Request::Compare
         | Request::JournalHead(_) => {}
     }
-    for event in events.iter().filter(|event| is_recorded(event)) {
-        let own = match (&mut creation, event) {
-            (Some(creation), Event::Operation { operation, from: None, .. })
-                if creation.operation == Some(*operation) =>
-            {
-                Some(creation)
-            }
-            // The request did not ask for the automatic lease, so it gets a record of its own.
-            (_, Event::Granted { .. }) if step.is_some() => None,
-            _ => records.first_mut().filter(|record| covers_event(record, event)),
-        };
-        let lease_details = leases::details_of(event, level);
-        if let Some(own) = own {
-            merge_event(own, event);
-            own.lease_details = lease_details.or(own.lease_details.take());
-        } else {
-            records.push(AuditRecord { lease_details, ..event_record(at, event) });
-        }
+    for event in &*events {
+        events::add(event, (at, level), step.is_some(), creation.as_mut(), records);
     }
     for record in creation.iter_mut().chain(records.iter_mut()) {
         classify(record, &classes);
@@ -274,16 +258,6 @@ pub(super) fn records<'a>(
     let mut cause = step.and_then(|step| store_rejection(&mut records[0], step.rejection?, level));
     let records = records.drain(..).map(move |record| (record, cause.take()));
     creation.map(|record| (record, None)).into_iter().chain(records)
-}
-
-/// These events accompany a change of an approval, an operation or a run, which has its own record.
-const fn is_recorded(event: &Event) -> bool {
-    !matches!(
-        event,
-        Event::Withdrawn { .. }
-            | Event::PoliciesChanged { .. }
-            | Event::Job { change: JobChange::Attempted | JobChange::Paused | JobChange::Ended(_), .. }
-    )
 }
 
 /// Returns the cause to store with the record of a rejected write. An old entry's record gets a sentence instead.
@@ -341,56 +315,6 @@ fn classify(record: &mut AuditRecord, classes: &RetentionClasses) {
 pub(super) fn changes_configuration(record: &AuditRecord) -> bool {
     let kinds = ["cluster.", "policies.", "token."];
     record.stage == Stage::Accepted && kinds.iter().any(|kind| record.event.starts_with(kind))
-}
-
-/// Returns whether an event duplicates the request's own record.
-fn covers_event(own: &AuditRecord, event: &Event) -> bool {
-    if own.event == RECEIPT || own.event.starts_with("assignment.") || own.error.is_some() {
-        return false;
-    }
-    match event {
-        // A waiter that rejoins the queue can be granted the lease in the same entry, after its response was
-        // built.
-        Event::Granted { lease, fence, .. } => own.lease == Some(*lease) && own.fence == Some(*fence),
-        // A wait with its blockers has a record of its own, whichever request has caused it.
-        Event::Queued { details: Some(_), .. } => false,
-        // A lease can expire in the same entry that reports an operation's outcome.
-        Event::Queued { lease, .. } | Event::LeftQueue { lease, .. } | Event::Ended { lease, .. } => {
-            own.event.starts_with("lease.") && own.lease == Some(*lease)
-        }
-        Event::RunOver { run, .. } => own.lease.is_none() && own.run == Some(*run),
-        // Deciding an approval or ending a lease changes an operation as a side effect.
-        Event::Operation { operation, .. } => {
-            own.event.starts_with("operation.") && own.operation == Some(*operation)
-        }
-        Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => false,
-        Event::Approval { approval, .. } => {
-            own.event.starts_with("approval.") && own.approval == Some(*approval)
-        }
-    }
-}
-
-/// Merges fields known only to the event into the request's record, such as the resources of the lease, or of
-/// the operation and its steps.
-fn merge_event(own: &mut AuditRecord, event: &Event) {
-    // These two are in every lease cycle, so only the fields that are merged are built.
-    let caused = if let Event::Granted { run, .. } | Event::Ended { run, .. } = event {
-        // A lease that was granted immediately was never waiting.
-        let from_state = matches!(event, Event::Ended { .. }).then(|| "held".to_owned());
-        let mut caused = AuditRecord { run: Some(*run), from_state, ..blank(own.at, Stage::Completed, "") };
-        set_resources(&mut caused, event.write_set());
-        caused
-    } else {
-        event_record(own.at, event)
-    };
-
-    if own.resource.is_none() || caused.resources.len() > own.resources.len() {
-        (own.resource, own.resources) = (caused.resource, caused.resources);
-    }
-    own.action = own.action.take().or(caused.action);
-    own.run = own.run.or(caused.run);
-    own.operation = own.operation.or(caused.operation);
-    own.from_state = own.from_state.take().or(caused.from_state);
 }
 
 /// Maximum recorded length of the evidence for an operation's resolution, in bytes.
@@ -764,77 +688,4 @@ fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
     };
     set_scopes(&mut record, scopes);
     record
-}
-
-/// Builds the record for a side effect of an entry.
-fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
-    let lease = |name, lease: &LeaseId, run: &RunId, fence: Option<Fence>, states: (&str, &str)| {
-        let record = blank(at, Stage::Completed, name);
-        let mut record =
-            AuditRecord { lease: Some(*lease), run: Some(*run), fence, ..with_transition(record, states) };
-        set_resources(&mut record, event.write_set());
-        record
-    };
-    let mut record = match event {
-        Event::Granted { lease: id, run, fence, .. } => {
-            lease("lease.granted", id, run, Some(*fence), ("waiting", "held"))
-        }
-        Event::Queued { lease: id, run, .. } => lease("lease.queued", id, run, None, ("", "waiting")),
-        Event::LeftQueue { lease: id, run, why, .. } => {
-            lease("lease.left_queue", id, run, None, ("waiting", wait_end_name(*why)))
-        }
-        Event::Ended { lease: id, run, fence, reason, .. } => {
-            lease("lease.ended", id, run, Some(*fence), ("held", reason.as_str()))
-        }
-        Event::RunOver { run, state, .. } => {
-            let record = with_transition(blank(at, Stage::Completed, "run.over"), ("active", state.as_str()));
-            AuditRecord { run: Some(*run), ..record }
-        }
-        Event::Operation { operation, run, resources, action, from, to, .. } => {
-            let states = (from.map_or("", |from| from.as_str()), to.as_str());
-            let record = with_transition(blank(at, Stage::Completed, "operation.changed"), states);
-            let (operation, action) = (Some(*operation), Some(action.clone()));
-            let mut record = AuditRecord { operation, action, run: *run, ..record };
-            set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
-            record
-        }
-        Event::Job { assignment, change: JobChange::Stuck(attention), .. } => {
-            assignment::stuck(at, *assignment, attention)
-        }
-        Event::Job { assignment, change: JobChange::Idle, .. } => {
-            assignment::stuck_because(at, *assignment, "no_progress".to_owned())
-        }
-        Event::Job { assignment, change: JobChange::Unapplied(count), .. } => {
-            assignment::unapplied(at, *assignment, *count)
-        }
-        Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => {
-            unreachable!("these events are not recorded")
-        }
-        Event::Approval { approval, operation, run, resources, state, .. } => {
-            let record =
-                with_transition(blank(at, Stage::Completed, "approval.changed"), ("", state.as_str()));
-            let (approval, operation, run) = (Some(*approval), *operation, *run);
-            let mut record = AuditRecord { approval, operation, run, ..record };
-            set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
-            record
-        }
-    };
-    record.tenant = Some(event.tenant().clone());
-    record
-}
-
-fn with_transition(record: AuditRecord, (from, to): (&str, &str)) -> AuditRecord {
-    let from_state = Some(from.to_owned()).filter(|from| !from.is_empty());
-    AuditRecord { from_state, to_state: Some(to.to_owned()), ..record }
-}
-
-const fn wait_end_name(why: WaitEnd) -> &'static str {
-    match why {
-        WaitEnd::TimedOut => "timed_out",
-        WaitEnd::Canceled => "canceled",
-        WaitEnd::Abandoned => "abandoned",
-        WaitEnd::RunEnded => "run_ended",
-        WaitEnd::Forbidden => "forbidden",
-        WaitEnd::Deadlock => "deadlock",
-    }
 }
