@@ -51,7 +51,7 @@ impl State {
 
     /// Returns the number of a request among those of its write.
     pub(crate) fn round_of(&self, summary: Option<&ChangeSummary>) -> u32 {
-        summary.filter(|_| self.features().judges_rows()).map_or(1, ChangeSummary::round)
+        summary.filter(|_| self.features().extends_approvals()).map_or(1, ChangeSummary::round)
     }
 
     /// Applies the actions that a guard has found to the write's covered scopes, and not to its own resource.

@@ -204,6 +204,8 @@ predicates! {
         fn denies_covering_commands;
         /// Rules apply to each resource that a guard finds a write to create, edit or delete, also without a summary.
         fn judges_rows;
+        /// A guard's request for further changes replaces the approval with which their write has begun.
+        fn extends_approvals;
         /// A slot, a command's key or a job's name belongs to one principal, and is never forgotten.
         fn keeps_names;
         /// A change of the policies is an event for targets.

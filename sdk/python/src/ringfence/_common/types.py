@@ -66,7 +66,7 @@ class Operation(TypedDict, total=False):
         expected_version: The version that the write is based on.
         business_key: The key that deduplicates it across principals.
         approval: The ID of its approval, if it needs one.
-        summary: The changes that a guard has shown to the approver. Absent unless the route has `summary`.
+        summary: The changes that a guard has shown to the approver. Absent if it has named none.
         executor: The run and lease that started it.
         result: The reported `status`, `body` and `reference`.
         detail: The reason for its state, such as a cancellation.
