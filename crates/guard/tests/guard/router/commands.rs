@@ -44,6 +44,20 @@ async fn an_approval_by_amount_holds_every_spelling_of_that_amount() {
     assert_eq!((saved.status, shop.price().await), (200, 5000), "{saved:?}");
 }
 
+#[tokio::test]
+async fn a_request_for_approval_says_whether_its_write_disregards_independent_columns() {
+    let routes =
+        products().put(PRODUCT, edit).with(|route| route.disregards_independent(|it| it["cents"] == 1));
+    let shop = Shop::start(routes).await.with_approval_of("edit");
+
+    for (body, disregards) in [(r#"{"cents": 1}"#, true), (r#"{"cents": 2}"#, false)] {
+        let agent = shop.after_reading("/products/1").await;
+        let held = shop.send(PUT, &agent, body).await.body;
+        assert_eq!(held["read_positions"].as_str().unwrap().ends_with(",disregards=independent"), disregards);
+        assert_eq!(shop.send(PUT, &shop.approve(agent, &held), body).await.status, 200);
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Repricing {
     cents: i32,

@@ -133,7 +133,9 @@ export class Execution {
       await new Batch([this.#record.roleReset()]).run(this.db);
     }
     await this.#checkEarlyRead(completion.response.headers);
-    return this.attempt.effect ? this.#claim(permit) : this.#finish(completion);
+    if (this.attempt.effect) return this.#claim(permit);
+    if (permit.tracked && !this.attempt.protection) await this.#record.settleWritten();
+    return this.#finish(completion);
   }
 
   async #failCommitted(failure: Failure): Promise<Outcome> {
@@ -257,7 +259,6 @@ export class Execution {
   async #finish(completion: Completion): Promise<Outcome> {
     const { state, response, changed } = completion;
     if (this.attempt.protection && state === "succeeded") return this.#conclude(completion);
-    if (state === "succeeded") await this.#record.settleWritten();
     const decision: Decision = {
       stage: "completed",
       state,

@@ -145,9 +145,8 @@ export class OperationRecord {
     await new Batch([this.roleReset(), ["SELECT ringfence.settle($1)", [this.#argument()]]]).run(this.db);
   }
 
-  /** Does the same for a route that keeps its own version, if its database has protected tables. */
+  /** Does the same for a route that keeps its own version, in a database with protected tables. */
   async settleWritten(): Promise<void> {
-    if (!this.permit?.tracked) return;
     const settle: Step = ["SELECT ringfence.settle_written($1)::text", [this.#argument()]];
     const rows = await new Batch([this.roleReset(), settle]).run(this.db);
     this.written = JSON.parse(rows.at(-1)![0] ?? "null") as object | null;
