@@ -147,7 +147,7 @@ def test_a_write_asks_again_with_one_dry_run_after_an_edit(stock, order, inbox, 
 def test_a_write_asks_again_for_a_further_held_change(tenant, stock, order, inbox):
     def attempt():
         stock.runs = 0
-        with order.take() as lease, suppress(ApprovalPending):
+        with suppress(ApprovalPending), order.take() as lease:
             lease.step("merge", lambda: order.send(lease, "merge", "").status_code)
         return stock.runs, sorted(each["state"] for each in inbox.requests())
 
