@@ -26,6 +26,7 @@ use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 mod compression;
 mod fuzz;
 mod head;
+mod leases;
 mod retention;
 mod search;
 mod volume;
