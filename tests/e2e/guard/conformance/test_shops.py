@@ -1,5 +1,6 @@
 """Denials and concurrent jobs on protected tables, with a real cluster and the same shop in each language."""
 
+import json
 import sys
 import threading
 import uuid
@@ -194,6 +195,66 @@ def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, c
     assert operation["summary"]["title"].startswith("Create 1 resource in product")
     approver.call("POST", f"{path}/approve", {"fingerprint": approval["fingerprint"]})
     assert create() == 200 and len(shop.rows()[0]) == len(before[0]) + 1
+
+
+def test_a_receipt_ends_an_outdated_approval_and_shows_who_changed_what(cluster, shop, cleanup):
+    client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
+    product, approver, auditor = shop.add_product(), cluster.role("approver"), cluster.role("auditor")
+    url, resource = f"{shop.url}/products/{product}", f"product/{product}"
+    part = f"{resource}/part/" + str(value(shop.db, f"SELECT id FROM parts WHERE product_id = {product}"))
+    waiting, rival = f"{shop.language}-waiting", f"{shop.language}-rival"
+    scopes = [ringfence.Scope(f"{resource}/**", "optimistic")]
+
+    def add(cents, meanwhile=""):
+        auth = ringfence.GuardAuth()
+        read = HTTP.get(url, headers=AGENT, auth=auth).json()["cents"]
+        shop.db.execute(meanwhile)
+        return HTTP.put(url, headers=AGENT, json={"cents": read + cents}, auth=auth).status_code
+
+    def add_or_pause(job):
+        with client.take(job) as lease:
+            try:
+                return lease.step("add", lambda: add(100))
+            except ringfence.ApprovalPending as error:
+                lease.pause(approvals=error.approvals)
+                return f"/v1/approvals/{error.approvals[0]}"
+
+    def approve(path):
+        approver.call("POST", f"{path}/approve", {"fingerprint": approver.call("GET", path)["fingerprint"]})
+
+    def cli(*args):
+        return cluster.cli(*args, token=auditor.token).stdout
+
+    set_rules(cluster, {"scope": resource, "actions": ["edit"], "approval": "per_operation"})
+    job = client.assign_job(waiting, scopes)
+    outdated = add_or_pause(job)
+
+    with client.take(client.assign_job(rival, scopes)) as lease:
+        with pytest.raises(ringfence.ApprovalPending) as pending:
+            lease.step("add", lambda: add(10))
+        approve(f"/v1/approvals/{pending.value.approvals[0]}")
+        assert approver.call("GET", outdated)["state"] == "pending"
+        assert lease.step("add", lambda: add(10)) == 200
+
+        by_person = f"SET ringfence.actor = 'ann'; UPDATE products SET cents = 5 WHERE id = {product}"
+        with pytest.raises(ringfence.WriteRejected):
+            lease.step("stale", lambda: add(10, by_person))
+
+    # The job continues without a decision, reads again, and needs just one approval.
+    wait_until("the approval ends", lambda: approver.call("GET", outdated)["state"] == "superseded")
+    client.wait_until_ready(job)
+    job = client.continue_job(job)
+    approve(add_or_pause(job))
+    assert add_or_pause(client.continue_job(job)) == 200
+    assert value(shop.db, f"SELECT cents FROM products WHERE id = {product}") == 105
+
+    wait_until(
+        "the conflict is shown", lambda: '"ann" changed "products.cents"' in cli("run", "changes", rival)
+    )
+    items = json.loads(cli("run", "changes", rival, "--output=json"))["items"]
+    changes = {item["resource"]: item["change"]["columns"] for item in items if item["kind"] == "changed"}
+    assert changes == {resource: ["products.cents"], part: ["parts.cents"]}
+    assert f"{part}: edited parts.cents (version" in cli("audit", "list", "--resource", part)
 
 
 @pytest.mark.matrix_except("rust")
