@@ -101,6 +101,8 @@ export interface AssignedJob extends Extensible {
   is_ready?: boolean;
   /** The number of attempts in a row without an applied write. Present from 3 on, when the job counts as stuck. */
   idle_attempts?: number;
+  /** Why the job holds its write set and does nothing with it. It then counts as stuck. */
+  stuck_because?: "no_worker" | "hung_worker" | "denied";
   /** The number of calls that the job has finished without, unless their tool wrote the resource later. Absent if 0. */
   unapplied_count?: number;
   /** Up to 100 calls that the job has finished without. Absent in lists, and if there are none. */

@@ -195,6 +195,7 @@ def test_denial_is_final_even_if_the_function_ignores_it(has, approver, order, i
         with pytest.raises(ApprovalDenied, match="too late" if denier == "person" else "rule"):
             attempt()
     assert order.effects == [] and len(inbox.requests()) == (denier == "person")
+    assert order.job.get("stuck_because") == ("denied" if denier == "person" else None)
 
 
 @pytest.mark.matrix

@@ -41,7 +41,7 @@ def test_paused_and_stuck_jobs_are_listed_until_they_are_canceled(cluster, team)
     assert listed(team, "expired") == {"untouched", "abandoned"}
     assert listed(team, "stuck") == {"abandoned", "deployed"}
     assert "keep those with `attention`" in run(team, "list", "--state=stuck").stderr
-    assert "jobs that need a person" in cluster.cli("doctor", check=False).stdout
+    assert f"stuck jobs of tenant `{team.name}`: 2" in cluster.cli("doctor", check=False).stdout
     assert "paused" in run(team, "list", "--state=paused").stdout
     assert "expired half done" in run(team, "show", "abandoned").stdout
     assert "paused, stuck" in run(team, "list", "--state=stalled", check=False).stderr
@@ -54,10 +54,10 @@ def test_paused_and_stuck_jobs_are_listed_until_they_are_canceled(cluster, team)
 def test_step_that_is_done_replays_the_given_result_and_the_journal_has_the_evidence(team):
     job, evidence = change_arguments(team, "ship"), "é" * 512
     shown = run(team, "show", "ship").stdout
-    assert "(stuck)" in shown and '"pay" has run with other arguments' in shown
+    assert "(stuck: other_arguments)" in shown and '"pay" has run with other arguments' in shown
 
     decision = ("--done", '--result={"id":81}', "--evidence", evidence)
-    assert "(stuck)" not in run(team, "resolve", "ship", "pay", *decision, role="approver").stdout
+    assert "(stuck" not in run(team, "resolve", "ship", "pay", *decision, role="approver").stdout
     assert Worker(team, job).begin("pay", arguments=OTHER_ARGUMENTS)["result"] == '{"id":81}'
 
     def resolutions():

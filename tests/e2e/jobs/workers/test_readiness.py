@@ -173,7 +173,7 @@ def test_job_is_stuck_after_three_attempts_without_a_write_until_its_next(cluste
 
     assert [each["idle_attempts"] for each in client.jobs(state="stuck")] == [3]
     assert "no_progress" in command(team, "show", "loop")
-    assert "jobs that need a person" in cluster.cli("doctor", check=False).stdout
+    assert f"stuck jobs of tenant `{team.name}`: 1" in cluster.cli("doctor", check=False).stdout
     Worker(team, job).write("pay")
     assert list(client.jobs(state="stuck")) == []
 
