@@ -20,7 +20,9 @@ CREATE TABLE ringfence.protected_tables (
     -- If a family has a parent table, only that decides whether a resource exists.
     is_parent boolean NOT NULL,
     -- The last known result of `layout_of`.
-    layout text NOT NULL
+    layout text NOT NULL,
+    -- The time of the last `refresh_columns`. An earlier change record can lack a column.
+    columns_since timestamptz
 );
 
 -- The change records. One whose `resource` is a family counts for all of its resources. Compaction replaces records with their sum,

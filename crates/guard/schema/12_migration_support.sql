@@ -67,7 +67,7 @@ RETURNS TABLE (
         ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(source, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
         ringfence.array_after(source, 'shown => '), ringfence.array_after(source, 'generated_columns text[[][]] := ')
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid,
-        regexp_replace(prosrc, '/[*] names [*]/.*/[*] end of names [*]/', '') AS source
+        ringfence.without_names(prosrc) AS source
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
 
@@ -99,6 +99,7 @@ BEGIN
             PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
 
             IF pg_has_role(recorder.owner, 'USAGE') THEN
+                PERFORM ringfence.refresh_columns(recorder.relation);
                 key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,

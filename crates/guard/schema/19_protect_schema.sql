@@ -41,7 +41,10 @@ BEGIN
     LOOP
         PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
         BEGIN
-            CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+            IF ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated) THEN
+                PERFORM ringfence.refresh_columns(wanted.relation);
+                CONTINUE;
+            END IF;
             PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
             PERFORM ringfence.key_of(wanted.relation, '{}', ARRAY[name]) FROM unnest(ringfence.template_columns(wanted.template)) AS name;
         EXCEPTION WHEN SQLSTATE 'RF400' THEN
@@ -191,7 +194,8 @@ CREATE FUNCTION ringfence.template_start(of_relation oid, prefix text, key text[
         (SELECT relname::text FROM pg_class WHERE oid = of_relation))
 $$;
 
--- Returns whether a call of `protect` with these arguments would change nothing. Fails if `protect` would reject the key.
+-- Returns whether a call of `protect` with these arguments would change nothing that `refresh_columns` cannot.
+-- Fails if `protect` would reject the key.
 CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[])
 RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -209,7 +213,9 @@ BEGIN
 
     -- The sources depend on the arguments, and on the table's keys, their types and their indexes.
     RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
-            AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+            AND ringfence.without_names(prosrc) = ringfence.without_names(
+                ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+            AND (pg_has_role(proowner, 'USAGE') OR strpos(prosrc, ringfence.comparison_source(of_relation)) > 0))
         AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;

@@ -31,6 +31,26 @@ BEGIN
             WHERE oid = to_regproc('ringfence.record_' || number)) = 0 END);
 END $$;
 
+-- Returns the source of a recorder without the part that has the names of all columns.
+CREATE FUNCTION ringfence.without_names(source text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT regexp_replace(source, '/[*] names [*]/.*/[*] end of names [*]/', '')
+$$;
+
+-- Makes a table's recorder compare its present columns. Unlike `protect`, it neither locks the table nor outdates the reads of it.
+CREATE FUNCTION ringfence.refresh_columns(of_relation regclass) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    FOR recorder IN SELECT installed.* FROM ringfence.installed_recorders() AS installed JOIN pg_proc ON oid = to_regproc('ringfence.record_' || number)
+        WHERE relation = of_relation AND strpos(prosrc, ringfence.comparison_source(of_relation)) = 0
+    LOOP
+        PERFORM ringfence.create_recorder(of_relation, recorder.number, recorder.family, recorder.columns,
+            recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+        UPDATE ringfence.protected_tables SET columns_since = clock_timestamp() WHERE number = recorder.number;
+    END LOOP;
+END $$;
+
 -- Adds the items of a further row to the record of the write's subject.
 CREATE FUNCTION ringfence.add_subject_items(subject text, items text[]) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
@@ -119,6 +139,11 @@ BEGIN
     END IF;
 
     result := ringfence.edits_in(records, seen, unseen_weight);
+    IF (result #>> '{edits,-1,at}')::timestamptz
+        < (SELECT date_trunc('milliseconds', max(columns_since)) FROM ringfence.protected_tables WHERE number > 0 AND family = ANY (families))
+    THEN
+        result := result || '{"is_incomplete": true}';
+    END IF;
     RETURN jsonb_strip_nulls(result || jsonb_build_object('resource', of_resource, 'read_version', read_version,
         'current_version', CASE WHEN NOT is_new AND (own_weight > 0 OR (ringfence.find_rows(of_resource, needs_count => false)).stored_name IS NOT NULL)
             THEN present::text END,

@@ -53,6 +53,7 @@ DO $$ BEGIN PERFORM ringfence.copy_privileges('ringfence.protected_tables', 'rin
 -- A change record names its columns, its writer and its time. This rewrites no table.
 ALTER TABLE ringfence.changes ADD changed text[], ADD actor text, ADD run text, ADD changed_at timestamptz, ADD newest jsonb;
 ALTER TABLE ringfence.changes ALTER changed_at SET DEFAULT clock_timestamp();
+ALTER TABLE ringfence.protected_tables ADD columns_since timestamptz;
 
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
@@ -1471,6 +1472,10 @@ CREATE FUNCTION ringfence.array_after(source text, pattern text) RETURNS text[] 
     SELECT coalesce(regexp_replace(substring(source FROM pattern || 'E?''((?:[^'']|'''')*)'''), E'([''\\\\])\\1', E'\\1', 'g'), '{}')::text[]
 $$;
 
+CREATE FUNCTION ringfence.without_names(source text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT regexp_replace(source, '/[*] names [*]/.*/[*] end of names [*]/', '')
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.refresh_protections() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     recorder record;
@@ -1496,6 +1501,7 @@ BEGIN
             PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
 
             IF pg_has_role(recorder.owner, 'USAGE') THEN
+                PERFORM ringfence.refresh_columns(recorder.relation);
                 key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
@@ -2579,7 +2585,10 @@ BEGIN
     LOOP
         PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
         BEGIN
-            CONTINUE WHEN ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+            IF ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated) THEN
+                PERFORM ringfence.refresh_columns(wanted.relation);
+                CONTINUE;
+            END IF;
             PERFORM ringfence.check_protectable(wanted.relation, wanted.template, '{}');
             PERFORM ringfence.key_of(wanted.relation, '{}', ARRAY[name]) FROM unnest(ringfence.template_columns(wanted.template)) AS name;
         EXCEPTION WHEN SQLSTATE 'RF400' THEN
@@ -2658,7 +2667,9 @@ BEGIN
     END IF;
 
     RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
-            AND prosrc = ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+            AND ringfence.without_names(prosrc) = ringfence.without_names(
+                ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+            AND (pg_has_role(proowner, 'USAGE') OR strpos(prosrc, ringfence.comparison_source(of_relation)) > 0))
         AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
 END $$;
@@ -3139,6 +3150,20 @@ BEGIN
             WHERE oid = to_regproc('ringfence.record_' || number)) = 0 END);
 END $$;
 
+CREATE FUNCTION ringfence.refresh_columns(of_relation regclass) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    FOR recorder IN SELECT installed.* FROM ringfence.installed_recorders() AS installed JOIN pg_proc ON oid = to_regproc('ringfence.record_' || number)
+        WHERE relation = of_relation AND strpos(prosrc, ringfence.comparison_source(of_relation)) = 0
+    LOOP
+        PERFORM ringfence.create_recorder(of_relation, recorder.number, recorder.family, recorder.columns,
+            recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+        UPDATE ringfence.protected_tables SET columns_since = clock_timestamp() WHERE number = recorder.number;
+    END LOOP;
+END $$;
+
 CREATE FUNCTION ringfence.add_subject_items(subject text, items text[]) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -3203,6 +3228,11 @@ BEGIN
     END IF;
 
     result := ringfence.edits_in(records, seen, unseen_weight);
+    IF (result #>> '{edits,-1,at}')::timestamptz
+        < (SELECT date_trunc('milliseconds', max(columns_since)) FROM ringfence.protected_tables WHERE number > 0 AND family = ANY (families))
+    THEN
+        result := result || '{"is_incomplete": true}';
+    END IF;
     RETURN jsonb_strip_nulls(result || jsonb_build_object('resource', of_resource, 'read_version', read_version,
         'current_version', CASE WHEN NOT is_new AND (own_weight > 0 OR (ringfence.find_rows(of_resource, needs_count => false)).stored_name IS NOT NULL)
             THEN present::text END,
@@ -3530,7 +3560,7 @@ RETURNS TABLE (
         ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(source, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
         ringfence.array_after(source, 'shown => '), ringfence.array_after(source, 'generated_columns text[[][]] := ')
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid,
-        regexp_replace(prosrc, '/[*] names [*]/.*/[*] end of names [*]/', '') AS source
+        ringfence.without_names(prosrc) AS source
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
 

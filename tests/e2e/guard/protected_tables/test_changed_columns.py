@@ -135,6 +135,18 @@ def test_columns_are_incomplete_from_a_migration_to_the_next_protect(
     )
 
 
+def test_refresh_learns_a_new_column_and_outdates_no_read(agent, person):
+    attempt = read(agent)
+    person.execute("ALTER TABLE products ADD color text")
+    by(person, "ann", "UPDATE products SET color = 'red', price = 1 WHERE id = 1")
+    later = read(agent)
+    person.execute("SELECT pg_sleep(0.001), ringfence.refresh_columns('products')")
+    assert conflict(agent, attempt) == ([{"actor": "ann", "columns": ["products.price"]}], True)
+
+    by(person, "bob", "UPDATE products SET color = 'blue' WHERE id = 1")
+    assert conflict(agent, later) == ([{"actor": "bob", "columns": ["products.color"]}], False)
+
+
 def test_change_of_a_type_does_not_fail_a_person_on_an_open_connection(agent, person):
     person.execute(edit(1))
     person.execute("ALTER TABLE notes ALTER body DROP DEFAULT, ALTER body TYPE json USING to_json(body)")

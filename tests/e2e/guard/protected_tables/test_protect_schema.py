@@ -90,6 +90,8 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
     seen = version(shop, ORDER)
     shop.execute("ALTER TABLE orders ADD note text")
     assert changed(shop, **options) == [] and version(shop, ORDER) == seen
+    lacks = "SELECT ringfence.lacks_columns(array_agg(family)) FROM ringfence.protected_tables"
+    assert shop.execute(lacks).fetchall() == [(False,)]
 
     shop.execute("""CREATE TABLE new (id integer PRIMARY KEY); ALTER TABLE remarks ALTER id TYPE text;
         ALTER TABLE lines DISABLE TRIGGER ringfence_record; DROP TABLE taxes""")

@@ -24,6 +24,7 @@ _IS_PROTECTED = """
     SELECT ringfence.is_protected_as(
         CAST(%s AS text)::regclass, %s,
         CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
+_REFRESH_COLUMNS = "SELECT ringfence.refresh_columns(CAST(%s AS text)::regclass)"
 _UNPROTECT_DROPPED = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables
     WHERE to_regclass(table_name) IS NULL AND split_part(template, '/', 1) = ANY (CAST(%s AS text[]))
@@ -154,6 +155,7 @@ def _require_same_templates(query: Query, tables: Sequence[Table]) -> None:
 def _protect_if_changed(query: Query, connection: Any, table: Table) -> None:
     """A call of `protect` locks the table, and outdates every read of it."""
     if query(_IS_PROTECTED, [table.name, *table.wanted])[0][0]:
+        query(_REFRESH_COLUMNS, [table.name])
         return
 
     log.info("protecting %s as %s", table.name, table.wanted.template)
