@@ -15,9 +15,9 @@ from .support import install_starter, needs_person
 
 WIDGETS = "github/acme/widgets"
 RULES = {
-    "main": {"scope": "github/acme/*/refs/heads/main"},
     "force": {"scope": f"{WIDGETS}/refs/heads/main", "when": ["force"]},
     "delete": {"scope": f"{WIDGETS}/refs/heads/main", "when": ["delete"]},
+    "main": {"scope": "github/acme/*/refs/heads/main"},
     "merge": {"scope": f"{WIDGETS}/**", "actions": ["merge"]},
     "tag": {"scope": f"{WIDGETS}/refs/tags/v1"},
     "repository": {"scope": WIDGETS, "actions": ["update", "delete"]},
