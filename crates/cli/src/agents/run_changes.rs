@@ -451,6 +451,20 @@ pub(super) async fn written_resources(
     Ok(written)
 }
 
+fn note_direct_writes(writer: &Writer, changes: &Changes, job: RunId) {
+    // Only the user of a gateway expects that its writes can be undone.
+    if !changes.objects.is_empty() {
+        return writer.direct_writes.iter().for_each(|write| output::note(&format!("note: {write}")));
+    }
+
+    let has_changes = changes.counts.keys().any(|item| item.kind == Kind::Changed);
+    if !has_changes && !writer.direct_writes.is_empty() {
+        output::note(&format!(
+            "note: the journal has no receipt for this job's writes; `ringfence job show {job}` lists them"
+        ));
+    }
+}
+
 pub(super) async fn run(
     args: &ChangesArgs,
     target: &ConnectionArgs,
@@ -477,10 +491,7 @@ pub(super) async fn run(
     match args.form {
         None => {
             changes.objects = objects(&client, run).await?;
-            // Only the user of a gateway expects that its writes can be undone.
-            for write in writer.direct_writes.iter().filter(|_| !changes.objects.is_empty()) {
-                output::note(&format!("note: {write}"));
-            }
+            note_direct_writes(&writer, &changes, run);
 
             let table = changes.table();
             let names = RunNames::load(target, if how == Output::Table { &table } else { "" }).await;
