@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { hostname } from "node:os";
 import type { Client } from "../client.js";
 import {
   AssignmentError,
@@ -139,6 +140,11 @@ function withoutHistory(assignment: string, job: string): AssignmentError {
   );
 }
 
+function workerName(): string {
+  const given = process.env.RINGFENCE_WORKER_NAME?.trim() ?? "";
+  return given === "" ? `${hostname()}:${String(process.pid)}` : given;
+}
+
 async function takeWhenFree(
   client: Client,
   assignment: string,
@@ -155,7 +161,8 @@ async function takeWhenFree(
   rejectUnknown(rest);
   const deadline = now() + checkDuration("waitMs", waitMs);
   const terms = { ttl_ms: ttlMs, max_hold_ms: maxHoldMs, stall_ms: stallMs };
-  const call = { body: { ...terms, strict: true, queue_attempt: attempt }, key: randomUUID(), signal };
+  const body = { ...terms, strict: true, queue_attempt: attempt, worker_name: workerName() };
+  const call = { body, key: randomUUID(), signal };
 
   for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, MAX_TAKE_PAUSE_MS)) {
     try {

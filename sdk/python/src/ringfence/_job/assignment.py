@@ -1,6 +1,7 @@
 """Taking a job over in a worker."""
 
 import os
+import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from typing import Any, Literal
@@ -34,6 +35,10 @@ _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default
 def current_takeover() -> "Takeover | None":
     """Return the takeover of the running step, or else the one that this thread or task has made."""
     return step.job.lease if (step := current_step()) else _TAKEN.get()
+
+
+def _worker_name() -> str:
+    return os.environ.get("RINGFENCE_WORKER_NAME", "").strip() or f"{socket.gethostname()}:{os.getpid()}"
 
 
 class Takeover(LeaseState):
@@ -110,7 +115,9 @@ class Takeover(LeaseState):
 
     async def _take_when_free(self, wait_s: float) -> Reply:
         worker, deadline, pause_s = self.run.creator, now() + wait_s, MIN_PAUSE_S
-        request = self._request | present(strict=True, queue_attempt=self._queue_attempt)
+        request = self._request | present(
+            strict=True, queue_attempt=self._queue_attempt, worker_name=_worker_name()
+        )
         while True:
             try:
                 return await worker.send(Call("POST", f"{self._path}/take", request, new_key()))
