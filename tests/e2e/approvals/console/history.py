@@ -8,6 +8,7 @@ from typing import Any
 from approvals.rules.tenant import Run, Tenant
 from harness import wait_until
 from harness.api import HTTP
+from jobs.workers.plain_worker import Worker
 
 POLICY = "notification-policy/prod-alerts"
 ORDER = "orders/1042"
@@ -44,7 +45,7 @@ def release(run: Run) -> None:
     run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")
 
 
-def receipt(tenant: Tenant, run: Run, stage: str, resource: str = POLICY, **fields: Any) -> None:
+def receipt(tenant: Tenant, run: Run | Worker, stage: str, resource: str = POLICY, **fields: Any) -> None:
     """Report a write. Like a guard's receipt, it names no operation or key by default."""
     grant = {"run": run.id, "lease": run.lease["id"], "fence": run.lease["fence"]}
     tenant.target.call("POST", "/v1/audit", {"stage": stage, "resource": resource, **grant, **fields})

@@ -73,11 +73,11 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
     ("role", "actions"),
     [
         ("auditor", {}),
-        pytest.param("approver", {"leases": {"Freeze gateway"}}, marks=pytest.mark.matrix),
+        pytest.param("approver", {"leases": {"Freeze agents"}}, marks=pytest.mark.matrix),
         pytest.param(
             "admin",
             {
-                "leases": {"Freeze gateway", "Revoke", "Break glass"},
+                "leases": {"Freeze agents", "Revoke", "Break glass"},
                 "lease": {"Revoke"},
                 "resource": {"Revoke", "Break glass"},
                 "run": {"Revoke run"},
@@ -96,8 +96,8 @@ def test_role_sees_only_its_actions_and_data(tenant, open_console, cleanup, role
             expect(content).to_contain_text("deployer")
         if is_denied:
             expect(content).not_to_contain_text("stale_fence")
-        if "Freeze gateway" in actions.get(name, ()):
-            expect(content.get_by_role("button", name="Freeze gateway")).to_be_visible()
+        if "Freeze agents" in actions.get(name, ()):
+            expect(content.get_by_role("button", name="Freeze agents")).to_be_visible()
         assert set(content.locator("button.danger").all_inner_texts()) == actions.get(name, set()), name
 
 

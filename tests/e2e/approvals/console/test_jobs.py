@@ -104,16 +104,20 @@ def test_paused_and_stuck_jobs_are_listed_with_their_cause(tenant, open_console)
     change_arguments(tenant, "deployed")
 
     page = open_console("/ui/jobs", "auditor")
-    states, notice = rows(page, "Jobs").locator('[data-label="State"]'), page.locator("#content .notice")
+    states, content = rows(page, "Jobs").locator('[data-label="State"]'), page.locator("#content")
     page.get_by_role("link", name="Stuck").click()
     expect(states).to_have_text(["Reserved Stuck: other arguments", "Expired Stuck: half done"])
     page.get_by_role("link", name="Paused").click()
     expect(states).to_have_text(["Paused"])
 
-    for name, text in (("waits", "is paused"), ("abandoned", "half done"), ("deployed", "An approver can")):
+    for name, text in (
+        ("waits", "is paused"),
+        ("abandoned", "ringfence job continue"),
+        ("deployed", "An approver can"),
+    ):
         navigate(page, "/ui/jobs")
         page.get_by_role("link", name=name).click()
-        expect(notice).to_contain_text(text)
+        expect(content).to_contain_text(text)
         expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
 
 
@@ -136,7 +140,9 @@ def test_a_job_shows_what_it_waits_for_and_what_it_has_not_applied(tenant, open_
     page.route(
         f"**/v1/runs/{worker.id}", lambda route: route.fulfill(status=404, json={"error": "not_found"})
     )
-    expect(page.locator("#content .notice")).to_contain_text(["last 3 attempts", "waits for an approver"])
+    expect(page.locator("#content .notice")).to_contain_text("last 3 attempts")
+    why = page.get_by_role("region", name="Why it waits")
+    expect(why.get_by_role("link", name="Show the request")).to_be_visible()
     requests.get_by_role("link").click()
     expect(definition(page, "Job")).to_have_text("roll-out")
     expect(definition(page, "Further actions")).to_have_text("restart")

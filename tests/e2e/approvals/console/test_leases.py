@@ -9,19 +9,19 @@ from approvals.rules.tenant import Run, Tenant
 
 from .browser import check_appearance
 from .history import audited, enqueue, holder, read_lease, release
-from .scenarios import RULE, approval_page
+from .scenarios import RULE, approval_page, button, pending
 from .tab import navigate
 
 RELEASE = "release/prod-eu"
 
 
-def confirm(page, button, reason):
+def confirm(page, label, reason):
     """Confirm the open dialog, after checking that it insists on a reason."""
     dialog = page.get_by_role("dialog")
-    dialog.get_by_role("button", name=button).click()
+    dialog.get_by_role("button", name=label).click()
     expect(dialog.locator("input:invalid")).to_have_count(1)
     dialog.get_by_label("Reason").fill(reason)
-    dialog.get_by_role("button", name=button).click()
+    dialog.get_by_role("button", name=label).click()
     expect(dialog).to_have_count(0)
 
 
@@ -75,12 +75,12 @@ def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_con
     enqueue(tenant, Run(tenant, name="backup"), "db/orders", cleanup)
     operation = deployer.claim()
     page = open_console("/ui/leases", "approver")
-    marked = page.locator(".blocker", has_text="Waiting for approval")
+    marked = page.locator(".blocker", has_text="Show the request")
     expect(page.locator(".blocker")).to_have_count(2)
     for path in ("/ui/leases", f"/ui/leases/{waiting['id']}"):
         navigate(page, path)
         expect(marked).to_contain_text(re.compile("Root blocker.*deployer"))
-        link = marked.get_by_role("link", name=f"deploy {RELEASE}")
+        link = marked.get_by_role("link", name="Show the request")
         expect(link).to_have_attribute("href", approval_page(operation))
     check_appearance(page, "blocker-awaiting-approval")
     tenant.approve(operation)
@@ -96,15 +96,14 @@ def test_root_blocker_is_the_holder_that_waits_for_nothing(tenant, open_console,
     waiting = enqueue(tenant, deployer, "db/orders/schema", cleanup)
     page = open_console("/ui/leases", "auditor")
 
-    root, other = page.locator(".blocker").nth(0), page.locator(".blocker").nth(1)
-    expect(root).to_contain_text(re.compile(r"Root blocker.*migration.*holds db/orders/\*\*"))
-    expect(root.locator(".blocked")).to_have_text([re.compile("deployer.*wants db/orders/schema")])
-    expect(other).to_contain_text(re.compile("Also waiting.*deployer.*waits for migration"))
-    expect(other.locator(".blocked")).to_contain_text(["hotfix", "canary"])
+    root = page.locator(".blocker")
+    expect(root).to_have_text([re.compile(r"Root blocker.*migration.*holds db/orders/\*\*")])
+    waiters = ["hotfix.*behind deployer", "canary.*behind deployer", "deployer.*wants db/orders/schema"]
+    expect(root.locator(".blocked")).to_have_text([re.compile(waiter) for waiter in waiters])
 
-    root.get_by_role("link", name="waiting for").click()
+    root.get_by_role("link", name="waiting for").last.click()
     expect(page).to_have_url(re.compile(waiting["id"]))
-    expect(page.get_by_role("region", name="Who blocks whom")).to_contain_text("migration")
+    expect(page.get_by_role("region", name="Why it waits")).to_contain_text("migration")
 
 
 def test_revoke_ends_the_displayed_lease_and_not_its_successor(tenant, open_console):
@@ -163,13 +162,29 @@ def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console)
     assert read_lease(tenant, {"id": record["lease"]})["reason"] == "released"
 
 
-def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
+def test_a_freeze_of_a_scope_or_of_everything_is_shown_until_it_is_lifted(tenant, open_console):
+    _, operation = pending(tenant)
     page = open_console("/ui/leases", "approver")
-    for action, reason, frozen in (("Freeze", "incident 42", True), ("Unfreeze", "run revoked", False)):
-        page.locator("#content").get_by_role("button", name=f"{action} gateway", exact=True).click()
-        confirm(page, action, reason)
-        assert audited(tenant, f"gateway.{action.lower()}")["reason"] == reason
-        assert (tenant.admin.call("GET", "/v1/summary")["freeze_reason"] is not None) == frozen
+    content, banners = page.locator("#content"), page.locator(".banners")
+
+    def frozen():
+        return {each["scope"]: each["reason"] for each in tenant.admin.call("GET", "/v1/freeze")["freezes"]}
+
+    for scope, reason in (("release/**", "incident 42"), ("", "it spreads")):
+        button(content, "Freeze agents").click()
+        page.get_by_role("dialog").get_by_label("Scope").fill(scope)
+        confirm(page, "Freeze", reason)
+        expect(banners).to_contain_text(reason)
+    assert frozen() == {"release/**": "incident 42", None: "it spreads"}
+    expect(banners).to_contain_text("Agents are frozen on release/**")
+
+    button(content, "Unfreeze agents").click()
+    confirm(page, "Unfreeze", "run revoked")
+    expect(banners).to_be_empty()
+    assert (frozen(), audited(tenant, "unfreeze")["reason"]) == ({}, "run revoked")
+
+    navigate(page, approval_page(operation))
+    expect(content.locator(".notice")).to_have_text("Canceled: a freeze stopped it: incident 42.")
 
 
 @pytest.mark.matrix

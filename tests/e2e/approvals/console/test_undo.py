@@ -81,6 +81,8 @@ def test_a_runs_page_shows_the_same_plan_as_the_cli(open_console, tenant, make_g
 @pytest.mark.matrix
 def test_the_plan_of_an_active_run_loads_on_request_and_skips_empty_pages(open_console, tenant):
     run, cursors = Run(tenant).id, []
+    # Only a run that has used a gateway has a plan.
+    call = {"id": "op_1", "state": "succeeded", "resource": "notes/a", "command": {"$gateway": None}}
     pages = {"": (["a"], "1"), "1": ([], "2"), "2": (["b"], None)}
 
     def respond(route):
@@ -91,6 +93,8 @@ def test_the_plan_of_an_active_run_loads_on_request_and_skips_empty_pages(open_c
 
     page = open_console("/ui/runs", "admin")
     page.route(f"**/runs/{run}/undo*", respond)
+    operations = {"items": [call | {"action": "replace", "created_at": "2027-01-05T16:00:00Z"}]}
+    page.route(f"**/v1/operations?run={run}*", lambda route: route.fulfill(json=operations))
     navigate(page, f"/ui/runs/{run}")
     expect(button(page, "Show preview")).to_be_visible()
     assert cursors == []
