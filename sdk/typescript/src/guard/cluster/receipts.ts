@@ -135,7 +135,11 @@ export function receiptStep(key: KeyObject, attempt: Subject, decision: Decision
     key_warning: attempt.keyWarning,
   };
   const withNulls = Object.fromEntries(Object.entries(claims).map(([name, value]) => [name, value ?? null]));
-  const body = signToken(TOKEN_TYPE, { ...withNulls, ...decision.written, conflicts: decision.conflicts }, key);
+  const body = signToken(
+    TOKEN_TYPE,
+    { ...withNulls, ...decision.written, conflicts: decision.conflicts },
+    key,
+  );
   const values = [attempt.journal ?? grant.iss, grant.tenant, TOPIC, sha256(body).slice(0, 32), body];
   return [
     "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body) VALUES ($1, $2, $3, $4, $5)",

@@ -43,10 +43,14 @@ export default function commits() {
   test("a receipt lists committed rows, also after a failure and on a route with its own version", async (t) => {
     const work = (id, _body, db) => append(db, id).then(fail);
     const setup = (routes) =>
-      routes.post("/notes/:id", { resource: "note/{id}", action: "edit", versioned: false }, async (write) => {
-        await write.db.query(APPEND, [id]);
-        return { body: {} };
-      });
+      routes.post(
+        "/notes/:id",
+        { resource: "note/{id}", action: "edit", versioned: false },
+        async (write) => {
+          await write.db.query(APPEND, [id]);
+          return { body: {} };
+        },
+      );
     const { agent, etag, guard, id, lease, path, send } = await serveNotes(t, { work, setup });
     guard.engine.settings.receiptKey = generateKeyPairSync("ed25519").privateKey;
     await send("POST", path, lease(), {});
