@@ -648,6 +648,30 @@ tests:
               summary: Jobs have expired half done, or cannot continue without a person.
               runbook_url: docs/operating/runbook.md#ringfencejobsstuck
 
+  - name: RingfenceLongWait fires once for a request that keeps waiting, and not for a queue that moves
+    interval: 1m
+    input_series:
+      - series: ringfence_lease_wait_oldest_seconds{job="ringfence",instance="a",cluster="blocked"}
+        values: 30+60x7 0 0
+      - series: ringfence_lease_wait_oldest_seconds{job="ringfence",instance="b",cluster="blocked"}
+        values: 30+60x7 0 0
+      - series: ringfence_lease_wait_oldest_seconds{job="ringfence",instance="c",cluster="busy"}
+        values: 15 75 135 195 255 200 180 220 15 15
+    alert_rule_test:
+      - alertname: RingfenceLongWait
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: RingfenceLongWait
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: blocked}
+            exp_annotations:
+              summary: A job or a run has waited 5 minutes for a lease.
+              runbook_url: docs/operating/runbook.md#ringfencelongwait
+      - alertname: RingfenceLongWait
+        eval_time: 9m
+        exp_alerts: []
+
   - name: RingfenceJobsReady fires once for a job that stays ready, and not for a stream of jobs that are soon taken
     interval: 1m
     input_series:

@@ -284,6 +284,16 @@ groups:
           summary: More than one lease per second expires or stalls.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceleasesexpiring'
 
+      # By default, a job without a worker keeps its write set for ten minutes. This leaves half of that time to react.
+      - alert: RingfenceLongWait
+        expr: max by (cluster, namespace) (ringfence_lease_wait_oldest_seconds{job="ringfence"}) > 240
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A job or a run has waited 5 minutes for a lease.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencelongwait'
+
       # The delay leaves time for a retry to decide the outcome.
       - alert: RingfenceOperationsUnknown
         expr: max by (cluster, namespace) (ringfence_operations_unknown{job="ringfence"}) > 0

@@ -1,4 +1,4 @@
-"""The CLI says what a job waits for, what it has waited for, who held a resource, and which jobs are stuck."""
+"""The CLI says what a job waits or has waited for, who held a resource, and which jobs are stuck."""
 
 import json
 import shlex
@@ -32,7 +32,7 @@ def cli(team):
 
 @pytest.fixture
 def queue(team, pool):
-    """Send a request that waits, and return the ID of its lease. The test's runs and jobs are ended afterwards."""
+    """Send a request that waits, and return its lease. Any that still waits after the test is ended."""
 
     def waiting():
         return {lease["id"] for lease in team.auditor.items("/v1/leases", state="waiting")}

@@ -12,8 +12,12 @@ from .promtool import replay
 from .recording import Recording, recorded
 from .shipped import DIRECTORY, alerts, rule_metrics
 
-# A scenario that assigns no job keeps these at 0, so its recording may lack them.
-JOB_METRICS = {"ringfence_job_ready_oldest_seconds", "ringfence_jobs_stuck"}
+# A scenario without jobs and waits keeps these at 0, so its recording may lack them.
+JOB_METRICS = {
+    "ringfence_job_ready_oldest_seconds",
+    "ringfence_jobs_stuck",
+    "ringfence_lease_wait_oldest_seconds",
+}
 # It takes a bug or a forged journal to cause this one.
 SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
 

@@ -1,14 +1,16 @@
 """Work that needs a person fires an alert, which stays until the person has acted."""
 
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
+import ringfence
 
 from approvals.rules.tenant import GATED, RELEASE, Run, Tenant
 from approvals.webhooks.receiver import Receiver
 from harness import wait_until
-from jobs.workers.plain_worker import Worker, assign, expire_half_done
+from jobs.workers.plain_worker import Worker, assign, end, expire_half_done
 
 from .testbed import repeating
 
@@ -54,6 +56,23 @@ def test_queue_loses_an_approved_job(scenario):
         Worker(tenant, tenant.orchestrator.call("POST", f"/v1/assignments/{job}/continue", {})["id"]).release(
             "finish"
         )
+
+
+@pytest.mark.timeout(900)
+def test_job_without_a_worker_blocks_another(scenario):
+    with scenario(1) as site, ThreadPoolExecutor(1) as pool:
+        [node] = site.cluster.start().nodes
+        tenant = Tenant(site.cluster)
+        blocker = assign(tenant, "ship-6", RELEASE)
+        client = ringfence.Client(site.cluster.urls, tenant.orchestrator.token)
+        waiting = pool.submit(client.assign_job, "ship-7", RELEASE, wait=600)
+
+        # The age is in real seconds, which would only lengthen the recording.
+        wait_until("the wait is long", lambda: node.metric("ringfence_lease_wait_oldest_seconds") > 215, 300)
+        site.start(speed=10, active=["RingfenceLongWait"]).fires("RingfenceLongWait")
+        end(tenant, blocker, "no worker")
+        waiting.result()
+        client.close()
 
 
 def test_approval_is_overlooked(scenario):
