@@ -29,11 +29,13 @@ class RustTransport(httpx.AsyncBaseTransport):
         )
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        task = asyncio.current_task()
+        assert task and self.agent.stdout
         command = {
-            "task": asyncio.current_task().get_name(),
+            "task": task.get_name(),
             "method": request.method,
             "url": str(request.url),
-            "json": json.loads(request.content or "null"),
+            "json": json.loads(await request.aread() or "null"),
             "if_match": request.headers.get("If-Match"),
             "with_content": True,
         }
