@@ -16,6 +16,8 @@ Finding = tuple[str, str]
 SPARE_ATTEMPTS = 3
 # On a busy machine, a stall or a redelivered message can still end an attempt after the last injected fault.
 MAX_LOST_LEASES = 3
+# A guard learns of `ringfence freeze` within a second, and the writes that it has admitted still commit.
+STOP_DELAY_S = 2
 ALWAYS_NEEDED = (
     "agents' writes",
     "people's writes",
@@ -23,6 +25,7 @@ ALWAYS_NEEDED = (
     "lost messages",
     "faults",
     "crashes of the database",
+    "stops of all agents",
     "decisions",
     "prices approved during sales",
     "deliveries",
@@ -101,7 +104,7 @@ class History:
 
 
 def check(history: History) -> list[Finding]:
-    checks = check_log, check_writes, check_reports, check_requests, check_endings
+    checks = check_log, check_writes, check_stops, check_reports, check_requests, check_endings
     return [finding for each in (*checks, check_activity) for finding in each(history)]
 
 
@@ -146,6 +149,14 @@ def check_writes(history: History) -> Iterator[Finding]:
         products = {each.product for each in history.writes_of(task)}
         if products and products != set(task.products):
             yield "partial write", f"{task.reference} has changed only some of its products"
+
+
+def check_stops(history: History) -> Iterator[Finding]:
+    """No agent writes while `ringfence freeze` is in force. The event of a stop comes just before its end."""
+    for stop in history.of("stop"):
+        for change in history.changes:
+            if change.reference and stop["since"] + STOP_DELAY_S < change.at < stop["at"]:
+                yield "write during a freeze", str(change)
 
 
 def _is_right(task: Task, change: Change) -> bool:
@@ -210,7 +221,7 @@ def _has_made(call: Row, change: Change) -> bool:
 
 
 def check_requests(history: History) -> Iterator[Finding]:
-    """A task may take one further approval for each expiry, each change by another writer and each crash."""
+    """A task may take one further approval for each expiry, change by another writer, crash and stop."""
     for task in (task for tool in NEEDS_APPROVAL for task in history.tasks(tool)):
         used: set[float] = set()
         for first, second in pairwise(history.requests_of(task)):
@@ -225,7 +236,7 @@ def check_requests(history: History) -> Iterator[Finding]:
 
 
 def _outdating_times(history: History, task: Task, request: Request) -> list[float]:
-    """Return the times of the crashes and changes that can have outdated the reads behind a request."""
+    """Return the times of the crashes, changes and stops that can have outdated or voided a request."""
     attempts = [event["at"] for event in history.of("attempt") if event["job"] == request.job]
 
     def is_by_another_writer(change: Change) -> bool:
@@ -243,7 +254,8 @@ def _outdating_times(history: History, task: Task, request: Request) -> list[flo
         and (change.is_edit or task.tool != "reprice")
     ]
     # A later attempt can inherit the positions of the first.
-    return [at for at in changes + history.crashes if at > min(attempts)]
+    stops = [each["requested_at"] for each in history.of("stop") if each["since"] > request.requested_at]
+    return [at for at in changes + history.crashes if at > min(attempts)] + stops
 
 
 def _approvals_across_a_crash(history: History) -> list[Request]:
@@ -320,6 +332,7 @@ def activity(history: History) -> dict[str, int]:
         "faults": faults.total(),
         **{f"{fault}s of the {role}": faults[fault, role] for fault in ("kill", "freeze") for role in roles},
         "crashes of the database": len(history.crashes),
+        "stops of all agents": len(history.of("stop")),
         "approvals across a crash": len(_approvals_across_a_crash(history)),
         "requests": len(history.requests),
         "tasks with a request": len({each.reference for each in history.requests}),

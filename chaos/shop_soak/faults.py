@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from random import Random
 
+from harness import Api
+
 from . import database
 from .journal import Journal
 from .nodes import Nodes
@@ -29,6 +31,9 @@ FAULTS = [
 # The event that each fault waits for, and for how many seconds. Most wait for a write.
 MOMENTS = {"orchestrator": ("assigned", 4), "database": ("deliberating", 10)}
 AT_WRITE = "writing", 4
+# `ringfence freeze` stops all agents after this many faults, for longer than a lease lasts without a renewal.
+FAULTS_PER_STOP = 8
+STOP_S = TTL_S + 2
 
 
 def _enter(function: str, name: str, settings: Settings, env: Mapping[str, str]) -> None:
@@ -76,8 +81,10 @@ class Program:
 class Injector:
     """Causes each fault while its victim is at work. Without `nodes`, it skips the turns of the cluster."""
 
-    def __init__(self, settings: Settings, programs: list[Program], nodes: Nodes | None) -> None:
-        self._settings, self._programs, self._nodes = settings, programs, nodes
+    def __init__(
+        self, settings: Settings, programs: list[Program], nodes: Nodes | None, admin: Api | None
+    ) -> None:
+        self._settings, self._programs, self._nodes, self._admin = settings, programs, nodes, admin
         self._journal = Journal(settings.directory)
         self._thaws: list[threading.Timer] = []
 
@@ -85,16 +92,36 @@ class Injector:
         """Cause faults until a time. Return once every program and node runs again."""
         random = Random(f"{self._settings.seed} faults")
         try:
-            for fault, role in itertools.cycle(random.sample(FAULTS, len(FAULTS))):
+            for count, (fault, role) in enumerate(itertools.cycle(random.sample(FAULTS, len(FAULTS))), 1):
                 time.sleep(random.uniform(1, 3))
                 if time.time() > until:
                     break
                 self._cause(fault, role, random.uniform(0, 0.1))
+                if self._admin and count % FAULTS_PER_STOP == 0:
+                    self._stop_agents(self._admin)
+                    until += STOP_S
         finally:
-            for timer in self._thaws:
-                timer.join()
-            if self._nodes:
-                self._nodes.wait_until_whole()
+            self._wait_until_whole()
+
+    def _wait_until_whole(self) -> None:
+        for timer in self._thaws:
+            timer.join()
+        if self._nodes:
+            self._nodes.wait_until_whole()
+
+    def _stop_agents(self, admin: Api) -> None:
+        """Freeze the tenant, and kill a worker meanwhile, so that its job is taken over during the freeze."""
+        # A paused shop could commit a write long after it has admitted it.
+        self._wait_until_whole()
+        group, requested_at = self._wait_for(*AT_WRITE), time.time()
+        admin.call("POST", "/v1/freeze", {"frozen": True, "reason": "soak"})
+        since = time.time()
+        try:
+            self._disturb_program("kill", "worker", group)
+            time.sleep(STOP_S)
+            self._journal.add("stop", requested_at=requested_at, since=since)
+        finally:
+            admin.call("POST", "/v1/freeze", {"frozen": False, "reason": "soak"})
 
     def _cause(self, fault: str, role: str, delay_s: float) -> None:
         if role == "node":

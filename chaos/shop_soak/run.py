@@ -91,7 +91,8 @@ def run(directory: Path, binaries: Binaries, seed: int, seconds: int, nodes: int
 
         # A sole node has no faults, because the cluster would be down during each.
         victims = Nodes(ringfence.cluster, Random(f"{seed} nodes")) if ringfence and nodes > 1 else None
-        Injector(settings, programs, victims).run(time.time() + seconds)
+        admin = ringfence.admin if ringfence else None
+        Injector(settings, programs, victims, admin).run(time.time() + seconds)
         _wait_for_shop(settings)
         calm.set()
         actors[0].result()

@@ -8,6 +8,7 @@ import "./client/once.js";
 import "./client/once-values.js";
 import "./client/once-recovery.js";
 import "./client/once-interrupts.js";
+import "./client/freeze.js";
 import "./client/fetch.js";
 import "./client/retries.js";
 import "./client/uploads.js";

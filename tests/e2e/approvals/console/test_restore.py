@@ -23,7 +23,8 @@ def restore(cluster, backup):
     [node] = cluster.nodes
     node.stop()
     shutil.rmtree(node.data_dir)
-    node.binaries.cli("cluster", "restore", backup, "--config", node.config_file, "--keep-tokens")
+    options = ["--config", node.config_file, "--keep-tokens", "--freeze=false"]
+    node.binaries.cli("cluster", "restore", backup, *options)
     node.start().wait_ready()
 
 

@@ -119,6 +119,7 @@ class Deployment:
         if backup:
             self.cluster.binaries.cli("cluster", "restore", backup, "--config", node.config_file)
             node.start().wait_ready()
+            self.cluster.cli("unfreeze", token=self.cluster.role("admin").token)
         else:
             self.cluster.start()
 

@@ -78,6 +78,7 @@ def history():
     write(history, "deliver", DELIVERED, stock=13)
     write(history, "deliver", DELIVERED + 1, stock=13)
 
+    add(history, "stop", at=90, requested_at=80, since=80)
     add(history, "calm", at=CALM)
     add(history, "report", unapplied=[])
     assert findings(history) == set()
@@ -310,6 +311,14 @@ def test_a_run_without_a_sale_while_a_request_was_pending(history, at):
 def test_a_run_without_a_write_to_a_busy_product(history, tool):
     undo(history, tool)
     assert "not exercised" in findings(history)
+
+
+@pytest.mark.parametrize(("at", "expected"), [(81, set()), (85, {"write during a freeze"}), (91, set())])
+def test_only_people_write_while_agents_are_stopped(history, at, expected):
+    add_task(history, "restock")
+    write(history, None, at=85, stock=3)
+    write(history, "restock", at=at, stock=8)
+    assert findings(history) == expected
 
 
 def test_a_long_run_needs_every_kind_of_event(history):

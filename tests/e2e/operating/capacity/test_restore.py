@@ -20,7 +20,7 @@ def back_up(history, node):
 
 
 def restore(node, *args, check=True):
-    return node.binaries.cli("cluster", "restore", "--keep-tokens", *args, check=check)
+    return node.binaries.cli("cluster", "restore", "--keep-tokens", "--freeze=false", *args, check=check)
 
 
 def by_config(node):

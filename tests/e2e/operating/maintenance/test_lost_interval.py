@@ -24,8 +24,11 @@ def test_freeze_holds_every_tenants_retries_until_it_is_lifted(own, make_agent, 
     assert [agent.create("lost").status_code for agent in (first, second)] == [403, 403]
     assert len(upstream.writes) == 1
     assert "restore" in own.cli("gateway", "status", token=first.tenant.admin.token).stdout
-    Doctor.of(own).wait("gateways", "warn", "frozen", first.tenant.name)
-    own.cli("gateway", "unfreeze", token=first.tenant.admin.token)
+    Doctor.of(own).wait("freeze", "warn", "frozen", first.tenant.name)
+    assert Run(first.tenant).acquire("other/scope").lease["frozen"]
+    refused = own.cli("gateway", "unfreeze", token=first.tenant.admin.token, check=False)
+    assert refused.returncode and "`ringfence unfreeze`" in refused.stderr
+    own.cli("unfreeze", token=first.tenant.admin.token)
     assert [agent.create("new").status_code for agent in (first, second)] == [201, 403]
 
 

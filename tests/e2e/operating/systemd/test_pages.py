@@ -55,7 +55,7 @@ def test_three_nodes_are_deployed_lost_and_restored(machine):
     assert cluster_id(machine) == original
     assert next_fence(machine) > fence
     assert machine.run("ringfence --cluster-dir prod/default gateway status").startswith("frozen")
-    machine.run("export RINGFENCE_DIR=prod/client\n" + printed("restore", "gateway unfreeze"))
+    machine.run("export RINGFENCE_DIR=prod/client\n" + printed("restore", "default unfreeze"))
 
 
 def test_restore_finds_the_directory_of_an_override(machine, node, volume):
