@@ -65,7 +65,10 @@ impl Scenario {
         let run = self.new_run().await?;
         let fence = next_fence(&run).await?;
         ensure!(fence > lost_fence, "the fence {fence} followed {lost_fence}");
-        let new = Call::post("/v1/operations", &json!({"resource": "final/frozen", "action": "pay"}));
+        let new = Call::post(
+            "/v1/operations",
+            &json!({"resource": "final/frozen", "action": "pay", "command": {}}),
+        );
         let refusal = run.ask::<Operation>(new).await.err();
         let field = refusal.as_ref().and_then(|error| error.problem()?.field.as_deref());
         ensure!(field == Some("freeze"), "the restore's freeze did not stop a new operation: {refusal:?}");

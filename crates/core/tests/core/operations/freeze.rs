@@ -44,7 +44,11 @@ fn a_freeze_delays_claims_and_starts_but_not_replays() {
     assert!(is_frozen(&stage.start(run, queued.id)));
     assert_eq!(stage.claim(run, "started", deploy("a")).unwrap().state, Running);
     stage
-        .claim(run, "elsewhere", operation_spec(&json!({"resource": "release/us", "action": "deploy"})))
+        .claim(
+            run,
+            "elsewhere",
+            operation_spec(&json!({"resource": "release/us", "action": "deploy", "command": {}})),
+        )
         .unwrap();
 
     set_freeze(&mut stage, false);
