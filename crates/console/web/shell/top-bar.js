@@ -38,8 +38,8 @@ function SearchBox() {
 
   return html`<form class="search-box" role="search" aria-label="Console" onSubmit=${submit}>
     <${Icon} name="search" />
-    <input type="search" ref=${input} aria-label="Find an ID, key, run or resource" aria-keyshortcuts="/"
-      placeholder="Find an ID, key, run or resource" enterkeyhint="search" spellcheck=${false} autocapitalize="off"
+    <input type="search" ref=${input} aria-label="Find an ID, key, job, run or resource" aria-keyshortcuts="/"
+      placeholder="Find an ID, key, job, run or resource" enterkeyhint="search" spellcheck=${false} autocapitalize="off"
       autocomplete="off" maxlength="512" value=${text}
       onInput=${(/** @type {{currentTarget: HTMLInputElement}} */ event) => setText(event.currentTarget.value)} />
   </form>`;

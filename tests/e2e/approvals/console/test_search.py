@@ -11,7 +11,7 @@ from .browser import PHONE, check_appearance
 from .history import HOSTILE, HOSTILE_SHOWN, ORDER, audited, holder, start_charge
 from .scenarios import approval_page, button, pending, unknown
 
-BOX = "Find an ID, key, run or resource"
+BOX = "Find an ID, key, job, run or resource"
 
 
 def search(page, text):

@@ -27,6 +27,7 @@ import { UndoPlan } from "./undo.js";
 
 const PAGE_SIZE = 1000;
 const MAX_PAGES = 5;
+/** Also after a run's end, because receipts arrive late. */
 const INTERVAL_MS = 30_000;
 
 /** @type {Record<string, import("../../components/badge.js").Tone>} */
@@ -136,7 +137,7 @@ const conflict = (record) => html`<li key=${record.seq}>
 export function RunChanges({ id, runs = [id], isActive }) {
   const key = JSON.stringify([runs, isActive]);
   const query = usePoll(id, () => load(id, runs), {
-    intervalMs: isActive ? INTERVAL_MS : Infinity,
+    intervalMs: INTERVAL_MS,
     signal: () => key,
   });
   const summary = query.data;

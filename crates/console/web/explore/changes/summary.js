@@ -10,6 +10,7 @@ import { describeUnlisted, describeWritten } from "../written.js";
 /** @typedef {Use & {count: number}} Change */
 
 export const KINDS = ["changed", "unknown", "pending", "failed", "rejected", "leased", "read"];
+const LEASE_REQUESTS = ["lease.acquire", "lease.break_glass"];
 const ADMISSION_PREFIX = "ringfence/runs/";
 
 /** @type {Record<string, string>} */
@@ -115,9 +116,14 @@ export function summarize(operations, records, leases = []) {
     .filter((each) => !isListed(each))
     .flatMap((each) => usesOf(each, recorded.has(`rejected ${each.id}`)));
 
+  // A gateway's automatic lease belongs to its write. No request for a lease names it.
+  const requested = new Set(
+    records.filter((it) => it.job || LEASE_REQUESTS.includes(it.event)).map((it) => it.lease),
+  );
+  const scopes = leases.filter(({ lease }) => requested.has(lease)).flatMap((lease) => lease.held);
   const held = uses(
     "leased",
-    leases.flatMap((lease) => lease.held.map(({ scope }) => scope)),
+    scopes.map(({ scope }) => scope),
   );
   return count([...ofRecords, ...receipts.flatMap(listedBy), ...ofOperations, ...held]);
 }
