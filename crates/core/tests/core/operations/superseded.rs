@@ -1,6 +1,8 @@
 //! Approvals for a resource version that has been replaced.
 use super::{Stage, deploy, intent_refusal, operation_spec, with};
-use ringfence_core::{Actor, ApprovalRefusal, OperationRefusal, RequestKind, ReviewedVersion};
+use ringfence_core::{
+    Actor, ApprovalRefusal, OperationRefusal, Request, RequestKind, ReviewedVersion, level,
+};
 use ringfence_protocol::{
     OperationId, OperationState,
     api::{self, ApprovalState, CreateOperation, Ending},
@@ -103,12 +105,18 @@ fn receipt_invalidates_nothing_unless_it_replaced_the_expected_version() {
     }
 }
 
+fn stage_with_changes() -> Stage {
+    let mut stage = stage();
+    stage.world.apply(Request::RaiseLevel(level::HANDOFF)).reply.unwrap();
+    stage
+}
+
 const EPOCH: &str = "81a2c6f0e4d87be01c53";
 const WRITER: &str = "writer=0123456789abcdef0123456789abcdef";
 
 /// Returns whether an approval with these read positions outlasts an edit from version 41 to 42 in transaction 0x20.
 fn outlasts_edit(positions: &str, change: &Value, receipt: &Value) -> bool {
-    let mut stage = stage();
+    let mut stage = stage_with_changes();
     let header = positions.replace('@', &format!("{EPOCH}.00000000000"));
     let request = with(deploy("a"), |spec| spec.read_positions = header.parse().ok());
     let claimed = stage.claim(Actor::Run(stage.run), "k", request).unwrap();
@@ -160,7 +168,7 @@ fn approval_outlasts_the_changes_that_its_write_disregards() {
 
 #[test]
 fn listed_change_supersedes_the_approval_of_exactly_the_version_that_it_replaced() {
-    let mut stage = stage();
+    let mut stage = stage_with_changes();
     let [old, new] = ["41", "42"].map(|it| stage.claim(Actor::Run(stage.run), it, seen(it)).unwrap());
     let deletion = json!({"resource": "release/prod-eu", "kind": "deleted", "replaced_version": "41"});
     stage.tell(&json!({"resource": "release/bulk", "changes": [deletion]}));
