@@ -96,8 +96,9 @@ impl Message {
             (data.principal, data.action) = (approval.requested_by, approval.action);
             data.expires_at = Some(approval.expires_at);
             if config.details {
-                data.command =
-                    approval.command.map(|it| ringfence_gateway::hide_credentials(&it).unwrap_or(it));
+                data.command = approval
+                    .command
+                    .map(|it| ringfence_syntax::credentials::hide_credentials(&it).unwrap_or(it));
                 (data.effect, data.steps) = (approval.effect, approval.steps);
             }
         }

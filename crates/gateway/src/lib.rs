@@ -11,7 +11,6 @@ mod protocols;
 mod check;
 mod cluster;
 mod config;
-mod credentials;
 mod draft;
 mod explain;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -33,7 +32,6 @@ mod write;
 use ringfence_syntax::{self as syntax, spool};
 
 pub use config::{Config, ConfigError, SecretError};
-pub use credentials::{has_credential, hide_credentials};
 pub use draft::{DraftOptions, LEFT_OUT, draft, guarded::from_discovery, mcp::McpDraftOptions};
 pub use explain::{explain, explain_claim};
 pub use preset::{

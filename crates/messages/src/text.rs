@@ -403,7 +403,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
         }
         WriteCause::Unseen(change) => format!("{}; {}", of_unseen(change), reread(change)),
         WriteCause::EarlierCopy(change) => format!(
-            "{}. A later read showed it, but only a read after this rejection counts; {}",
+            "{}. Its later read does not count, but one after this rejection does; {}",
             of_change(change, "may be writing from a copy without that change"),
             reread(change)
         ),

@@ -3,6 +3,7 @@
 //! It is internal and has no stable API.
 #![expect(missing_docs, reason = "only two internal crates use these items")]
 pub mod client_format;
+pub mod credentials;
 pub mod encoding;
 pub mod exec;
 pub mod fragments;

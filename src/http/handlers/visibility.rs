@@ -3,12 +3,12 @@
 //! Every token of a tenant sees that an operation exists, with its resource, action and state. Its command and result
 //! can hold customers' data, so only its own principal, approvers and auditors read those.
 use ringfence_core::{Permission, State, Subject};
-use ringfence_gateway::{has_credential, hide_credentials};
 use ringfence_protocol::{
     Principal, RunId,
     api::{Approval, Json, Operation},
     gateway::{MARKER, OperationKind, RequestView},
 };
+use ringfence_syntax::credentials::{has_credential, hide_credentials};
 
 /// The way in which a caller has reached an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +44,9 @@ pub(crate) fn redact_operation(state: &State, reader: &Subject, access: Access, 
     // An upstream can repeat a credential that the request's view hides. The gateway stores the response for a retry.
     if kind == OperationKind::Gateway
         && reader.is_reviewer()
-        && let Some(result) = operation.result.as_mut().filter(|result| has_credential(result))
+        && let Some(result) = &mut operation.result
     {
-        result.body = None;
+        result.body.take_if(|body| has_credential(body));
     }
 
     let runs = [operation.run, operation.executor.map(|executor| executor.run)];

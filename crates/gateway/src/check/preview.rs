@@ -4,8 +4,9 @@ use crate::{
     mask::Mask,
     request::{
         to_pointer,
-        view::{HIDDEN, UNSHOWN_BODY, shortened},
+        view::{UNSHOWN_BODY, shortened},
     },
+    syntax::credentials::HIDDEN,
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method};

@@ -1,9 +1,9 @@
 //! The description of a request that an approver reviews.
 use super::{Call, body::Format, faithful::recorded_value, json, multipart, names};
-use crate::syntax::headers::{STANDARD, is_listed};
+use crate::syntax::credentials::{HIDDEN, is_secret_header, without_credentials};
 use ringfence_protocol::{
     Problem,
-    credentials::{contains_credential, is_credential_header, is_credential_name},
+    credentials::{contains_credential, is_credential_name},
     gateway::RequestView,
 };
 use serde_json::Value;
@@ -21,8 +21,6 @@ const SUMMARY_COMMAND_BYTES: usize = 240;
 /// The quotes, comma and share of brackets around a string.
 const STRING_OVERHEAD: usize = 4;
 pub(crate) const UNSHOWN_BODY: &str = "The body has content that is not shown, such as a binary upload.";
-/// Stands for a value that an approver may not see.
-pub(crate) const HIDDEN: &str = "(hidden)";
 const SHORTENED: &str = "Text that ends in … was shortened to fit 16 KiB. The rest is sent too.";
 
 fn json_bytes(character: char) -> usize {
@@ -53,25 +51,6 @@ pub(crate) fn shortened(text: &str, limit: usize) -> String {
 /// Whether a pointer selects a field or one of its parents.
 fn selects(pointer: &[String], path: &[String], is_same: impl Fn(&str, &str) -> bool) -> bool {
     pointer.len() <= path.len() && pointer.iter().zip(path).all(|(own, name)| is_same(own, name))
-}
-
-/// Replaces the values of the query parameters that are named as credentials.
-pub(crate) fn without_credentials(target: &str) -> String {
-    let Some((path, query)) = target.split_once('?') else { return target.to_owned() };
-    let shown = query.split('&').map(|pair| {
-        match pair.split_once('=').zip(form_urlencoded::parse(pair.as_bytes()).next()) {
-            Some(((spelled, _), (name, _))) if is_credential_name(&name) => format!("{spelled}={HIDDEN}"),
-            Some(_) | None => pair.to_owned(),
-        }
-    });
-    format!("{path}?{}", Vec::from_iter(shown).join("&"))
-}
-
-/// Whether a forwarded header can hold a credential. Those of HTTP and S3 use words such as `key` for other things.
-pub(crate) fn is_secret_header(name: &str) -> bool {
-    let is_known =
-        is_listed(STANDARD, name) || (name.starts_with("x-amz-") && !name.ends_with("-customer-key"));
-    if is_known { is_credential_name(name) } else { is_credential_header(name) }
 }
 
 fn is_credential(path: &[String]) -> bool {

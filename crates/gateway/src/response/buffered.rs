@@ -2,8 +2,8 @@
 use crate::{
     config::{BodyTest, MEMORY_RESPONSE_BYTES},
     mask::decompress,
-    request::view::without_credentials,
     spool::{Payload, Spooled},
+    syntax::credentials::{HAS_CREDENTIAL, without_credentials},
 };
 use axum::{
     body::Body,
@@ -13,6 +13,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ringfence_protocol::{
     api::OperationResult,
+    credentials::{contains_credential, is_credential_name},
     gateway::{AttemptOutcome, STORED_VERSION, UNCONFIRMED},
 };
 use serde_json::{Map, Value, json};
@@ -130,6 +131,24 @@ impl Buffered {
         })
     }
 
+    /// Whether a header, or a JSON or form body that is short enough to store, has a credential.
+    fn has_credential(&self) -> bool {
+        let location = self.header("location");
+        if without_credentials(location) != location
+            || self.headers.keys().any(|name| is_credential_name(name.as_str()))
+        {
+            return true;
+        }
+
+        let is_stored = self.body.as_ref().is_some_and(|body| body.len() <= MAX_STORED_BYTES);
+        let body = is_stored.then(|| self.decompressed()).flatten().unwrap_or_default();
+        if self.header("content-type").starts_with("application/x-www-form-urlencoded") {
+            return form_urlencoded::parse(&body)
+                .any(|(name, value)| is_credential_name(&name) && !value.is_empty());
+        }
+        serde_json::from_slice(&body).is_ok_and(|body| contains_credential(&body))
+    }
+
     /// Returns the headers and the body as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let names = self.headers.keys().filter(|name| !matches!(name.as_str(), "content-length" | "date"));
@@ -145,7 +164,11 @@ impl Buffered {
                 Ok(_) | Err(_) => stored["base64"] = BASE64_STANDARD.encode(body).into(),
             }
         }
-        for (flag, is_set) in [("incomplete", !self.is_complete), ("forbids_resend", self.forbids_resend)] {
+        for (flag, is_set) in [
+            ("incomplete", !self.is_complete),
+            ("forbids_resend", self.forbids_resend),
+            (HAS_CREDENTIAL, self.has_credential()),
+        ] {
             if is_set {
                 stored[flag] = true.into();
             }
@@ -224,7 +247,9 @@ impl Buffered {
 mod tests {
     use super::*;
     use crate::testing::check;
+    use flate2::{Compression, write::GzEncoder};
     use proptest::{collection::vec, prelude::*, sample::select};
+    use std::io::Write;
 
     #[test]
     fn a_stored_response_equals_the_first_one() {
@@ -236,6 +261,19 @@ mod tests {
             let first = Buffered::new(StatusCode::CREATED, headers.collect(), Some(body));
             assert_eq!(Buffered::from_result(&first.to_result(true)), Some(first));
         });
+    }
+
+    #[test]
+    fn a_compressed_response_is_searched_for_credentials() {
+        for (body, expected) in [(r#"{"password":"hunter2"}"#, true), (r#"{"name":"ann"}"#, false)] {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+            encoder.write_all(body.as_bytes()).unwrap();
+            let headers =
+                HeaderMap::from_iter([(http::header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))]);
+            let response = Buffered::new(StatusCode::OK, headers, Some(encoder.finish().unwrap()));
+            let stored = response.to_result(false).body.unwrap();
+            assert_eq!(crate::syntax::credentials::has_credential(&stored), expected, "{body}");
+        }
     }
 
     #[test]

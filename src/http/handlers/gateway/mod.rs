@@ -98,7 +98,7 @@ async fn prepare_claim(
         }
         claim.command = (&command).into();
     }
-    if let Some(hidden) = ringfence_gateway::hide_credentials(&claim.command) {
+    if let Some(hidden) = ringfence_syntax::credentials::hide_credentials(&claim.command) {
         call.app.consensus.read(|state, _| state.replace_claimed_command(claim, &hidden));
     }
     claim.reach.shown_state = claim.reach.shown_state.map(|state| {
