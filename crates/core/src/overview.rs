@@ -2,7 +2,7 @@
 use crate::{
     auth::Subject,
     collections::scope_map::ScopeMap,
-    lessor::{index::pool_waiters::MemberQueue, records::TenantRecord},
+    lessor::{blockers::Blocker, index::pool_waiters::MemberQueue, records::TenantRecord, roots::RootFinder},
     limits::MAX_LISTED_BLOCKERS,
     outcome::Refusal,
     permission::Permission,
@@ -193,15 +193,16 @@ impl State {
                 scope.is_none_or(|scope| waiter.entries().any(|entry| entry.scope.overlaps(scope)))
             },
         );
-        Ok(waiters.filter_map(move |(id, waiter)| {
-            let mut all = self.lessor.all_blockers_of(waiter.as_request());
-            let blockers = all
-                .by_ref()
-                .take(MAX_LISTED_BLOCKERS)
-                .filter_map(|one| self.lessor.conflict(one, self.log_ms))
-                .collect();
-            let mut queued = QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some());
-            queued.roots = self.lessor.roots_of(*id, now.log_ms);
+        let mut finder = RootFinder::new(&self.lessor);
+        Ok(waiters.filter_map(move |(id, _)| {
+            let describe = |blockers: &[Blocker<'_>]| -> Vec<_> {
+                let listed = blockers.iter().take(MAX_LISTED_BLOCKERS);
+                listed.filter_map(|blocker| self.lessor.conflict(*blocker, self.log_ms)).collect()
+            };
+            let blockers = finder.blockers_of(*id);
+            let is_truncated = blockers.len() > MAX_LISTED_BLOCKERS;
+            let mut queued = QueuedLease::new(self.view(*id, now)?, describe(blockers), is_truncated);
+            queued.roots = describe(&finder.roots_of(*id));
             Some(queued)
         }))
     }

@@ -108,12 +108,6 @@ impl Lessor {
         })
     }
 
-    /// Returns the first leases at the ends of a waiter's chains, nearest first.
-    pub(crate) fn roots_of(&self, lease: LeaseId, now_ms: u64) -> Vec<Conflict> {
-        let roots = self.search_chains(lease).into_iter().filter(|reached| reached.is_root);
-        roots.take(MAX_LISTED_BLOCKERS).filter_map(|root| self.conflict(root.blocker, now_ms)).collect()
-    }
-
     /// Returns a waiter's first blockers and the paths from them to its first roots, as a tree in pre-order.
     pub(crate) fn chains_of(&self, lease: LeaseId, now_ms: u64) -> Vec<ChainLink> {
         let reached = self.search_chains(lease);
@@ -164,12 +158,19 @@ impl Lessor {
         let is_blocked = |lease: &LeaseId| {
             self.waiters.get(lease).is_some_and(|it| self.all_blockers_of(it.as_request()).next().is_some())
         };
+        self.requests_behind(blocker).into_iter().filter(is_blocked).collect()
+    }
+
+    /// Returns the requests that keep a blocker in place, if they are blocked themselves.
+    pub(super) fn requests_behind(&self, blocker: Blocker<'_>) -> Vec<LeaseId> {
         match blocker.kind {
-            BlockerKind::Ahead => Some(blocker.lease).into_iter().filter(is_blocked).collect(),
+            BlockerKind::Ahead => Vec::from([blocker.lease]),
             BlockerKind::Held if !self.is_automatic(blocker.lease) => {
                 let run = self.leases.get(&blocker.lease).and_then(|held| self.runs.get(&held.run));
-                let waiting = run.into_iter().flat_map(|run| run.waiting.iter().copied());
-                waiting.take(MAX_LISTED_BLOCKERS).filter(is_blocked).collect()
+                run.into_iter()
+                    .flat_map(|run| run.waiting.iter().copied())
+                    .take(MAX_LISTED_BLOCKERS)
+                    .collect()
             }
             // A lock delay and an automatic lease end by themselves, whatever their run waits for.
             BlockerKind::Held | BlockerKind::Delayed => Vec::new(),

@@ -12,7 +12,7 @@
 //! | `renewals.rs` | Moving a lease's deadline |
 //! | `blockers.rs`, `pools.rs` | Whether a request can be granted now |
 //! | `queue.rs`, `handoff.rs` | Waiting in order of arrival, and who is next |
-//! | `chains.rs` | Who keeps a waiter waiting, for people |
+//! | `chains.rs`, `roots.rs` | Who keeps a waiter waiting, for people |
 //! | `deadlock/`, `overtaking.rs` | Waits that would never end |
 //! | `presence.rs`, `collection.rs` | Whether a waiter's client is still there |
 //! | `lock_delay.rs` | Keeping scopes free after a lease was lost |
@@ -39,6 +39,7 @@ mod reads;
 pub(crate) mod records;
 mod recovery;
 mod renewals;
+pub(crate) mod roots;
 mod runs;
 mod tables;
 pub(crate) mod upgrade;

@@ -45,6 +45,21 @@ fn the_root_is_the_holder_whose_run_waits_for_nothing() {
 }
 
 #[test]
+fn each_waiter_of_a_page_gets_only_its_own_roots() {
+    let mut stage = current_stage(5);
+    let [a, b, _] = [(0, "db/a"), (1, "db/b"), (2, "svc/api")]
+        .map(|(run, scope)| stage.holds(run, &[scope], Terms::ttl(HOUR)).id);
+    stage.waits(3, &["db/b", "svc/api"], HOUR);
+    stage.waits(2, &["db/a"], HOUR);
+    stage.waits(4, &["db/a"], HOUR);
+
+    let reader = stage.world.state.subject(&stage.planner).unwrap();
+    let queue = stage.world.state.read_queue(&reader, None, None, stage.now()).unwrap();
+    let roots = Vec::from_iter(queue.map(|entry| Vec::from_iter(entry.roots.iter().map(|root| root.lease))));
+    assert_eq!(roots, [vec![b, a], vec![a], vec![a]]);
+}
+
+#[test]
 fn a_chain_leads_through_an_earlier_waiter_to_the_holder_of_another_scope() {
     let mut stage = current_stage(3);
     let holder = stage.holds(0, &["db/main"], Terms::ttl(HOUR)).id;
