@@ -1,5 +1,7 @@
 """The worker that gets a job."""
 
+import re
+import socket
 from dataclasses import replace
 from functools import partial
 
@@ -34,6 +36,21 @@ def test_only_a_later_attempt_of_the_queue_replaces_the_holder(order):
     with pytest.raises(LeaseLost):
         order.step(first, "ship")
     assert (first.attempt, second.attempt, order.effects) == (1, 2, [])
+
+
+def test_each_attempt_records_its_worker_and_its_end(order):
+    order.take().release()
+    order.take(wait_ms=60_000).pause()
+    order.assign()
+    order.take().finish()
+
+    def ends():
+        return [(attempt.get("end"), attempt["reason"]) for attempt in order.job["attempts"]]
+
+    wait_until("each run has ended", lambda: all(reason for _, reason in ends()))
+    assert ends() == [(end, end) for end in ("failed", "paused", "finished")]
+    [name] = {attempt["worker_name"] for attempt in order.job["attempts"]}
+    assert re.fullmatch(rf"{re.escape(socket.gethostname())}:\d+", name)
 
 
 @pytest.mark.parametrize("subtree", [pytest.param(None, marks=pytest.mark.matrix), "order/**"])
