@@ -1,6 +1,7 @@
 //! The leases of the past: those of a run, and those that covered a resource at a time.
 //!
 //! The state keeps an ended lease only for minutes, so these searches read the journal.
+mod freezes;
 mod spans;
 
 use super::{FindError, JournalQuery, RecordFilter, Search};
@@ -107,6 +108,7 @@ impl Search {
         history.leases = Spans::of(records).list;
         let surplus = history.leases.len().saturating_sub(MAX_LEASES);
         history.leases.drain(..surplus);
+        self.add_freezes(tenant, &mut history.leases, crate::clock::wall())?;
         history.truncated |= surplus > 0 || runs.first().is_some_and(|run| self.has_lost_start_of(*run));
         Ok(history)
     }

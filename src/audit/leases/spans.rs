@@ -71,6 +71,7 @@ impl Spans {
         let (span, details) = (&mut self.list[position], record.lease_details.as_deref());
         let name = details.map(|details| &details.run_name).or(record.job.as_ref());
         span.run_name = span.run_name.take().or_else(|| name.cloned());
+        span.is_of_job |= record.job.is_some();
         match transition {
             Transition::Queued => {
                 span.queued_at.get_or_insert(record.at);

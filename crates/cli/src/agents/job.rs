@@ -74,7 +74,7 @@ pub(crate) enum JobCommand {
     List {
         /// Filter by state: waiting, reserved, taken, paused, finished, canceled or expired. `ready` selects the jobs
         /// that can continue after an approval, and `stuck` those that need a person, keep retrying without a write, or
-        /// hold their write set with a missing or hung worker or after a denial. Only those that need a person have `attention` in the JSON output.
+        /// hold their write set with a missing or hung worker or after a denial. In the JSON output, the first have `attention`, and the last `stuck_because`.
         #[arg(long)]
         state: Option<JobFilter>,
         #[command(flatten)]
@@ -116,8 +116,8 @@ pub(crate) struct ResolveArgs {
     evidence: String,
 }
 
-const STUCK_INCLUDES_RETRIES: &str = "note: this list includes jobs that are only retrying or slow, and a cancel can leave one \
-    half done; to select the jobs that need a person, keep those with `attention` in `--output json`";
+const STUCK_INCLUDES_RETRIES: &str = "note: a stuck job may only be retrying or slow, and a cancel can leave it half done, so \
+    run `ringfence why JOB` first; in a script, keep those with `attention`, or whose `stuck_because` is `denied`";
 
 pub(crate) async fn run(
     command: JobCommand,
@@ -158,13 +158,12 @@ pub(crate) async fn run(
             print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
         }
         JobCommand::List { state, paging } => {
-            if state == Some(JobFilter::Stuck) {
+            let listing = Listing::new(&client).with("state", state.map(JobFilter::as_str));
+            let page = listing.page::<AssignedJob>(paging, how).await?;
+            if state == Some(JobFilter::Stuck) && !page.body.items.is_empty() {
                 output::note(STUCK_INCLUDES_RETRIES);
             }
-            Listing::new(&client)
-                .with("state", state.map(JobFilter::as_str))
-                .show::<AssignedJob>(paging, how)
-                .await
+            show(how, &page)
         }
         JobCommand::Show { job } => show(how, &client.job(find(&client, &job).await?).await?),
         JobCommand::Resolve(args) => {

@@ -149,7 +149,7 @@ fn describe(waiter: Waiter, now: Option<&WaitExplanation>, history: Option<&Leas
 }
 
 fn earlier_waits(leases: &[LeaseSpan], now: Option<&WaitExplanation>) -> Vec<String> {
-    let waits: Vec<_> = leases.iter().filter(|span| span.waited_ms.is_some()).collect();
+    let waits: Vec<_> = leases.iter().filter(|span| span.waited_ms.is_some() || span.frozen_ms > 0).collect();
     if waits.is_empty() {
         let is_waiting = now.is_some_and(|now| !(now.waits.is_empty() && now.causes.is_empty()));
         let has_held = !is_waiting && !leases.is_empty();

@@ -3,14 +3,32 @@ use crate::{
     limits::MAX_LISTED_BLOCKERS,
     state::{
         Now, State,
-        operations::tables::{ApprovalIndex, ApprovalSubject, OperationIndex},
+        operations::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
     },
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
-    OperationId, OperationState, RunId,
+    ApprovalId, OperationId, OperationState, RunId, Tenant,
     api::{ApprovalState, AttentionCause, JobState, Operation, RunState, WaitCause, WaitCauseKind},
 };
+
+/// Describes a request, if it was denied.
+pub(super) fn denial(
+    kind: WaitCauseKind,
+    approval: ApprovalId,
+    record: &ApprovalRecord,
+) -> Option<WaitCause> {
+    let (ApprovalState::Denied, ApprovalSubject::Operation(operation, _)) = (record.state, &record.about)
+    else {
+        return None;
+    };
+    let mut cause = WaitCause::new(kind);
+    (cause.approval, cause.operation) = (Some(approval), Some(*operation));
+    if let Some(decision) = &record.decision {
+        (cause.denied_by, cause.reason) = (Some(decision.by.clone()), decision.reason.clone());
+    }
+    Some(cause)
+}
 
 impl State {
     /// Returns the causes of a run, or of its job, starting with those that a person has to end first.
@@ -123,9 +141,14 @@ impl State {
 
     /// Returns the cause of a job that has given up its write set, unless it still waits for an approver.
     fn continuation_cause(&self, job: RunId) -> Option<WaitCause> {
-        let view = self.job_view(&self.lessor.run(job)?.tenant, job)?;
+        let tenant = &self.lessor.run(job)?.tenant;
+        let view = self.job_view(tenant, job)?;
         if view.state != JobState::Expired {
             return None;
+        }
+
+        if let Some(denial) = self.denial_among(tenant, &view.waits_for) {
+            return Some(denial);
         }
 
         let kind = match (view.is_ready, view.waits_for.is_empty(), view.is_paused) {
@@ -135,5 +158,17 @@ impl State {
             (false, true, false) => WaitCauseKind::Expired,
         };
         Some(WaitCause::new(kind))
+    }
+
+    /// Returns a denied request of a pause. If another is still open, the job has more to do than to see the denial.
+    fn denial_among(&self, tenant: &Tenant, approvals: &[ApprovalId]) -> Option<WaitCause> {
+        let records = || {
+            let found = approvals.iter().filter_map(|id| Some((*id, self.operations.approval(*id)?)));
+            found.filter(|(_, record)| record.tenant == *tenant)
+        };
+        if records().any(|(_, record)| record.is_open()) {
+            return None;
+        }
+        records().find_map(|(id, record)| denial(WaitCauseKind::DeniedWhilePaused, id, record))
     }
 }

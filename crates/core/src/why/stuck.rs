@@ -2,6 +2,7 @@
 //!
 //! These are only reported, and stop being stuck as soon as they move. The jobs that need a person to get past a step
 //! are recorded by `apply`, in `assignment/attention.rs`.
+use super::causes::denial;
 use crate::{
     lessor::records::LeaseRecord,
     limits,
@@ -10,7 +11,7 @@ use crate::{
 use alloc::collections::BTreeMap;
 use ringfence_protocol::{
     RunId, Tenant,
-    api::{ApprovalState, HistoryOutcome, StuckBecause, WaitCause, WaitCauseKind},
+    api::{HistoryOutcome, StuckBecause, WaitCause, WaitCauseKind},
 };
 
 fn held_for_ms(lease: &LeaseRecord, now: Now) -> u64 {
@@ -109,14 +110,7 @@ impl State {
                 let (approval, record) = self.archive_entry(operation)?.approval.as_ref()?;
                 (*approval, record)
             };
-            if record.state != ApprovalState::Denied {
-                return None;
-            }
-
-            let mut cause = WaitCause::new(WaitCauseKind::Denied);
-            (cause.approval, cause.operation) = (Some(approval), Some(operation));
-            cause.reason = record.decision.as_ref().and_then(|decision| decision.reason.clone());
-            Some(cause)
+            denial(WaitCauseKind::Denied, approval, record)
         })
     }
 }

@@ -84,7 +84,11 @@ pub struct LeaseSpan {
     pub blockers: Vec<PastBlocker>,
     /// The number of all leases that blocked it then.
     pub blocker_count: u64,
-    /// The wait and the hold in one or two sentences.
+    /// Whether it is a job's. A job holds its write set with one lease while it is reserved, and with one in each attempt.
+    pub is_of_job: bool,
+    /// The time for which a freeze stopped its writes, in milliseconds. Only with `run` or `lease`.
+    pub frozen_ms: u64,
+    /// The wait and the hold in a few sentences.
     pub text: String,
 }
 
@@ -107,6 +111,8 @@ impl LeaseSpan {
             waited_ms: None,
             blockers: Vec::new(),
             blocker_count: 0,
+            is_of_job: false,
+            frozen_ms: 0,
             text: String::new(),
         }
     }

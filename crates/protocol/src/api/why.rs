@@ -1,6 +1,6 @@
 //! The explanation of what a job, a run or a lease waits for.
 use super::{Conflict, Freeze, JobAttention, Lease};
-use crate::{ApprovalId, OperationId, Reason, RunId};
+use crate::{ApprovalId, OperationId, Principal, Reason, RunId};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +107,9 @@ pub struct WaitCause {
     /// The run of a worker that hangs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunId>,
+    /// The approver that has denied the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denied_by: Option<Principal>,
     /// The freeze.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<Freeze>,
@@ -131,6 +134,7 @@ impl WaitCause {
             operation: None,
             attention: None,
             run: None,
+            denied_by: None,
             freeze: None,
             reason: None,
             for_ms: None,
@@ -151,6 +155,8 @@ pub enum WaitCauseKind {
     Approval,
     /// An approver has denied the job's last write, and its write set is still reserved.
     Denied,
+    /// An approver has denied the request for which the job has paused.
+    DeniedWhilePaused,
     /// The outcome of a write is unknown.
     UnknownOutcome,
     /// A step needs a person for another reason.

@@ -65,6 +65,13 @@ fn of_cause(cause: &WaitCause, name: &str, job: Option<RunId>) -> Option<Remedy>
             format!("Cancel {name}, which frees its write set and undoes nothing"),
             format!("job cancel {}", job?),
         ),
+        WaitCauseKind::DeniedWhilePaused => (
+            format!(
+                "If its worker catches a denial, use `ringfence job continue {}`. Otherwise cancel {name}, which undoes nothing",
+                job?
+            ),
+            format!("job cancel {}", job?),
+        ),
         WaitCauseKind::UnknownOutcome => (
             "Check the target, and state whether the operation has `succeeded` or `failed`".to_owned(),
             format!("op resolve {} OUTCOME --evidence EVIDENCE", cause.operation?),

@@ -106,6 +106,7 @@ fn of_cause(cause: &WaitCause, name: &str) -> String {
     let time = duration(cause.for_ms.unwrap_or(0));
     let approval = part(cause.approval, |id| id.to_string());
     let reason = part(cause.reason.as_ref(), |reason| format!(" (`{reason}`)"));
+    let approver = cause.denied_by.as_ref().map_or_else(|| "An approver".to_owned(), |by| format!("`{by}`"));
     if let Some(attention) = &cause.attention {
         return of_attention(attention, name);
     }
@@ -114,8 +115,11 @@ fn of_cause(cause: &WaitCause, name: &str) -> String {
         WaitCauseKind::Freeze => format!("A freeze{reason} stops the writes of {name}."),
         WaitCauseKind::Approval => format!("{name} has waited {time} for an approver to decide {approval}."),
         WaitCauseKind::Denied => format!(
-            "An approver has denied {approval}{reason}, and {name} still reserves its write set. A retry gets the same denial."
+            "{approver} has denied {approval}{reason}, and {name} still reserves its write set. A retry gets the same denial."
         ),
+        WaitCauseKind::DeniedWhilePaused => {
+            format!("{approver} has denied {approval}{reason}, for which {name} has paused.")
+        }
         WaitCauseKind::UnknownOutcome => {
             format!(
                 "{name} depends on {}, whose outcome is unknown.",
@@ -163,6 +167,8 @@ pub(super) fn of_span(span: &LeaseSpan) -> String {
         let holder = if wait.is_some() { "It" } else { &name };
         let scopes = list(span.held.iter().map(|held| &held.scope));
         match span.ended_at {
+            // The job went on to hold them with the lease of its worker, so the end of this one would mislead.
+            Some(_) if span.is_of_job && wait.is_some() => format!("It got {scopes} at {since}."),
             Some(until) => format!("{holder} held {scopes} from {since} to {until}{end}."),
             None => format!("{holder} has held {scopes} since {since}."),
         }
@@ -170,7 +176,9 @@ pub(super) fn of_span(span: &LeaseSpan) -> String {
     if wait.is_none() && hold.is_none() {
         return format!("A lease of {name} has ended{end}, and the record of its start was not read.");
     }
-    Vec::from_iter(wait.into_iter().chain(hold)).join(" ")
+    let frozen = (span.frozen_ms > 0)
+        .then(|| format!("A freeze stopped its writes for {}.", duration(span.frozen_ms)));
+    Vec::from_iter(wait.into_iter().chain(hold).chain(frozen)).join(" ")
 }
 
 fn behind(span: &LeaseSpan) -> String {

@@ -89,7 +89,7 @@ def test_the_printed_command_unblocks_the_root_and_the_wait_is_explained_afterwa
     for role in ("auditor", "orchestrator"):
         printed = cli("why", "refund-7", role=role).stdout
         assert "`refund-7` has finished" in printed
-        assert "for invoice/7, behind `export` (holding invoice/7)" in printed
+        assert "for invoice/7, behind `export` (holding invoice/7). It got invoice/7 at" in printed
 
     # An approver reads the queue, but no journal.
     limited = cli("why", "refund-7", role="approver")
@@ -178,6 +178,22 @@ def test_a_denied_job_that_keeps_its_write_set_is_stuck(cluster, team, cli):
     assert (read(team, job)["state"], stuck(cli)) == ("canceled", {})
 
 
+@pytest.mark.parametrize("is_approved", [True, False])
+def test_a_paused_job_is_continued_after_an_approval_and_canceled_after_a_denial(team, cli, is_approved):
+    team.set_rules(GATED)
+    worker = Worker(team, assign(team, "ship", RELEASE))
+    operation = worker.request_approval("deploy", RELEASE)
+    worker.release("pause", approvals=[operation["approval"]])
+    if is_approved:
+        team.approve(operation)
+    else:
+        team.approver.call("POST", f"/v1/approvals/{operation['approval']}/deny", {"reason": "not today"})
+
+    printed = cli("why", "ship").stdout
+    assert last_command(printed)[:2] == ["job", "continue" if is_approved else "cancel"]
+    assert (f"` has denied {operation['approval']} (`not today`)" in printed) != is_approved
+
+
 def test_a_freeze_and_an_unknown_outcome_are_named_with_their_commands(team, cli):
     operation = Run(team).lose_outcome("invoice/7")["id"]
     Run(team, name="next").api.acquire("invoice/7", ttl_ms=WAIT_MS)
@@ -188,7 +204,9 @@ def test_a_freeze_and_an_unknown_outcome_are_named_with_their_commands(team, cli
     printed = cli("why", "ship").stdout
     assert "A freeze (`incident 42`) stops" in printed and "freeze" not in cli("why", "next").stdout
     cli(*last_command(printed), role="admin")
-    assert "waits for nothing" in cli("why", "ship").stdout
+    printed = cli("why", "ship").stdout
+    assert "waits for nothing" in printed and "A freeze stopped its writes for" in printed
+    assert "freeze" not in cli("why", "next").stdout
 
 
 @pytest.mark.long

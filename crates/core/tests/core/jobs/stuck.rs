@@ -107,7 +107,7 @@ fn a_denied_job_is_stuck_once_a_worker_has_seen_the_denial_and_left_it_reserved(
     job.pause_for(&[approval]);
     assert_eq!(job.causes(), [WaitCauseKind::Approval]);
     job.deny(approval);
-    assert_eq!(job.causes(), [WaitCauseKind::Ready]);
+    assert_eq!(job.causes(), [WaitCauseKind::DeniedWhilePaused]);
 
     // The next worker can still catch the denial.
     job.reserve();
