@@ -546,14 +546,11 @@ fn version_etag(version: u64) -> Option<Reason> {
 }
 
 fn freeze_record(at: Timestamp, request: &ringfence_protocol::api::SetFreeze) -> AuditRecord {
-    // A record has one resource, so the reason names the other scopes.
-    let others = request.scopes.iter().skip(1).map(|scope| format!("; also {scope}"));
-    let reason: String = std::iter::once(request.reason.to_string()).chain(others).collect();
-    AuditRecord {
-        resource: request.scopes.first().cloned(),
-        reason: Some(truncate_evidence(&reason)),
-        ..http_record(at, if request.frozen { "freeze" } else { "unfreeze" }, "POST", "/v1/freeze")
-    }
+    let event = if request.frozen { "freeze" } else { "unfreeze" };
+    let reason = Some(request.reason.to_string());
+    let mut record = AuditRecord { reason, ..http_record(at, event, "POST", "/v1/freeze") };
+    set_scopes(&mut record, request.scopes.clone());
+    record
 }
 
 fn reason_text(text: Option<Reason>) -> Option<String> {

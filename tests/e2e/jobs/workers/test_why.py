@@ -200,7 +200,7 @@ def test_a_freeze_and_an_unknown_outcome_are_named_with_their_commands(team, cli
     assert last_command(cli("why", "next").stdout)[:3] == ["op", "resolve", operation]
 
     Worker(team, assign(team, "ship", "orders/7"))
-    cli("freeze", "--scope=orders/**", "--reason=incident 42", role="admin")
+    cli("freeze", "--scope=staging/a", "--scope=orders/**", "--reason=incident 42", role="admin")
     printed = cli("why", "ship").stdout
     assert "A freeze (`incident 42`) stops" in printed and "freeze" not in cli("why", "next").stdout
     cli(*last_command(printed), role="admin")
