@@ -20,7 +20,7 @@ export const useExplanation = (id, intervalMs) =>
 /** @param {Cause} cause */
 function linkOf({ kind, approval, operation }) {
   if (approval) {
-    return html`<a href=${urls.approval(approval)}>${kind === "denied" ? "Show the denial" : "Show the request"}</a>`;
+    return html`<a href=${urls.approval(approval)}>${kind.startsWith("denied") ? "Show the denial" : "Show the request"}</a>`;
   }
   return operation && html`<a href=${urls.operation(operation)}>Show the operation</a>`;
 }

@@ -27,7 +27,7 @@ const showBlocker = ({ run, run_name: name, scope }) =>
 const showWait = (lease) => html`<li key=${lease.lease}>
   <${Text} value=${lease.text} />
   <div class="record-links small muted">
-    <${Time} value=${lease.queued_at} /><${LeaseLink} id=${lease.lease} />${lease.blockers.map(showBlocker)}
+    <${Time} value=${lease.queued_at ?? lease.granted_at} /><${LeaseLink} id=${lease.lease} />${lease.blockers.map(showBlocker)}
   </div>
 </li>`;
 
@@ -39,7 +39,7 @@ export function PastWaits({ filter, state }) {
   const path = hasRole("auditor", "orchestrator") ? "/v1/history" : null;
   /** @type {import("../lib/poll.js").Query<LeaseHistory>} */
   const { data } = useApi(path, filter, { intervalMs: INTERVAL_MS, signal: () => state });
-  const waits = data?.leases.filter((lease) => lease.queued_at && (lease.granted_at || lease.ended_at)) ?? [];
+  const waits = data?.leases.filter((lease) => lease.waited_ms != null || lease.frozen_ms) ?? [];
   if (waits.length === 0) return null;
 
   return html`<${Section} title="Earlier waits">

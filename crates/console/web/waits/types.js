@@ -12,7 +12,8 @@
  * @typedef {{lease: string, run: string, run_name: string | null, scope: string}} PastBlocker
  * @typedef {{lease: string, run: string, run_name: string | null, fence: number | null,
  *   held: {scope: string, mode: string | null}[], queued_at: string | null, granted_at: string | null,
- *   ended_at: string | null, end_reason: string | null, blockers: PastBlocker[], text: string}} PastLease
+ *   ended_at: string | null, end_reason: string | null, blockers: PastBlocker[], text: string,
+ *   waited_ms: number | null, frozen_ms?: number}} PastLease
  * @typedef {{leases: PastLease[], previous?: PastLease, truncated: boolean}} LeaseHistory
  */
 
