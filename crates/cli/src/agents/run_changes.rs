@@ -157,8 +157,14 @@ impl Changes {
     /// Adds a rejection for a stale read, if the record says what had changed. Returns whether it does.
     fn add_conflicts(&mut self, record: &AuditRecord) -> bool {
         for conflict in &record.conflicts {
-            let Ok(resource) = conflict.resource.parse() else { continue };
-            let item = Item::of(record, Kind::Rejected, resource, of_conflict(conflict));
+            // The row is that of the rejected write, which may only have read the resource that has changed.
+            let Some(resource) = record.resource.clone() else { continue };
+            let description = if conflict.resource == resource.as_str() {
+                of_conflict(conflict)
+            } else {
+                format!("in {}, {}", conflict.resource, of_conflict(conflict))
+            };
+            let item = Item::of(record, Kind::Rejected, resource, description);
             self.entries.insert(item.clone(), ("conflict", json!(conflict)));
             self.count(item);
         }
