@@ -45,7 +45,7 @@ pub(crate) async fn freeze(
     target: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    send(&SetFreeze::new(true, args.reason, args.scopes), target, how).await?;
+    send(&SetFreeze::new(true, args.reason, args.scopes), &FreezeStatus::default(), target, how).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -55,7 +55,8 @@ pub(crate) async fn unfreeze(
     how: Output,
 ) -> Result<ExitCode, Failure> {
     let request = SetFreeze::new(false, args.reason, args.scopes);
-    let status = send(&request, target, how).await?;
+    let before: FreezeStatus = target.client(Role::Admin)?.ask(Call::get("/v1/freeze")).await?.body;
+    let status = send(&request, &before, target, how).await?;
     for scope in &request.scopes {
         if let Some(other) = status.freezes.iter().find(|freeze| freeze.stops(std::iter::once(scope))) {
             let remedy = other.remedy();
@@ -67,18 +68,37 @@ pub(crate) async fn unfreeze(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn send(request: &SetFreeze, target: &ConnectionArgs, how: Output) -> Result<FreezeStatus, Failure> {
+/// Prints the freezes of `before` that have ended, and then those in force.
+async fn send(
+    request: &SetFreeze,
+    before: &FreezeStatus,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<FreezeStatus, Failure> {
     let status: FreezeStatus =
         target.client(Role::Admin)?.ask(Call::renewal("/v1/freeze", request)).await?.body;
     print_result(how, &status, || {
-        let gateway = status.gateway.iter().map(|reason| format!("frozen: gateway calls ({reason})"));
-        let lines: Vec<_> = status.freezes.iter().map(describe).chain(gateway).collect();
-        if lines.is_empty() { "not frozen".to_owned() } else { lines.join("\n") }
+        let mut lines: Vec<String> = Vec::new();
+        for freeze in &before.freezes {
+            if status.freezes.iter().all(|kept| kept.number != freeze.number) {
+                lines.push(format!("unfrozen: {}", extent(freeze)));
+            }
+        }
+        if before.gateway.is_some() && status.gateway.is_none() {
+            lines.push("unfrozen: gateway calls".to_owned());
+        }
+
+        lines.extend(status.freezes.iter().map(describe));
+        lines.extend(status.gateway.iter().map(|reason| format!("frozen: gateway calls ({reason})")));
+        if lines.is_empty() { "there was no freeze to lift".to_owned() } else { lines.join("\n") }
     })?;
     Ok(status)
 }
 
+fn extent(freeze: &Freeze) -> &str {
+    freeze.scope.as_ref().map_or("all agents", Scope::as_str)
+}
+
 fn describe(freeze: &Freeze) -> String {
-    let extent = freeze.scope.as_ref().map_or("all agents", Scope::as_str);
-    format!("frozen: {extent} ({}); lift it with `{}`", freeze.reason, freeze.remedy())
+    format!("frozen: {} ({}); lift it with `{}`", extent(freeze), freeze.reason, freeze.remedy())
 }

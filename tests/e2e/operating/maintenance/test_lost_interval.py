@@ -28,7 +28,8 @@ def test_freeze_holds_every_tenants_retries_until_it_is_lifted(own, make_agent, 
     assert Run(first.tenant).acquire("other/scope").lease["frozen"]
     refused = own.cli("gateway", "unfreeze", token=first.tenant.admin.token, check=False)
     assert refused.returncode and "`ringfence unfreeze`" in refused.stderr
-    own.cli("unfreeze", token=first.tenant.admin.token)
+    outputs = [own.cli("unfreeze", token=first.tenant.admin.token).stdout for _ in range(2)]
+    assert outputs == ["unfrozen: all agents\n", "there was no freeze to lift\n"]
     assert [agent.create("new").status_code for agent in (first, second)] == [201, 403]
 
 
