@@ -75,12 +75,19 @@ const showTarget = ({ target, resource, operation }) => [
     </div>`,
 ];
 
+/**
+ * A step without a write keeps the number of its first attempt, although a later one can run it again.
+ * @param {HistoryEntry} entry
+ */
+const showAttempt = ({ attempt, called_in: latest, target }) =>
+  !target && latest && latest > attempt ? `${attempt}, last called in ${latest}` : attempt;
+
 /** @type {{label: string, cell: (entry: HistoryEntry) => unknown, class?: string}[]} */
 const COLUMNS = [
   { label: "Entry", cell: (entry) => entry.number, class: "nowrap" },
   { label: "Name", cell: showName },
   { label: "Target", cell: showTarget },
-  { label: "Attempt", cell: (entry) => entry.attempt, class: "nowrap" },
+  { label: "Attempt", cell: showAttempt, class: "nowrap" },
   { label: "Outcome", cell: (entry) => html`<${Outcome} entry=${entry} />` },
 ];
 

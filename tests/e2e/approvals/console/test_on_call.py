@@ -156,12 +156,15 @@ def test_a_job_is_found_by_name_and_shows_its_changes_conflicts_and_workers(tena
         ["68 more resources", f"{INVOICE} edited: invoices.status; version 8", "billing/invoice/8 deleted"]
     )
     expect(region(page, "Conflicts")).to_contain_text(f"{HOSTILE_SHOWN} changed customers.tier")
+    expect(part(page, "Leased").get_by_role("listitem")).to_have_text([INVOICE])
     expect(region(page, "Undo")).to_have_count(0)
     check(page, "job-changes")
 
     navigate(page, "/ui/resources/billing/invoice/8")
     expect(page.locator(".timeline .mark > title")).to_have_text([re.compile(r"refund-7.*\(.*deleted\)")])
     navigate(page, f"/ui/resources/{INVOICE}")
+    expect(page.locator(".timeline")).to_contain_text("Held fence")
+    expect(page.locator(".timeline")).not_to_contain_text("after waiting")
     expect(page.get_by_role("list", name="Explanations")).to_contain_text(
         f"had changed customers.tier of {CUSTOMER}"
     )

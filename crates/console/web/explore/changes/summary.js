@@ -120,11 +120,11 @@ export function summarize(operations, records, leases = []) {
   const requested = new Set(
     records.filter((it) => it.job || LEASE_REQUESTS.includes(it.event)).map((it) => it.lease),
   );
-  const scopes = leases.filter(({ lease }) => requested.has(lease)).flatMap((lease) => lease.held);
-  const held = uses(
-    "leased",
-    scopes.map(({ scope }) => scope),
-  );
+  const scopes = leases
+    .filter(({ lease }) => requested.has(lease))
+    .flatMap(({ held }) => held.map(({ scope }) => scope));
+  // A job holds its write set once, although each takeover has a lease of its own.
+  const held = uses("leased", records.some((it) => it.job) ? [...new Set(scopes)] : scopes);
   return count([...ofRecords, ...receipts.flatMap(listedBy), ...ofOperations, ...held]);
 }
 

@@ -56,7 +56,8 @@ function findSpans(records) {
       span.waited = true;
       if (!isReplay) span.queued ??= record;
     } else if (to === "held") {
-      span.waited ||= from === "waiting" && !span.step;
+      // The grant of an automatic lease or of a job's lease has this state even without a wait.
+      span.waited ||= from === "waiting" && !span.step && !record.job;
       // A waiter that reconnects can be granted the lease by its retry.
       if (!isReplay || span.waited) span.granted ??= record;
     } else if (from) {
