@@ -203,7 +203,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         else:
             exchange = Exchange(lease.run.keys, request, lease.hold.id)
         attempt = source if isinstance(source, Attempt) else CURRENT.get(None)
-        if lease.run.job and is_write(request) and attempt:
+        if is_write(request) and attempt:
             exchange.rejections = attempt._rejections
         exchange.lease = lease
         # A tool call has the positions of its conversation.

@@ -14,8 +14,8 @@ export class Attempt {
   readonly lease: Lease;
   /** Aborts when the lease is lost or the caller aborts. */
   readonly signal: AbortSignal;
-  /** In a job, the writes that guards have rejected. @internal */
-  readonly rejections?: Rejection[];
+  /** The writes that guards have rejected. @internal */
+  readonly rejections: Rejection[] = [];
   readonly #statement?: string | null;
 
   /** @internal */
@@ -25,7 +25,6 @@ export class Attempt {
     this.lease = lease;
     this.signal = signal ? AbortSignal.any([lease.signal, signal]) : lease.signal;
     this.#statement = statement;
-    if (lease.run.worker) this.rejections = [];
   }
 
   /** Returns the grant, key, approval statement and `If-Match`. Throws `LeaseLost` after a loss. */

@@ -12,7 +12,7 @@ import { cancelAsReplaced } from "./claims.js";
 import { hasLostResponse } from "./evidence.js";
 import type { Context, Intent } from "./intent.js";
 import { type Outcome, replay, succeeded, unknown } from "./outcome.js";
-import { EXISTS, rejectionError, showsExistingObject } from "./rejections.js";
+import { EXISTS, heldError, rejectionError, showsExistingObject } from "./rejections.js";
 import { report } from "./report.js";
 
 /** When each "no effect" error last left a run-once function, to recognize one that comes from a nested call. */
@@ -118,8 +118,8 @@ export class Executor {
     this.invoked = true;
     const invocation: Invocation = { attempt, writes: 0, isRunning: true, caller: invocations.getStore() };
     this.#invocation = invocation;
-    // This call is another effect of the job's function that encloses it.
-    if (invocation.caller?.attempt.rejections) invocation.caller.writes++;
+    // This call is another effect of the function that encloses it.
+    if (invocation.caller) invocation.caller.writes++;
     try {
       value = await invocations.run(invocation, () => this.intent.work(attempt));
     } catch (error) {
@@ -145,7 +145,7 @@ export class Executor {
     const rejection = this.#rejection();
     if (rejection && !hasLostResponse(error)) {
       await this.#allowRerun(operation, rejection);
-      throw error;
+      throw rejection.isHeld ? heldError(this.intent.slot, rejection.response, error) : error;
     }
     if (await this.#hadNoEffect(error, isNested)) {
       await this.#undo(operation);
@@ -158,11 +158,15 @@ export class Executor {
     throw doubt;
   }
 
-  /** Returns the last rejection if guards have rejected all writes of a job's function, which does not accept that. */
+  /**
+   * Returns the last rejection if guards have rejected all writes of a function, which does not accept that. Outside a job,
+   * a rejection is the function's own result, unless the write only lacks an approval.
+   */
   #rejection(): Rejection | undefined {
     const { attempt, writes } = this.#invocation!;
-    const rejection = attempt.rejections?.at(-1);
+    const rejection = attempt.rejections.at(-1);
     if (!rejection || writes > 0 || this.#isRetry) return undefined;
+    if (!this.lease.run.worker && !rejection.isHeld) return undefined;
     return this.intent.accept.includes(rejection.response.status) ? undefined : rejection;
   }
 
@@ -183,6 +187,7 @@ export class Executor {
       const [outcome] = await succeeded(operation, value, this.intent);
       await this.#record(operation, { ...outcome, state: "failed", status: EXISTS });
     }
+    if (rejection.isHeld) return heldError(this.intent.slot, rejection.response);
     return await rejectionError(this.intent.slot, rejection.response, mayRunAgain);
   }
 

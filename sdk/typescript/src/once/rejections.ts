@@ -20,6 +20,14 @@ export function hasFoundExistingObject({ state, result }: Operation): boolean {
   return state === "failed" && result?.status === EXISTS;
 }
 
+export function heldError(slot: string, response: Response, cause?: unknown): WriteRejected {
+  const error = new WriteRejected(slot, response, { cause });
+  error.message =
+    `the write of the run-once call "${slot}" had no effect, because its guard needs an approval that the call cannot ` +
+    "request, such as for the rows that it changes; make that write in a job's step";
+  return error;
+}
+
 export function rejectionError(
   slot: string,
   response: Response,

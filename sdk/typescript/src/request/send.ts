@@ -28,6 +28,8 @@ export interface Rejection {
   response: Response;
   /** Whether the guard has stored the failure of another request under the function's key. */
   isKeySpent: boolean;
+  /** Whether the write lacks an approval. */
+  isHeld: boolean;
 }
 
 /**
@@ -60,7 +62,8 @@ export async function send(
     const evidence = retract && (await evidenceOf(response));
     if (evidence === "rejected" || (evidence === "spent" && rejections)) {
       retract!();
-      rejections?.push({ request, response: response.clone(), isKeySpent: evidence === "spent" });
+      const isHeld = response.status === 409 && (await problemOf(response)).error === "approval_required";
+      rejections?.push({ request, response: response.clone(), isKeySpent: evidence === "spent", isHeld });
     }
     return response;
   } catch (cause) {

@@ -4,7 +4,8 @@ import json
 import subprocess
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from functools import partial
 from random import Random
 
 import httpx
@@ -17,6 +18,7 @@ from ringfence.guard import migrate
 from guard.python_sdk.support import temporary_database
 from guard.sql.support import value
 from harness import REPOSITORY, wait_until
+from harness.api import HTTP
 from harness.gateway import Gateway
 from harness.process import environment
 
@@ -35,7 +37,9 @@ RULES = [
     {"scope": "account/**", "actions": ["large_transfer"], "approval": "per_operation"},
     {"scope": "account/vip", "approval": "per_operation"},
     {"scope": "account/frozen", "deny": True},
+    {"scope": "account/audited", "actions": ["edit"], "approval": "per_operation"},
     {"scope": "device/**", "when": ["delete"], "approval": "per_operation"},
+    {"scope": "device/**", "actions": ["retire"], "approval": "per_operation"},
     {"scope": "port/uplink", "deny": True},
     {"scope": "port/*", "when": ["delete"], "approval": "per_operation"},
 ]
@@ -79,6 +83,38 @@ class Bank:
     def transfer(self, to, cents):
         scopes = ["account/ann", f"account/{to}"]
         return self.job(scopes, "POST", "/accounts/ann/transfers", {"to": to, "cents": cents})
+
+    def once(self, resource, action, method, path, scopes=None):
+        """Call a run-once function that ignores its response, then one that raises. Return the errors."""
+        slot, tenant = str(uuid.uuid4()), self.tenant
+        with ringfence.Client(tenant.cluster.urls, tenant.orchestrator.token) as client:
+            job = [client.assign_job(slot, scopes, wait=TIMEOUT_S)] if scopes else []
+            call = [resource, action, slot, method, self.url + path, *job]
+            if self.language == "python":
+                return self.approving(lambda: self._once_in_python(client, *call))
+            env = environment(tenant.cluster.cli_env(tenant.orchestrator.token) | {"SOURCE": str(REPOSITORY)})
+            command = ["node", SERVICES / "once.mjs", *call]
+            return self.approving(
+                lambda: json.loads(subprocess.check_output(command, env=env, timeout=TIMEOUT_S))
+            )
+
+    def _once_in_python(self, client, resource, action, slot, method, url, job=None):
+        errors = []
+        with client.take(job, ttl=TIMEOUT_S) if job else nullcontext(client) as owner:
+
+            @owner.once(resource, action, slot=slot, command=lambda is_strict: None, approval_wait=TIMEOUT_S)
+            def write(is_strict):
+                response = HTTP.request(method, url, auth=ringfence.GuardAuth())
+                if is_strict:
+                    response.raise_for_status()
+
+            for is_strict in (False, True):
+                try:
+                    call = partial(write, is_strict)
+                    owner.step("write", call) if job else call()
+                except (ringfence.Error, httpx.HTTPError) as error:
+                    errors.append(f"{type(error).__name__}: {error}")
+        return errors
 
     def _work_in_python(self, client, job, method, url, body):
         auth, bodies = ringfence.GuardAuth(wait=TIMEOUT_S), []
@@ -146,6 +182,20 @@ def test_a_handler_in_autocommit_mode_asks_for_each_kind_of_held_change(bank):
     assert bank.job([*DEVICES, "sweep/all"], "POST", "/sweeps/all") is None
     assert bank.approved == [(None, ["port/**"]), (None, ["device/**", "port/**"])]
     assert bank.ports() == ["uplink"] and value(bank.db, "SELECT count(*) FROM devices") == 1
+
+
+def test_a_run_once_function_whose_rows_are_held_stays_open_and_names_the_remedy(bank):
+    bank.db.execute("INSERT INTO accounts VALUES ('audited')")
+    first = bank.once("account/audited", "credit", "POST", "/accounts/audited/credits")
+    second = bank.once("device/edge", "retire", "DELETE", "/retired/edge", DEVICES)
+
+    for errors in (first, second):
+        assert len(errors) == 2, errors
+        assert all(each.startswith("WriteRejected") and "a job's step" in each for each in errors), errors
+    assert (bank.approved, bank.balances(), bank.ports()) == ([(None, None)], {}, ["a", "b", "uplink"])
+
+    assert bank.once("account/ann", "credit", "POST", "/accounts/ann/credits") == []
+    assert bank.balances() == {"ann": 1}
 
 
 @pytest.mark.matrix

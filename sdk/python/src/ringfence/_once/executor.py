@@ -25,7 +25,7 @@ from .._values.results import NOT_STORED, result_of
 from ..errors import Error, Failed, InvalidRequest, NoEffect
 from .callers import LOCAL_CALLS
 from .intent import Intent, unknown
-from .rejections import EXISTS, rejection_error, shows_existing_object
+from .rejections import EXISTS, held_error, is_held, rejection_error, shows_existing_object
 
 _WAITING = ("queued", "awaiting_approval")
 
@@ -157,7 +157,7 @@ class Executor:
         lease.grant()
         lost = lease.hold.lost if session.blocking else AsyncLostEvent(lease.hold)
         attempt = Attempt(cast(Operation, self._operation), LeaseView(lease), lost, statement)
-        if (outer := CURRENT.get(None)) and outer.lease._state.run.job:
+        if CURRENT.get(None):
             # This call is another effect of the function that encloses it.
             count_write()
         token = CURRENT.set(attempt)
@@ -169,8 +169,9 @@ class Executor:
                 value = await session.io.call(self._intent.function)
         except BaseException as error:
             # An interruption can come in the middle of another effect.
-            if isinstance(error, Exception):
-                self._accept_rejection(attempt, evidence, error)
+            is_rejected = isinstance(error, Exception) and self._accept_rejection(attempt, evidence, error)
+            if is_rejected and is_held(attempt._rejections[-1]) and not isinstance(error, Failed):
+                raise held_error(self._intent, attempt._rejections[-1]) from error
             return self._ending_of(error, called_at)
         finally:
             CURRENT.reset(token)
@@ -184,16 +185,22 @@ class Executor:
         return {"state": "succeeded", "result": result}
 
     def _accept_rejection(self, attempt: Attempt, evidence: Evidence, error: Exception | None) -> bool:
-        """Return whether guards have rejected all writes of a job's function, which can then run again."""
-        job = self._lease.run.job
-        if not (job and attempt._rejections) or attempt._rejections[-1].status_code in self._options.accept:
+        """Return whether guards have rejected all writes of a function, which can then run again.
+
+        Outside a job, a rejection is the function's own result, unless the write only lacks an approval.
+        """
+        if not attempt._rejections:
             return False
-        if self._state is not State.FIRST_CALL or evidence.suggests_effect(error):
-            job.debug("a write of %s was rejected, but it may have had another effect", self._operation["id"])
+        job, response = self._lease.run.job, attempt._rejections[-1]
+        if not (job or is_held(response)) or response.status_code in self._options.accept:
             return False
 
-        response = attempt._rejections[-1]
-        job.debug("the write of %s was rejected with %d", self._operation["id"], response.status_code)
+        debug = job.debug if job else log.debug
+        if self._state is not State.FIRST_CALL or evidence.suggests_effect(error):
+            debug("a write of %s was rejected, but it may have had another effect", self._operation["id"])
+            return False
+
+        debug("the write of %s was rejected with %d", self._operation["id"], response.status_code)
         self._state = State.KEY_SPENT if evidence_in(response) == "spent" else State.NO_EFFECT
         if step := current_step():
             step.note_run_once_rejection(response)
@@ -201,6 +208,8 @@ class Executor:
 
     def _ending_after_rejection(self, response: Any, value: Any) -> Json:
         """Return the ending of a function that must not run again, or raise."""
+        if is_held(response):
+            raise held_error(self._intent, response)
         if self._options.idempotent or not shows_existing_object(response):
             raise rejection_error(self._intent, response, may_run_again=True)
 

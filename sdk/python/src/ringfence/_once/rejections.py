@@ -11,6 +11,7 @@ import httpx
 
 from .._common.types import Json
 from .._request.changes import describe_changes
+from .._request.responses import field_of
 from ..errors import WriteRejected
 from .intent import Intent
 
@@ -19,6 +20,20 @@ EXISTS = 412
 
 def shows_existing_object(response: Any) -> bool:
     return bool(response.status_code == EXISTS and response.request.headers.get("If-None-Match") == "*")
+
+
+def is_held(response: Any) -> bool:
+    return field_of(response, "error") == "approval_required"
+
+
+def held_error(intent: Intent, response: Any) -> WriteRejected:
+    error = WriteRejected(
+        f"the write of the run-once call {intent.name!r} had no effect, because its guard needs an approval "
+        "that the call cannot request, such as for the rows that it changes; make that write in a job's step",
+        problem={"status": response.status_code},
+    )
+    error.response = response
+    return error
 
 
 def has_found_existing_object(ending: Json) -> bool:

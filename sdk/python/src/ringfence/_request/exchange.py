@@ -79,7 +79,7 @@ class Exchange:
         self.lease: LeaseState | None = None
         """The lease whose grant the request has."""
         self.rejections: list[Any] | None = None
-        """For a run-once function in a job, collects the response if the write had no effect."""
+        """For a run-once function, collects the response if the write had no effect."""
 
     def count_in(self, *counters: Writes | None) -> None:
         """Count the request as a possible effect of the running run-once function, until it is rejected."""

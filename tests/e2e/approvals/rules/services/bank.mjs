@@ -34,6 +34,7 @@ async function remove(req, res) {
 const deletion = { ...common, resource: "device/{id}", action: "delete" };
 routes.delete("/devices/:id", { ...deletion, covers: ["port/**"] }, remove);
 routes.delete("/undeclared/:id", deletion, remove);
+routes.delete("/retired/:id", { ...deletion, action: "retire" }, remove);
 
 const sweep = { protected: true, positions: false, creates: true, resource: "sweep/{id}", action: "sweep" };
 routes.post("/sweeps/:id", sweep, async (req, res) => {
@@ -43,6 +44,11 @@ routes.post("/sweeps/:id", sweep, async (req, res) => {
     ["devices", "edge"],
   ])
     await guard.db(req, pool).query(`DELETE FROM ${table} WHERE id = $1`, [row]);
+  res.json(null);
+});
+
+routes.post("/accounts/:id/credits", { ...common, resource: "account/{id}", action: "credit" }, async (req, res) => {
+  await guard.db(req, pool).query("UPDATE accounts SET cents = cents + 1 WHERE id = $1", [req.params.id]);
   res.json(null);
 });
 app.listen(Number(process.env.PORT), "127.0.0.1");

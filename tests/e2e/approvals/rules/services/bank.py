@@ -66,4 +66,16 @@ def sweep(id: str, db: Db) -> None:
         db.execute(f"DELETE FROM {table} WHERE id = %s", [row])
 
 
+@app.post("/accounts/{id}/credits")
+@guarded(guard, "account/{id}", "credit", protected=True, positions=False, versioned=False)
+def credit(id: str, db: Db) -> None:
+    db.execute("UPDATE accounts SET cents = cents + 1 WHERE id = %s", [id])
+
+
+@app.delete("/retired/{id}")
+@guarded(guard, "device/{id}", "retire", protected=True, positions=False, versioned=False)
+def retire(id: str, db: Db) -> None:
+    db.execute("DELETE FROM devices WHERE id = %s", [id])
+
+
 uvicorn.run(app, host="127.0.0.1", port=int(os.environ["PORT"]), log_level="warning")
