@@ -30,6 +30,8 @@ KEPT_RESPONSE_HEADERS = re.compile(
 PINS = ("if-match", "if-none-match")
 # The parts of a rejection on which `runner.check` relies.
 EXPLANATION = re.compile(rf"{RIVAL}|outside ringfence|`[^`]+`".encode())
+# A replay has other IDs.
+RUN_IN_COMMAND = re.compile(rb"(?<=--run) run_\w+`")
 # Only the parts of a large S3 object exceed this, and the gateway does not interpret those.
 MAX_BODY_BYTES = 1 << 19
 SHORTENED_BODY = b"a part of a large object"
@@ -117,7 +119,7 @@ def _response_output(actor: str, reply: Reply) -> Iterator[str]:
 
     if label == "stale_version":
         for part in dict.fromkeys(EXPLANATION.findall(reply.body)):
-            yield from (shlex.join(["contains", "body", encode(part)]), "> yes")
+            yield from (shlex.join(["contains", "body", encode(RUN_IN_COMMAND.sub(b"", part))]), "> yes")
 
 
 def _actor_names(traffic: Traffic) -> dict[str, str]:
