@@ -102,6 +102,8 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("GET /v1/summary", TENANT),
         ("GET /v1/scopes", TENANT),
         ("GET /v1/queue", TENANT),
+        ("GET /v1/why/{id}", TENANT),
+        ("GET /v1/history", "orchestrator auditor run"),
         ("GET /v1/cluster/health", ALL),
         ("POST /v1/sessions", ROLES),
         ("GET /v1/sessions/current", ROLES),
@@ -145,6 +147,7 @@ async fn every_route_enforces_the_permission_table_and_requires_a_credential() {
             .replace("{operation}", "op_01JD5ZJ5H6S9W3V4R0K2M8N7QX")
             .replace("{approval}", "apr_01JD5ZJ5H6S9W3V4R0K2M8N7QX")
             .replace("{assignment}", "run_01JD5ZJ5H6S9W3V4R0K2M8N7QX")
+            .replace("why/{id}", "why/run_01JD5ZJ5H6S9W3V4R0K2M8N7QX")
             .replace("{id}", "9")
             .replace("{resource}", "a/b");
         let ask = || world.ask(method.clone(), &path).body("application/json", "{}");

@@ -12,7 +12,7 @@ use std::{
 fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
     let local = Local::start_three();
     let canary = "c4n4ry-that-nobody-may-write-down";
-    let run = local.json(&["run", "create", canary, "--label", &format!("note={canary}")]);
+    let run = local.json(&["run", "create", "reprice", "--label", &format!("note={canary}")]);
     let run = run["id"].as_str().unwrap();
     let request = [
         "lease",
@@ -30,6 +30,7 @@ fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
     let file = |name: &str| local.dir().join(name).to_str().unwrap().to_owned();
     let records = local.json(&["audit", "list", "--run", run]);
     assert_eq!(records["items"].as_array().unwrap().len(), 2, "{records}");
+    assert_eq!(records["items"][1]["lease_details"]["run_name"], "reprice", "{records}");
     assert_eq!(local.json(&["audit", "run", run])["items"], records["items"]);
     wait_for("a signed head covers them", || {
         let head = local.command(&["audit", "head", "--output", "json"]).output().unwrap();

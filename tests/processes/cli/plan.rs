@@ -76,8 +76,9 @@ fn plan_exits_0_if_unblocked_and_3_if_a_lease_blocks_it() {
     let shown = stdout(&blocked);
     let lines = words(&shown);
     assert_eq!(lines[1], ["2", "deploy"], "{shown}");
-    let row = ["deploy", lease["id"].as_str().unwrap(), run, "release/prod-eu:shared"];
-    assert_eq!(lines.last().unwrap()[..4], row, "{shown}");
+    let row = ["deploy", lease["id"].as_str().unwrap(), "release/prod-eu:shared"];
+    assert_eq!(lines.last().unwrap()[..3], row, "{shown}");
+    assert_eq!(lines.last().unwrap()[4..], [run, "(holder)"], "{shown}");
     let among_themselves = plan(&local, &[file, "--no-live"]);
     assert_eq!(among_themselves.status.code(), Some(0), "{}", stderr(&among_themselves));
 }

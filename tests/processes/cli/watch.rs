@@ -53,7 +53,7 @@ fn watch_prints_one_line_per_event_and_resumes_from_a_revision() {
 
     let granted = people.line();
     assert!(
-        granted.contains("  granted  lse_") && granted.ends_with("release/prod-eu:exclusive"),
+        granted.contains("  granted  lse_") && granted.ends_with("release/prod-eu:exclusive  (a run)"),
         "{granted}"
     );
     let ended = people.line();

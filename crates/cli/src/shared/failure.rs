@@ -463,7 +463,7 @@ mod tests {
         assert_eq!(lines.len(), 3, "{shown}");
         let words: Vec<&str> = lines[2].split_whitespace().collect();
         let (run, other) = (RunId::from_bits(2).to_string(), RunId::from_bits(1).to_string());
-        assert_eq!(words, [&*run, &*other, &*LeaseId::from_bits(1).to_string(), "release/prod-eu"]);
+        assert_eq!(words, [&*run, &*other, &*LeaseId::from_bits(1).to_string(), "release/prod-eu", "-"]);
     }
 
     #[test]

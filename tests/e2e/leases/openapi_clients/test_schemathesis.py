@@ -18,6 +18,8 @@ UNSTATED = re.compile(
     "|describe what you have checked|expected JSON text|returns its own result|a further action cannot be"
     # A count includes the listed calls, and a summary is bound as it is spelled, so `1.0` is not `1`.
     "|from [1-9]\\d* to 4294967295|floating point.*copy the `summary`"
+    # OpenAPI cannot state which query parameters belong together.
+    "|pass `run`, `lease`, or `resource` with `at`"
     # Rules between the fields of a policy.
     "|retention class .* is not defined|cannot be approved|would lift the limit|to a later rule"
     # JSON Schema cannot exclude the timestamps before 1970.
