@@ -90,7 +90,7 @@ export class Execution {
     const { id, state } = operation;
     if (own) enter(this, id);
     if (state !== "queued") this.#blocker = undefined;
-    if (hasFoundExistingObject(operation)) return { result: this.#replayIfAccepted(operation) };
+    if (hasFoundExistingObject(operation)) return { result: await this.#replayIfAccepted(operation) };
     if (state === "succeeded" || state === "failed")
       return { result: replay(operation, recorded(operation), parse) };
     if (isImported(operation)) throw unknown(operation, "its intent store had no result");
@@ -114,7 +114,7 @@ export class Execution {
     }, id);
   }
 
-  #replayIfAccepted(operation: Operation): unknown {
+  async #replayIfAccepted(operation: Operation): Promise<unknown> {
     const { accept, parse, slot } = this.intent;
     if (accept.includes(EXISTS))
       return replay(operation, { ...recorded(operation), state: "succeeded" }, parse);
