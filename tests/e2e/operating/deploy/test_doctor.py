@@ -19,7 +19,6 @@ CHECKS = {
     "capacity",
     "settings",
     "clocks",
-    "gateways",
     "operations",
     "deployment",
 }
