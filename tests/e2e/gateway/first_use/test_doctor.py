@@ -24,6 +24,6 @@ def test_an_unreachable_gateway_fails(shared_user):
     assert url in line
 
 
-def test_a_cluster_without_a_gateway_gets_a_warning(project):
+def test_a_cluster_without_a_gateway_gets_no_warning_about_one(project):
     project.up()
-    assert findings(project, "warn", 0)
+    assert not findings(project, "warn", 0)

@@ -13,12 +13,14 @@ def test_an_own_listener_has_no_path_prefix(make_site):
     client, path = site.client(), f"/{site.id('/files/a')}"
     url, headers = client.gateway.upstream_url("api"), client.run.api.headers
     listing = f"<href>{path}</href>".encode()
-    site.upstream.script(Reply(201, headers={"Location": site.upstream.url + path}), Reply(207, listing))
+    site.upstream.script(Reply(201, headers={"Location": site.upstream.url + path}))
     assert HTTP.put(url + path, headers=headers).headers["location"] == url + path
+    site.upstream.script(Reply(207, listing))
     response = HTTP.request("PROPFIND", url + path, headers=headers)
     assert (result(response), response.content) == (207, listing)
     assert result(client.get("/files/a")) == 200
-    assert [request.path for request in site.upstream.requests] == [path] * 3
+    # The gateway reads the new object once itself.
+    assert [request.path for request in site.upstream.requests] == [path] * 4
     assert result(HTTP.get(f"{url}/metrics", headers=headers)) == (404, "not_found")
 
 
