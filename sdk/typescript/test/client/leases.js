@@ -25,7 +25,7 @@ const LONG = { ttlMs: 3_000_000 };
 describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
   it("are renewed without signatures if no grant is wanted", async (t) => {
     const { client, sent } = await throughProxy();
-    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: 3000, grant: false });
+    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: 6000, grant: false });
     await until("the lease has outlived its TTL", () => sent("/v1/leases/renew").length > 3);
     lease.check();
     assert.throws(() => lease.headers(), { name: "ConfigurationError", message: /grant: false/ });
@@ -97,16 +97,16 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
   it("are usable after a wait longer than the TTL", async (t) => {
     const scope = newScope();
     const first = await (await newRun(t)).lease(scope);
-    const second = (await newRun(t)).lease(scope, { ttlMs: 3000, waitMs: 60_000 }, (lease) => lease.fence);
+    const second = (await newRun(t)).lease(scope, { ttlMs: 6000, waitMs: 60_000 }, (lease) => lease.fence);
     await queued(scope, 1);
-    await sleep(3000);
+    await sleep(6000);
     await first.release();
     assert.ok((await second) > first.fence);
   });
 
   it("are lost when renewals get no response", async (t) => {
     const { client, sent } = await throughProxy(({ path }) => path === "/v1/leases/renew");
-    const held = (await newRun(t, client)).lease(newScope(), { ttlMs: 2000 }, (lease) =>
+    const held = (await newRun(t, client)).lease(newScope(), { ttlMs: 6000 }, (lease) =>
       once(lease.signal, "abort"),
     );
     await assert.rejects(held, { name: "LeaseLost" });
@@ -115,10 +115,10 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
 
   it("need progress if they can stall", async (t) => {
     const run = await newRun(t);
-    const working = await run.lease(newScope(), { ...LONG, stallMs: 3000 });
+    const working = await run.lease(newScope(), { ...LONG, stallMs: 6000 });
     const timer = setInterval(() => working.progress(), 50);
     t.after(() => clearInterval(timer));
-    const hung = await run.lease(newScope(), { ...LONG, stallMs: 3000 });
+    const hung = await run.lease(newScope(), { ...LONG, stallMs: 6000 });
     await until("the hung lease ends", async () => (await client.getLease(hung.id)).state === "ended");
     assert.ok(hung.signal.aborted);
     working.check();

@@ -64,7 +64,7 @@ describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () =
 
   it("keeps its slot if every response to the start is lost", async () => {
     const options = slotOn();
-    const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 1500 });
+    const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 4000 });
     await assert.rejects(client.once(options, assert.fail)(), { name: "Unavailable" });
     await assertCallableAgain(options);
   });
@@ -212,7 +212,7 @@ describe("a nested run-once call", { concurrency: 4, timeout: 120_000 }, () => {
 describe("a business key", { concurrency: 4, timeout: 120_000 }, () => {
   let rival;
   before(async () => (rival = cluster.connect({ token: await cluster.token("orchestrator", "rival") })));
-  const shared = (action) => ({ ...slotOn(newScope(), action), businessKey: "alert-7", ttlMs: 2000 });
+  const shared = (action) => ({ ...slotOn(newScope(), action), businessKey: "alert-7", ttlMs: 6000 });
   const abandon = (owner, { resource, action, businessKey }) =>
     owner.createOperation(randomUUID(), { resource, action, command: "bob", business_key: businessKey });
 

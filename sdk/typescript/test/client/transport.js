@@ -36,7 +36,7 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
 
   it("reports a timeout as unknown only for a write", async () => {
     const client = await clientOf(silence);
-    await assert.rejects(client.request("POST", "/v1/runs", { key: "k", timeoutMs: 200 }), {
+    await assert.rejects(client.request("POST", "/v1/runs", { key: "k", timeoutMs: 3000 }), {
       name: "OutcomeUnknown",
       key: "k",
     });

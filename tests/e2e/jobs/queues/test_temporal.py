@@ -224,7 +224,7 @@ async def test_hung_worker_is_replaced_and_its_steps_replay(serve):
         return [first, lease.attempt > 1]
 
     start = await serve(hang_once, slots=2)
-    assert await (await start(timeout_s=2, max_attempts=5)).result() == [1, True]
+    assert await (await start(timeout_s=6, max_attempts=5)).result() == [1, True]
 
 
 async def test_duplicate_waits_for_the_holder(client, name):

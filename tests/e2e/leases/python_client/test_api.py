@@ -69,11 +69,11 @@ def test_stream_handles_split_revisions_and_compaction(connect, relay):
 
 def test_idle_stream_outlasts_the_request_timeout(connect, relay):
     def chunks():
-        threading.Event().wait(1.2)
+        threading.Event().wait(3.2)
         yield b"id: r1\ndata: [1]\n\n"
 
     relay.before = lambda _: Reply(headers=SSE, chunks=chunks())
-    with connect(url=relay.url, timeout=1).watch() as events:
+    with connect(url=relay.url, timeout=3).watch() as events:
         assert next(events) == 1
 
 

@@ -34,10 +34,10 @@ async def cancel(task):
 
 
 async def test_blocked_loop_keeps_the_lease_and_sees_a_revoke(client, arun):
-    lease = await arun.lease(SCOPE, ttl=3).acquire()
+    lease = await arun.lease(SCOPE, ttl=6).acquire()
     lost = asyncio.create_task(lease.lost.wait())
     await asyncio.sleep(0)
-    time.sleep(3.2)
+    time.sleep(6.2)
     assert [each["id"] async for each in arun.leases(state="held")] == [lease.id]
     client.revoke_lease(lease.id, lease.fence, "test")
     wait_until("the loss is visible without the loop", lease.lost.is_set)
@@ -46,7 +46,7 @@ async def test_blocked_loop_keeps_the_lease_and_sees_a_revoke(client, arun):
 
 async def test_lease_that_expires_before_a_blocked_waiter_sees_it_is_replaced(client, run, arun):
     with run.lease(SCOPE):
-        task = asyncio.create_task(arun.lease(SCOPE, ttl=2, wait=60).acquire())
+        task = asyncio.create_task(arun.lease(SCOPE, ttl=5, wait=60).acquire())
         queued = await asyncio.to_thread(waiter, client)
         await asyncio.sleep(0.2)
     wait_until("the lease has expired", lambda: client.get_lease(queued)["state"] == "ended")

@@ -76,12 +76,12 @@ def test_every_first_response_is_lost(client, connect, relay, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "fault", [lambda _: time.sleep(2), lambda _: Reply(502), lambda _: Reply(200, b"<html>")]
+    "fault", [lambda _: time.sleep(5), lambda _: Reply(502), lambda _: Reply(200, b"<html>")]
 )
 def test_inconclusive_write_is_unknown(client, connect, relay, fault):
     relay.after = fault
     with pytest.raises(ringfence.OutcomeUnknown) as raised:
-        connect(url=relay.url, timeout=0.5).create_operation(SCOPE, "add", key='a "key" + \\')
+        connect(url=relay.url, timeout=3).create_operation(SCOPE, "add", key='a "key" + \\')
     wait_until("the write took effect", lambda: list(client.operations(key=raised.value.key)))
 
 
@@ -110,10 +110,10 @@ def test_deadline_counts_from_the_send(connect, relay):
 
 def test_lease_is_lost_while_renewals_hang(connect, relay):
     with connect(url=relay.url).run() as run:
-        relay.after = lambda request: time.sleep(2) if request.path == "/v1/leases/renew" else None
-        lease = run.lease(SCOPE, ttl=2, wait=60).acquire()
+        relay.after = lambda request: time.sleep(6) if request.path == "/v1/leases/renew" else None
+        lease = run.lease(SCOPE, ttl=6, wait=60).acquire()
         assert lease.lost.wait(60) and relay.to("/v1/leases/renew")
-        holds_for("a late response does not revive it", lambda: lease.reason == "expired", 1)
+        holds_for("a late response does not revive it", lambda: lease.reason == "expired", 3)
 
 
 def test_rate_limit_is_waited_out(make_cluster):

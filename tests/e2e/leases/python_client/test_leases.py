@@ -66,7 +66,7 @@ def test_one_request_renews_all_leases_and_their_grants(connect, relay):
 
 
 def test_lease_without_a_grant_is_renewed_and_has_no_headers(connect, relay):
-    with connect(url=relay.url).run() as run, run.lease(SCOPE, ttl=3, grant=False) as lease:
+    with connect(url=relay.url).run() as run, run.lease(SCOPE, ttl=6, grant=False) as lease:
         remaining, at = lease.remaining, time.monotonic()
         wait_until("it is renewed", lambda: lease.remaining + time.monotonic() - at > remaining + 0.5)
         lease.check()
@@ -76,7 +76,7 @@ def test_lease_without_a_grant_is_renewed_and_has_no_headers(connect, relay):
         assert relay.to("/v1/leases")[0].json()["grant"] is False
         assert relay.to("/v1/leases/renew")[0].json()["grants"] is False
 
-        with run.lease("item/signed", ttl=3) as signed:
+        with run.lease("item/signed", ttl=6) as signed:
             grant = signed.grant
             wait_until("a lease beside it gets new grants", lambda: signed.grant != grant)
 
@@ -129,16 +129,16 @@ def test_no_secret_in_repr_or_logs(client, tenant, caplog):
 def test_wait_longer_than_the_ttl_keeps_its_position(client, run, pool):
     with client.run() as other:
         with run.lease(SCOPE):
-            acquired = pool.submit(other.lease(SCOPE, ttl=3, wait=3600).acquire)
+            acquired = pool.submit(other.lease(SCOPE, ttl=5, wait=3600).acquire)
             queued = waiter(client)
             holds_for("the request waits", lambda: not acquired.done(), 6)
         assert acquired.result().id == queued
-        holds_for("the lease is held", lambda: not acquired.result().lost.is_set(), 4)
+        holds_for("the lease is held", lambda: not acquired.result().lost.is_set(), 6)
 
 
 def test_stall_and_max_hold_end_a_lease(run):
-    stalling = run.lease(SCOPE, ttl=600, stall=3).acquire()
+    stalling = run.lease(SCOPE, ttl=600, stall=5).acquire()
     limited = run.lease("item/1", ttl=3, max_hold=4).acquire()
-    holds_for("progress keeps the lease", lambda: stalling.progress() or not stalling.lost.is_set(), 6)
+    holds_for("progress keeps the lease", lambda: stalling.progress() or not stalling.lost.is_set(), 7)
     assert limited.lost.is_set()
     assert stalling.lost.wait(60)

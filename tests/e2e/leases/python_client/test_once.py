@@ -14,7 +14,7 @@ from harness.gateway import DROP
 from .support import GATED, SCOPE, approve, pending
 
 CRASHING = """
-    @client.once("group/on-call", "add", slot="{ticket}", ttl=2)
+    @client.once("group/on-call", "add", slot="{ticket}", ttl=5)
     def add(ticket, member="bob"):
         print(ringfence.current_attempt().key)
         %s

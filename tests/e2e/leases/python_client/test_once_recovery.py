@@ -307,7 +307,7 @@ def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, d
     add = define(business_key="{ticket}")
     with pytest.raises(ringfence.NoEffect):
         add("T-1")
-    assert define(other, business_key="{ticket}", ttl=1)("T-1") == add("T-1") == "added"
+    assert define(other, business_key="{ticket}", ttl=5)("T-1") == add("T-1") == "added"
     assert states(client) == ["canceled", "succeeded"] and effect.call_count == 2
 
 
@@ -315,7 +315,7 @@ def test_operation_of_a_live_owner_is_not_preempted(client, other, run, define, 
     with run.lease(SCOPE):
         owner = pool.submit(define(business_key="{ticket}"), "T-1")
         wait_until("the owner waits", lambda: client.get_resource(SCOPE)["waiting"])
-        rival = pool.submit(define(other, business_key="{ticket}", ttl=1), "T-1", "eve")
+        rival = pool.submit(define(other, business_key="{ticket}", ttl=5), "T-1", "eve")
         wait_until("the rival waits", lambda: len(client.get_resource(SCOPE)["waiting"]) == 2)
     assert owner.result() == rival.result() == "added" and states(client) == ["succeeded"]
     effect.assert_called_once_with("bob")

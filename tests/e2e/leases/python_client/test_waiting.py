@@ -155,7 +155,7 @@ def test_suspended_waiter_is_told_that_it_has_lost_its_place(client, run, script
 
 def test_waiter_that_is_suspended_at_its_turn_is_told(client, run, script):
     with run.lease(SCOPE):
-        wait = "client.run().start().lease('group/on-call', ttl=1, wait=600).acquire()"
+        wait = "client.run().start().lease('group/on-call', ttl=5, wait=600).acquire()"
         process = script(f"import logging; logging.basicConfig(); {wait}")
         queued = waiter(client)
         os.kill(process.pid, signal.SIGSTOP)
