@@ -173,7 +173,9 @@ BEGIN
         ELSIF (verdict->>'needs_approval')::boolean THEN
             rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
             -- A write that is already stale must not reach an approver.
-            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables AND attempt->'compare' = 'true' THEN
+            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables
+                AND (attempt->'compare' = 'true' OR (is_external AND attempt->'check_positions' = 'true'))
+            THEN
                 protection := ringfence.compare_reads(attempt);
                 IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
                     RETURN protection;
@@ -191,6 +193,11 @@ BEGIN
             protection := CASE WHEN has_summary AND attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)
                 THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
             IF protection->>'verdict' = 'refused' THEN
+                -- Only the retry of an effect with an unknown outcome has a record by now.
+                IF same_key.key IS NOT NULL AND protection ? 'detail' THEN
+                    protection := protection || jsonb_build_object('detail', (protection->>'detail')
+                        || '. An earlier request with this key may have had its effect, so keep the key when you send it again');
+                END IF;
                 RETURN protection;
             END IF;
             IF is_external AND attempt @> '{"compare": true, "grant": {"judges_rows": true}}' THEN

@@ -228,9 +228,10 @@ BEGIN
         jsonb_build_object('resource', verdict->'subject', 'version', verdict->'version', 'present', present));
 END $$;
 
--- Returns whether an attempt's route checks positions. A missing member counts as false.
+-- Returns whether the rows that an attempt changes are checked against its positions. A missing member counts as false. For an external
+-- effect that would be too late, so `compare_reads` checks only its resource.
 CREATE FUNCTION ringfence.checks_positions(attempt jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-    SELECT coalesce(attempt->>'check_positions', 'false') <> 'false'
+    SELECT coalesce(attempt->>'check_positions', 'false') <> 'false' AND attempt->>'deadline_ms' IS NULL
 $$;
 
 -- Calls `compare_version`, and checks the attempt's positions for its own resource. That keeps a stale write from its handler and its
@@ -238,21 +239,38 @@ $$;
 -- add to the verdict.
 CREATE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    verdict jsonb := ringfence.compare_version(attempt);
-    subject text := verdict->>'subject';
+    is_checked boolean := coalesce(attempt->>'check_positions', 'false') <> 'false';
+    is_effect boolean := is_checked AND attempt->>'deadline_ms' IS NOT NULL;
+    verdict jsonb;
+    subject text;
     sent record;
     rejection jsonb;
 BEGIN
+    IF is_effect THEN
+        PERFORM ringfence.wait_for_rows(attempt);
+    END IF;
+    verdict := ringfence.compare_version(attempt);
+    subject := verdict->>'subject';
     IF verdict->>'verdict' = 'refused' THEN
         RETURN verdict;
-    ELSIF attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt) THEN
+    END IF;
+
+    -- The route of an effect need not be protected, and cannot know whether a protected table has its resource.
+    IF is_effect AND attempt->'compare' IS DISTINCT FROM 'true' THEN
+        is_checked := subject IS NOT NULL AND attempt->>'positions' IS NOT NULL;
+        IF NOT is_checked AND verdict->>'version' IS NOT NULL THEN
+            RAISE 'an external effect on the protected resource % cannot be checked, because the service returns no read positions; '
+                'declare the route `protected`, or set `positions` to false if the effect depends on no read', subject USING ERRCODE = 'RF500';
+        END IF;
+    END IF;
+    IF attempt->>'positions' IS NULL AND NOT is_checked THEN
         RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
     END IF;
     sent := ringfence.parse_positions(attempt->>'positions');
 
-    IF ringfence.checks_positions(attempt) THEN
-        IF attempt->>'deadline_ms' IS NOT NULL OR attempt->'compare' IS DISTINCT FROM 'true' THEN
-            RAISE 'check_positions needs compare, and cannot undo an external effect; use versions on such a route' USING ERRCODE = 'RF500';
+    IF is_checked THEN
+        IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
+            RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
         END IF;
         IF NOT sent.is_valid THEN
             RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
@@ -269,9 +287,10 @@ BEGIN
         THEN
             RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
         END IF;
-        IF verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' THEN
+        -- An effect has no later check, so this one also covers a resource that was deleted, and every action.
+        IF (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
             rejection := ringfence.lack_of_read(attempt, (
-                SELECT array_agg((subject, family, false, false)::ringfence.written_resource)
+                SELECT array_agg((subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource)
                 FROM jsonb_array_elements_text(verdict->'families') AS family));
         END IF;
     END IF;
@@ -288,6 +307,25 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
         'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
             subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
+
+-- Waits for the open changes of an effect's resource, which no position shows yet. A person may be in the middle of the same refund. With
+-- `may_hold_rows`, the request has another open transaction that has written or locked a row, so it could be waiting for itself.
+CREATE FUNCTION ringfence.wait_for_rows(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own_timeout text := current_setting('lock_timeout');
+    tables record := ringfence.tables_of(attempt->>'resource');
+BEGIN
+    IF tables.families IS NULL OR attempt->'may_hold_rows' = 'true' THEN
+        RETURN;
+    END IF;
+    IF tables.has_new_layout THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    PERFORM set_config('lock_timeout', ringfence.yield_timeout_ms(), true);
+    PERFORM ringfence.lock_rows(attempt->>'resource', family) FROM unnest(tables.families) AS family;
+    PERFORM set_config('lock_timeout', own_timeout, true);
 END $$;
 
 -- A resource in which a write has inserted, updated or deleted a row. `is_new` means that it had no row before.

@@ -55,6 +55,9 @@ ALTER TABLE ringfence.changes ADD changed text[], ADD actor text, ADD run text, 
 ALTER TABLE ringfence.changes ALTER changed_at SET DEFAULT clock_timestamp();
 ALTER TABLE ringfence.protected_tables ADD columns_since timestamptz;
 
+-- The claim of an effect route has what a retry needs in order to finish it. This rewrites no table.
+ALTER TABLE ringfence.operations ADD continuation jsonb;
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
@@ -221,7 +224,9 @@ BEGIN
             verdict := verdict || jsonb_build_object('needs_approval', true, 'approval', attempt #> '{approval,operation}');
         ELSIF (verdict->>'needs_approval')::boolean THEN
             rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
-            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables AND attempt->'compare' = 'true' THEN
+            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables
+                AND (attempt->'compare' = 'true' OR (is_external AND attempt->'check_positions' = 'true'))
+            THEN
                 protection := ringfence.compare_reads(attempt);
                 IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
                     RETURN protection;
@@ -237,6 +242,10 @@ BEGIN
             protection := CASE WHEN has_summary AND attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)
                 THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
             IF protection->>'verdict' = 'refused' THEN
+                IF same_key.key IS NOT NULL AND protection ? 'detail' THEN
+                    protection := protection || jsonb_build_object('detail', (protection->>'detail')
+                        || '. An earlier request with this key may have had its effect, so keep the key when you send it again');
+                END IF;
                 RETURN protection;
             END IF;
             IF is_external AND attempt @> '{"compare": true, "grant": {"judges_rows": true}}' THEN
@@ -1596,23 +1605,43 @@ BEGIN
         jsonb_build_object('resource', verdict->'subject', 'version', verdict->'version', 'present', present));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.checks_positions(attempt jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(attempt->>'check_positions', 'false') <> 'false' AND attempt->>'deadline_ms' IS NULL
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    verdict jsonb := ringfence.compare_version(attempt);
-    subject text := verdict->>'subject';
+    is_checked boolean := coalesce(attempt->>'check_positions', 'false') <> 'false';
+    is_effect boolean := is_checked AND attempt->>'deadline_ms' IS NOT NULL;
+    verdict jsonb;
+    subject text;
     sent record;
     rejection jsonb;
 BEGIN
+    IF is_effect THEN
+        PERFORM ringfence.wait_for_rows(attempt);
+    END IF;
+    verdict := ringfence.compare_version(attempt);
+    subject := verdict->>'subject';
     IF verdict->>'verdict' = 'refused' THEN
         RETURN verdict;
-    ELSIF attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt) THEN
+    END IF;
+
+    IF is_effect AND attempt->'compare' IS DISTINCT FROM 'true' THEN
+        is_checked := subject IS NOT NULL AND attempt->>'positions' IS NOT NULL;
+        IF NOT is_checked AND verdict->>'version' IS NOT NULL THEN
+            RAISE 'an external effect on the protected resource % cannot be checked, because the service returns no read positions; '
+                'declare the route `protected`, or set `positions` to false if the effect depends on no read', subject USING ERRCODE = 'RF500';
+        END IF;
+    END IF;
+    IF attempt->>'positions' IS NULL AND NOT is_checked THEN
         RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
     END IF;
     sent := ringfence.parse_positions(attempt->>'positions');
 
-    IF ringfence.checks_positions(attempt) THEN
-        IF attempt->>'deadline_ms' IS NOT NULL OR attempt->'compare' IS DISTINCT FROM 'true' THEN
-            RAISE 'check_positions needs compare, and cannot undo an external effect; use versions on such a route' USING ERRCODE = 'RF500';
+    IF is_checked THEN
+        IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
+            RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
         END IF;
         IF NOT sent.is_valid THEN
             RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
@@ -1629,9 +1658,9 @@ BEGIN
         THEN
             RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
         END IF;
-        IF verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' THEN
+        IF (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
             rejection := ringfence.lack_of_read(attempt, (
-                SELECT array_agg((subject, family, false, false)::ringfence.written_resource)
+                SELECT array_agg((subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource)
                 FROM jsonb_array_elements_text(verdict->'families') AS family));
         END IF;
     END IF;
@@ -1645,6 +1674,23 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
         'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
             subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
+
+CREATE FUNCTION ringfence.wait_for_rows(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own_timeout text := current_setting('lock_timeout');
+    tables record := ringfence.tables_of(attempt->>'resource');
+BEGIN
+    IF tables.families IS NULL OR attempt->'may_hold_rows' = 'true' THEN
+        RETURN;
+    END IF;
+    IF tables.has_new_layout THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    PERFORM set_config('lock_timeout', ringfence.yield_timeout_ms(), true);
+    PERFORM ringfence.lock_rows(attempt->>'resource', family) FROM unnest(tables.families) AS family;
+    PERFORM set_config('lock_timeout', own_timeout, true);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.check_positions() RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
@@ -3517,6 +3563,98 @@ END $$;
 CREATE FUNCTION ringfence.settle_written(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN current_setting('ringfence.open_key', true) = attempt->>'key' THEN ringfence.settle(attempt)->'written' END;
+END $$;
+
+CREATE FUNCTION ringfence.claim_effect(of_continuation jsonb, of_deadline_unix_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    attempt jsonb := state->'attempt';
+    subject text := current_setting('ringfence.subject');
+    writer text := nullif(current_setting('ringfence.writer'), '');
+    is_implied boolean := current_setting('ringfence.subject_state') = '' AND state #>> '{verdict,version}' IS NOT NULL;
+    implied ringfence.written_resource[];
+    result jsonb;
+BEGIN
+    IF is_implied THEN
+        implied := ARRAY(SELECT (subject, family, false, false)::ringfence.written_resource
+            FROM jsonb_array_elements_text(state #> '{verdict,families}') AS family);
+        PERFORM ringfence.lock_rows(resource, family) FROM unnest(implied);
+        PERFORM ringfence.reject(ringfence.check_written(state, implied)) WHERE ringfence.checks_positions(attempt);
+    END IF;
+
+    result := ringfence.settle(attempt);
+    IF is_implied AND result->'unchanged' = 'true' THEN
+        PERFORM ringfence.append_change(subject, of_writer => writer::uuid);
+        result := result || jsonb_build_object('version', (result->>'version')::bigint + 1, 'unchanged', false);
+    END IF;
+
+    UPDATE ringfence.operations SET deadline_unix_ms = of_deadline_unix_ms, continuation = of_continuation
+        || jsonb_build_object('subject', coalesce(result->>'created', subject), 'writer', writer, 'result', result)
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key';
+
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.resume_effect(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    claimed ringfence.operations;
+    written jsonb;
+    scopes jsonb;
+BEGIN
+    SELECT * INTO claimed FROM ringfence.operations
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = (attempt->>'begun')::integer
+        AND deadline_unix_ms = (attempt->>'deadline_unix_ms')::bigint FOR UPDATE;
+    IF NOT FOUND THEN
+        PERFORM ringfence.reject_resolved();
+    END IF;
+    UPDATE ringfence.operations SET continuation = NULL
+    WHERE (cluster, tenant, principal, key) = (claimed.cluster, claimed.tenant, claimed.principal, claimed.key);
+
+    written := claimed.continuation #> '{result,written}';
+    SELECT coalesce(jsonb_agg(jsonb_build_object('s', scope, 'm', 'x')), '[]') INTO scopes FROM (
+        SELECT jsonb_array_elements(written->'changes')->>'resource'
+        UNION SELECT jsonb_array_elements_text(written->'change_scopes')) AS changed (scope);
+
+    PERFORM ringfence.continue_write(jsonb_build_object('key', claimed.key, 'result', claimed.continuation->'result', 'write', jsonb_build_object(
+        'verdict', jsonb_build_object('subject', claimed.continuation->'subject', 'writer', claimed.continuation->'writer'),
+        'attempt', jsonb_build_object('key', claimed.key, 'resource', claimed.resource, 'action', claimed.action, 'check_tables', true,
+            'grant', (attempt->'grant') || jsonb_build_object('sub', claimed.run, 'scopes', scopes)))));
+END $$;
+
+CREATE FUNCTION ringfence.settle_effect(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    first_result jsonb := current_setting('ringfence.earlier')::jsonb->'result';
+    result jsonb := ringfence.settle(attempt || '{"deadline_ms": 1, "check_tables": true}');
+    version bigint := (first_result->>'version')::bigint + (current_setting('ringfence.subject_state') <> '')::integer;
+BEGIN
+    IF current_setting('ringfence.subject_state') = 'resized' THEN
+        version := CASE WHEN (ringfence.find_rows(current_setting('ringfence.subject'), needs_count => false)).row_count > 0 THEN version END;
+    END IF;
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written');
+END $$;
+
+CREATE FUNCTION ringfence.admit_personal_effect(of_resource text) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+    subject text := (ringfence.find_rows(of_resource, needs_count => false)).stored_name;
+    blocker ringfence.operations;
+BEGIN
+    IF subject IS NULL THEN
+        RETURN;
+    END IF;
+
+    PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0));
+    SELECT * INTO blocker FROM ringfence.operations
+    WHERE resource IN (of_resource, subject) AND state IN ('running', 'unknown') AND without_answer IS NULL LIMIT 1;
+    IF FOUND THEN
+        PERFORM ringfence.reject(ringfence.refusal('operation_in_progress', jsonb_build_object('resource', subject, 'detail', format(
+            'an agent''s external effect on %s has no outcome yet, so nothing was done; retry later, or ask the service''s owner to '
+            'resolve it', subject))));
+    END IF;
+    PERFORM ringfence.append_change(subject);
 END $$;
 
 CREATE FUNCTION ringfence.denial_of(resource text, action text) RETURNS jsonb LANGUAGE sql STABLE AS $$

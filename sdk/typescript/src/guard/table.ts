@@ -148,11 +148,15 @@ export class RouteTable<Context = void> {
   ): Endpoint<Context> {
     const { engine, retentionMs } = this.guard;
     options = this.#withDefaults(options);
+    if (options.protected) options = { ...options, positions: options.positions ?? true };
     const route = publish(method, path, options, EFFECT_KINDS, retentionMs);
-    const { deadlineMs, lookUp, version } = options;
+    const { deadlineMs, lookUp, version, positions } = options;
+    if (positions) this.positions.use(this.guard);
+    // If the route is not protected, only the database knows whether a protected table has its resource.
+    const checkPositions = (positions ?? !route.versioned) || undefined;
     return this.#endpoint(route, options, handler, {
       rules: { ...options, versioned: route.versioned },
-      change: { effect: { deadlineMs, lookup: Boolean(lookUp) } },
+      change: { effect: { deadlineMs, lookup: Boolean(lookUp) }, checkPositions },
       execute: async (attempt, command, context, respond) => {
         const claimed = await engine.execute(attempt, async (write) => {
           if (version) write.checkVersion(await version(write.db, command, context));

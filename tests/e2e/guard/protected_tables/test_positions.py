@@ -325,7 +325,7 @@ def test_misconfiguration_is_an_error(agent, seen):
         with pytest.raises(DatabaseError, match="cannot protect"):
             agent.execute("SELECT ringfence.protect('products', 'product/{id}', '{updated}', %s)", [columns])
     with pytest.raises(DatabaseError, match="external effect"), transaction(agent):
-        admit(agent, checked(seen, deadline_ms=1000))
+        admit(agent, checked(seen, deadline_ms=1000, disregards_independent=True))
 
 
 def test_independent_columns_survive_a_refresh_and_their_removal(agent, person, seen):

@@ -8,7 +8,7 @@ export interface PositionOptions<Command> {
   /**
    * Checks every resource that the write changes against the caller's read positions. This needs `protected`, and
    * makes the version optional. `"direct"` also requires a direct read of the route's own resource. Default: true
-   * on a protected route without an external effect.
+   * on a protected route.
    */
   positions?: boolean | "direct";
   /**
@@ -31,13 +31,13 @@ type Declaration = PositionOptions<never> & { protected?: boolean; deadlineMs?: 
 
 export function wrongPositions(options: Declaration): string | undefined {
   const { positions, disregardsIndependent } = options;
+  if (disregardsIndependent && options.deadlineMs !== undefined)
+    return "`disregardsIndependent` is checked after the handler, too late for an external effect; remove it";
   if (!positions) {
     if (!disregardsIndependent) return undefined;
     return "`disregardsIndependent` applies to read positions; use it on a protected route that checks them";
   }
   if (positions !== true && positions !== "direct") return '`positions` must be true, false or "direct"';
-  if (options.deadlineMs !== undefined)
-    return "`positions` checks the rows after the handler, which is too late for an external effect; remove it, and use versions on this route";
   if (!options.protected) return "`positions` checks only protected tables; add `protected: true`";
   return undefined;
 }

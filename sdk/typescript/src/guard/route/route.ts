@@ -117,6 +117,12 @@ export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions
   ) => HandlerResult | undefined | Promise<HandlerResult | undefined>;
   /** Reads the resource's version through `db`. Callers must then state it. Default: the route is unversioned. */
   version?: (db: ClientBase, command: Command, req: Context) => Promise<Version | null | undefined>;
+  /**
+   * Checks the route's resource against the caller's read positions, before the claim. `"direct"` also requires a
+   * direct read of it. Default: true on a protected route. Another route is checked too if it has no `version`,
+   * and a protected table has its resource.
+   */
+  positions?: boolean | "direct";
 }
 
 /** The further options of a route whose tables are protected with the SQL function `ringfence.protect`. */
@@ -199,6 +205,7 @@ export const EFFECT_KINDS: Record<keyof EffectRouteOptions<unknown, unknown>, Ki
   deadlineMs: "number",
   lookUp: "function",
   version: "function",
+  positions: "boolean or string",
 };
 const PROTECTED_KINDS: Record<keyof ProtectedOptions, Kind> = {
   protected: "boolean",
@@ -219,7 +226,7 @@ export function publish<Command, Context>(
 ): PublishedRoute {
   const { resource, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
   if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
-  // This comes first, because `checkNames` would not say why an effect has no `positions` or `summary`.
+  // This comes first, because `checkNames` would not say why an effect has no `disregardsIndependent` or `summary`.
   const write = options as WriteRouteOptions<Command, Context>;
   const misuse = wrongPositions(write) ?? wrongSummary(write) ?? removedOption(options);
   if (misuse) throw new TypeError(`${method} ${path}: ${misuse}`);

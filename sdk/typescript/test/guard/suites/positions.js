@@ -161,6 +161,32 @@ export default function positions() {
     assert.equal((await write(position, set("price = 80", a))).result, "200 created");
   });
 
+  for (const framework of FRAMEWORKS) {
+    test(`${framework.name}: a refund after the read stops an effect that changes no row`, async (t) => {
+      let payments = 0;
+      const pay = async () => (payments++, { body: {} });
+      const unprotected = { resource: "note/{id}", action: "edit", deadlineMs: 60_000 };
+      const setup = (routes, handler) => {
+        routes.effect("POST", "/notes/:id/protected", EFFECT, handler(pay));
+        routes.effect("POST", "/notes/:id/unprotected", unprotected, pay);
+      };
+      const { id, lease, path, send, sql } = await serveNotes(t, { framework, setup });
+      const read = async () => ({ [POSITION]: (await send("GET", path, READ)).headers[POSITION] });
+
+      for (const [paid, route] of ["protected", "unprotected"].entries()) {
+        const refund = async (headers) =>
+          (await send("POST", `${path}/${route}`, { ...lease(), ...headers }, {})).result;
+        const old = await read();
+        await sql("INSERT INTO comments (note) VALUES ($1)", id);
+        assert.deepEqual(
+          [await refund(old), await refund({}), payments],
+          ["412 stale_version", "428 precondition_required", paid],
+        );
+        assert.deepEqual([await refund(await read()), payments], ["200 created", paid + 1]);
+      }
+    });
+  }
+
   test("a protected effect records its writer", async (t) => {
     const work = async (id, _body, pool) => void (await pool.query(UPDATE, [id, "paid"]));
     const setup = (routes, handler) => routes.effect("POST", "/notes/:id", EFFECT, handler(work));
@@ -335,8 +361,8 @@ export default function positions() {
       assert.throws(() => routes.put("/a", { ...CHECKED, ...options }, () => {}), remedy);
     }
     assert.throws(
-      () => routes.effect("PUT", "/a", { ...CHECKED, positions: true, deadlineMs: 1 }, () => {}),
-      /use versions/,
+      () => routes.effect("PUT", "/a", { ...CHECKED, disregardsIndependent: true, deadlineMs: 1 }, () => {}),
+      /too late for an external effect/,
     );
     assert.throws(() => routes.etag("/a", "a", { drect: true }), /unknown option/);
     assert.throws(() => guardRoutes(express.Router(), guard).put("/a", CHECKED, () => {}), /that you serve/);

@@ -257,7 +257,7 @@ def test_a_service_has_one_position_and_none_for_a_lookup():
     [
         ({"protected": False, "positions": True}, "add `protected=True`"),
         ({"positions": "yes"}, "invalid positions"),
-        ({"effect": ExternalEffect(5), "positions": True}, "use versions"),
+        ({"effect": ExternalEffect(5), "disregards_independent": True}, "too late for an `effect`"),
         ({"command_headers": ["Ringfence-Read-Position"]}, "remove them"),
         ({"disregards_independent": ["quantity"]}, "pass a bool"),
         ({"positions": False, "disregards_independent": True}, "a protected route that checks them"),

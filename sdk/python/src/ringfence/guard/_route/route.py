@@ -123,7 +123,8 @@ class Route:
     """Whether to check every resource that the write changes against the caller's read positions.
 
     This makes the version optional. `"direct"` also requires a direct read of the route's own resource.
-    Default: true on a protected route without `effect`.
+    With `effect`, only that resource is checked, before the claim. Default: true on a protected route. An
+    effect on another route is checked too if it has no version, and a protected table has its resource.
     """
     disregards_independent: bool | Callable[[Any], bool] = False
     """Declares that the command neither sets nor depends on the independent columns. This needs `positions`.
@@ -151,24 +152,25 @@ class Route:
             raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
         placeholders(self)
         check_declaration(self)
-        if self.positions is None:
-            object.__setattr__(self, "positions", self.protected and not self.effect)
+        # For an effect on another route, `None` leaves the decision to the database.
+        if self.positions is None and (self.protected or not self.effect):
+            object.__setattr__(self, "positions", self.protected)
         _check_positions(self)
         _check_summary(self)
         if self.creates or self.positions:
             object.__setattr__(self, "versioned", False)
 
 
+def position_check(route: Route) -> bool | Literal["direct"]:
+    """Return the member `check_positions` of the route's attempts."""
+    return not route.versioned if route.positions is None else route.positions
+
+
 def _check_positions(route: Route) -> None:
-    if not isinstance(route.positions, bool) and route.positions != "direct":
+    if not isinstance(route.positions, bool | None) and route.positions != "direct":
         raise ConfigurationError(f'invalid positions={route.positions!r}; use True, False or "direct"')
     if route.positions and not route.protected:
         raise ConfigurationError("`positions` checks only protected tables; add `protected=True`")
-    if route.positions and route.effect:
-        raise ConfigurationError(
-            "`positions` checks the rows after the handler, which is too late for an `effect`; "
-            "remove it, and use versions on this route"
-        )
     if POSITION_HEADER in map(str.lower, route.command_headers):
         raise ConfigurationError("a retry can have other read positions; remove them from `command_headers`")
 
@@ -176,6 +178,10 @@ def _check_positions(route: Route) -> None:
     if not (isinstance(declared, bool) or callable(declared)) or inspect.iscoroutinefunction(declared):
         raise ConfigurationError(
             f"invalid disregards_independent={declared!r}; pass a bool, or a `def` that takes the command"
+        )
+    if declared and route.effect:
+        raise ConfigurationError(
+            "`disregards_independent` is checked after the handler, too late for an `effect`; remove it"
         )
     if declared and not route.positions:
         raise ConfigurationError(

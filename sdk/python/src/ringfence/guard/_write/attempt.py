@@ -24,7 +24,7 @@ from .._route.command import (
 )
 from .._route.further import Further, further_of
 from .._route.headers import forbidding_reads
-from .._route.route import Route, placeholders
+from .._route.route import Route, placeholders, position_check
 from .replays import route_digest, route_name
 from .upgrade import EarlierForms
 
@@ -228,7 +228,7 @@ class Attempt:
 
     def claim_members(self) -> Json:
         """Return the members that a client copies from a preview or a rejection to request an approval."""
-        if not (self.route.positions and self.positions):
+        if not (position_check(self.route) and self.positions):
             return self.further.members()
         # Without this item, the receipt of any change would supersede the approval.
         mark = ",disregards=independent" if self.disregards_independent else ""
@@ -260,8 +260,8 @@ class Attempt:
         # adapter, only the header may show that the service has another route with positions.
         if uses_positions or self.route.positions or self.positions:
             document["positions"] = self.positions
-        if self.route.positions:
-            document["check_positions"] = self.route.positions
+        if check := position_check(self.route):
+            document["check_positions"] = check
         if self.disregards_independent:
             document["disregards_independent"] = True
         if self.route.atomic:

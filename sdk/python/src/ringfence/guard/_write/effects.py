@@ -14,6 +14,7 @@ from .._database.commits import Values
 from .._database.confinement import transaction_ended
 from .._database.database import Database
 from .._route.claim import Claim, Failure, stable_key
+from .._route.route import position_check
 from .execution import ErrorResponse, Execution, finish, result_fields
 from .protected_tables import RESUME
 
@@ -28,6 +29,8 @@ _RELEASE = """
     WITH held AS (DELETE FROM ringfence.operations
         WHERE cluster = %s AND tenant = %s AND principal = %s AND key = %s RETURNING 1)
     SELECT count(*) FROM held"""
+# A transaction gets its ID when it first writes or locks a row.
+_HAS_TRANSACTION_ID = "SELECT txid_current_if_assigned() IS NOT NULL"
 _RUNNING = """
     SELECT coalesce(jsonb_agg(resource), '[]')::text FROM ringfence.operations
     WHERE cluster = %s AND tenant = %s AND resource <> %s AND state = 'running'
@@ -48,6 +51,8 @@ class EffectExecution(Execution):
         # The database starts its clock later, so the handler's time runs out first.
         expires_at = time.monotonic() + deadline_s
         if self._db.in_transaction():
+            if position_check(self._attempt.route):
+                self._document["may_hold_rows"] = await self._db.value(_HAS_TRANSACTION_ID)
             # A claim must be durable before the effect begins, which a savepoint is not.
             replay = await self._on_own_connection(self._claim)
         else:
