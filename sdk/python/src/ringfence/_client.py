@@ -138,7 +138,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 the member that its first worker gets, which is `job.chosen`.
             redo: Whether to reopen a job that has finished or was canceled, and to let it repeat the writes
                 that a restore of a service's database has lost.
-            workers: The names of other orchestrator tokens that may take it. A trailing `*` matches any rest.
+            workers: The names of the tokens that may take it, besides the caller's. A trailing `*` matches any rest.
             expires_in: Time for which it waits for a worker, also after one has failed. Default: 10 minutes.
             wait: Time to wait for conflicting leases and jobs to end. It can be `math.inf`. The job keeps its
                 position in the queue for up to 30 days.
