@@ -34,6 +34,7 @@
 --  27. Who changed which column
 --  28. Rows that a write has only read
 --  29. The changes in a receipt
+--  30. The effect routes of the Rust guard
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.
@@ -55,6 +56,8 @@
 --     as `PERFORM` would.
 --   - The functions that every write calls plan each query once per connection (`plan_cache_mode`). `enable_seqscan = off` keeps a
 --     plan that was made for a small table from scanning that table after it has grown.
+--   - PostgreSQL plans an SQL function again in each statement that calls it, unless it can inline it. So a function with a query is
+--     written in PL/pgSQL if every write calls it.
 --   - Released guards call these functions, so the names of functions, parameters and columns cannot change.
 
 CREATE SCHEMA IF NOT EXISTS ringfence;

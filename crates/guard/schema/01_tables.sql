@@ -101,6 +101,8 @@ CREATE TABLE ringfence.operations (
     account text,
     -- Only stored records have a value, and nothing reads it.
     is_unchanged boolean,
+    -- Set from the claim of an effect route until its outcome. See section 30.
+    continuation jsonb,
     PRIMARY KEY (cluster, tenant, principal, key)
 );
 -- A business key belongs to one operation. A failed operation and a `reused` copy do not occupy it.

@@ -610,7 +610,7 @@ BEGIN
     IF times > 1 THEN
         UPDATE ringfence.operations SET state = 'running', run = claims->>'sub', lease = claims->>'lease',
             fence = (claims->>'fence')::bigint, begun = times, deadline_unix_ms = (verdict->>'deadline_unix_ms')::bigint,
-            approval = verdict->>'approval'
+            approval = coalesce(verdict->>'approval', approval)
         WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
             AND key = attempt->>'key';
         RETURN true;

@@ -528,7 +528,7 @@ DECLARE
     -- This reads the notes before the loop deletes them. It is raised last, because reading again does not help a write outside its grant.
     conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
     by_rules jsonb := CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => false) END;
-    ignored boolean := ringfence.note_written();
+    needs_cover boolean := ringfence.note_written();
     state jsonb := ringfence.current_write();
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
@@ -540,15 +540,19 @@ DECLARE
     unnamed text[];
     superseded_by jsonb;
 BEGIN
-    WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
-    changed AS MATERIALIZED (
-        SELECT resource, CASE WHEN may_create AND bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource,
-                array_agg(table_number) FILTER (WHERE may_create), array_agg(added_rows) FILTER (WHERE may_create),
-                array_agg(removes_old_row) FILTER (WHERE may_create)) END AS is_new
-        FROM taken WHERE needs_grant AND NOT created_earlier ? resource GROUP BY resource)
-    SELECT array_agg(resource) FILTER (WHERE is_new IS NOT TRUE) AS existing, array_agg(resource) FILTER (WHERE is_new) AS created,
-        (SELECT ARRAY[table_number::text, operation] FROM taken WHERE needs_grant AND resource IS NULL LIMIT 1) AS unnamed
-    INTO existing, created, unnamed FROM changed;
+    IF needs_cover THEN
+        WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
+        changed AS MATERIALIZED (
+            SELECT resource, CASE WHEN may_create AND bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource,
+                    array_agg(table_number) FILTER (WHERE may_create), array_agg(added_rows) FILTER (WHERE may_create),
+                    array_agg(removes_old_row) FILTER (WHERE may_create)) END AS is_new
+            FROM taken WHERE needs_grant AND NOT created_earlier ? resource GROUP BY resource)
+        SELECT array_agg(resource) FILTER (WHERE is_new IS NOT TRUE) AS existing, array_agg(resource) FILTER (WHERE is_new) AS created,
+            (SELECT ARRAY[table_number::text, operation] FROM taken WHERE needs_grant AND resource IS NULL LIMIT 1) AS unnamed
+        INTO existing, created, unnamed FROM changed;
+    ELSE
+        DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth;
+    END IF;
 
     IF unnamed IS NOT NULL THEN
         PERFORM ringfence.reject_unnamed(unnamed[1]::integer, unnamed[2]);
@@ -561,7 +565,9 @@ BEGIN
         PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
         WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
     END IF;
-    PERFORM ringfence.reject_in_order(state, conflict, by_rules);
+    IF coalesce(conflict, by_rules) IS NOT NULL THEN
+        PERFORM ringfence.reject_in_order(state, conflict, by_rules);
+    END IF;
 
     -- The locks of an external effect ended with its claim, which blocks only its own resource.
     IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN

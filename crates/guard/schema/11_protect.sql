@@ -283,6 +283,7 @@ END $$;
 
 -- Returns the source of `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
+-- The keys and the columns are read in one block, because each block adds a subtransaction to every row.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
 -- `generated_columns` is there only for that function, which skips the names between the two comments.
@@ -323,6 +324,7 @@ DECLARE
             independent text;
             old_resource text;
             new_resource text;
+            has_read_keys boolean;
             has_changed boolean;
             changed text[];
             ignored boolean;
@@ -336,18 +338,19 @@ DECLARE
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
-            /* names */
-            IF operation = 'UPDATE' THEN
-                %13$s
-            ELSE
-                changed := CASE operation WHEN 'INSERT' THEN ARRAY['inserted ' || %14$L] WHEN 'DELETE' THEN ARRAY['deleted ' || %14$L] END;
-            END IF;
-            /* end of names */
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
+                has_read_keys := true;
+                /* names */
+                IF operation = 'UPDATE' THEN
+                    %13$s
+                ELSE
+                    changed := CASE operation WHEN 'INSERT' THEN ARRAY['inserted ' || %14$L] WHEN 'DELETE' THEN ARRAY['deleted ' || %14$L] END;
+                END IF;
+                /* end of names */
             EXCEPTION WHEN OTHERS THEN
-                operation := 'ALTERED';
+                operation := CASE WHEN has_read_keys THEN operation ELSE 'ALTERED' END;
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
                 %6$s

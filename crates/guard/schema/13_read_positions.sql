@@ -128,30 +128,39 @@ END $$;
 -- Returns the snapshot of a position, or null if the position is not from the past of this epoch.
 CREATE FUNCTION ringfence.snapshot_of(read_position text, epoch text) RETURNS txid_snapshot LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE
-    numbers bigint[] := ARRAY(SELECT ('x' || lpad(digits, 16, '0'))::bit(64)::bigint
-        FROM unnest(string_to_array(split_part(read_position, '.', 2), '-')) AS digits);
-    first_unseen bigint := numbers[1] + cardinality(numbers) - 1;
-    running bigint[] := ARRAY(SELECT first_unseen - age FROM unnest(numbers[2:]) AS age ORDER BY 1);
-    first_running bigint := coalesce(running[1], first_unseen);
+    numbers text[] := string_to_array(split_part(read_position, '.', 2), '-');
+    ended bigint := ('x' || lpad(numbers[1], 16, '0'))::bit(64)::bigint;
+    first_unseen bigint := ended + cardinality(numbers) - 1;
+    running bigint[] := '{}';
+    first_running bigint;
 BEGIN
+    IF cardinality(numbers) > 1 THEN
+        running := ARRAY(SELECT first_unseen - ('x' || lpad(age, 16, '0'))::bit(64)::bigint FROM unnest(numbers[2:]) AS age ORDER BY 1);
+    END IF;
+    first_running := coalesce(running[1], first_unseen);
+
     IF NOT starts_with(read_position, epoch) OR first_unseen > txid_snapshot_xmax(txid_current_snapshot())
-        OR first_running < 1 OR 0 = ANY (numbers)
+        OR first_running < 1 OR ended = 0 OR first_unseen = ANY (running)
     THEN
         RETURN NULL;
     END IF;
     RETURN format('%s:%s:%s', first_running, first_unseen, array_to_string(running, ','));
 END $$;
 
--- Splits a header into its items. `kind` is `general`, `direct`, `version`, `writer`, or null for an invalid item.
+-- Returns the kind of a header's item: `general`, `direct`, `version`, `writer`, or null if it is invalid.
+CREATE FUNCTION ringfence.position_kind(item text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
+        WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19})?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+        WHEN strpos(item, ';') > 0 THEN 'version'
+        WHEN strpos(item, '=') > 0 THEN 'direct'
+        ELSE 'general' END
+$$;
+
+-- Splits a header into its items.
 CREATE FUNCTION ringfence.position_items(header text) RETURNS TABLE (kind text, resource text, value text, ordinal bigint)
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE
-            WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
-            WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19})?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
-            WHEN strpos(item, ';') > 0 THEN 'version'
-            WHEN strpos(item, '=') > 0 THEN 'direct'
-            ELSE 'general' END,
-        split_part(item, '=', 1), substr(item, strpos(item, '=') + 1), ordinal
+    SELECT ringfence.position_kind(item), split_part(item, '=', 1), substr(item, strpos(item, '=') + 1), ordinal
     FROM unnest(string_to_array(header, ',')) WITH ORDINALITY AS items (padded, ordinal), btrim(padded COLLATE "C", E' \t') AS item
     WHERE item <> ''
 $$;
@@ -166,30 +175,54 @@ $$;
 -- The positions of other databases are left out, unless `general` would then be empty. The caller may have read a database that this one
 -- has replaced, so its write must not pass for one that is based on no read.
 CREATE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
-LANGUAGE plpgsql STABLE SET jit = off AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     own_id text := (SELECT database_id FROM ringfence.history WHERE is_only_row);
+    item text COLLATE "C";
+    kind text;
+    value text COLLATE "C";
+    starts_plain boolean;
+    direct_values text[] := '{}';
 BEGIN
-    IF octet_length(header) > 8192 THEN
-        is_valid := false;
+    is_valid := coalesce(octet_length(header), 0) <= 8192;
+    IF NOT is_valid THEN
         RETURN;
     END IF;
 
-    WITH items AS (
-        SELECT kind, resource, value COLLATE "C" AS value, ordinal, ringfence.is_of_database(value, own_id) AS is_own
-        FROM ringfence.position_items(header)
-    ), counted AS (
-        SELECT value, is_own, bool_or(is_own) OVER () AS has_own FROM items
-        WHERE kind = 'general' OR (kind = 'direct' AND (
-            SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
-                AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
-    )
-    SELECT
-        ARRAY(SELECT min(value) FROM counted WHERE is_own OR NOT has_own GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
-        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct' AND is_own),
-        (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
-        (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
-    INTO general, direct, writer, is_valid;
+    -- Each write parses its header three times, and PostgreSQL takes longer to start a query for that than to run this loop.
+    general := '{}';
+    FOREACH item IN ARRAY coalesce(string_to_array(header, ','), '{}') LOOP
+        item := btrim(item, E' \t');
+        CONTINUE WHEN item = '';
+        kind := ringfence.position_kind(item);
+        value := substr(item, strpos(item, '=') + 1);
+        starts_plain := coalesce(starts_plain, kind = 'general', false);
+
+        IF kind = 'general' THEN
+            general := general || value;
+        ELSIF kind = 'writer' THEN
+            writer := coalesce(writer, value);
+        ELSIF kind = 'direct' THEN
+            direct_values := direct_values || value;
+            IF ringfence.is_of_database(value, own_id) THEN
+                direct := coalesce(direct, '{}') || jsonb_build_object(split_part(item, '=', 1), least(value, direct->>split_part(item, '=', 1)));
+            END IF;
+        ELSIF kind IS NULL THEN
+            is_valid := false;
+        END IF;
+    END LOOP;
+    is_valid := is_valid AND cardinality(direct_values) <= 64;
+
+    IF (starts_plain AND kind = 'writer') IS NOT TRUE THEN
+        general := general || direct_values;
+    END IF;
+    IF cardinality(general) > 1 THEN
+        general := ARRAY(
+            SELECT min(sent COLLATE "C") FROM (
+                SELECT sent, is_own, bool_or(is_own) OVER () AS has_own FROM unnest(general) AS sent, ringfence.is_of_database(sent, own_id) AS is_own
+            ) AS counted
+            WHERE is_own OR NOT has_own GROUP BY split_part(sent, '.', 1) ORDER BY 1 LIMIT 2);
+    END IF;
 END $$;
 
 -- Returns the positions of an attempt's approval, in the form whose plain position stands for all other reads. The cluster reorders a

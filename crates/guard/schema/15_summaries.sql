@@ -288,12 +288,13 @@ END $$;
 
 -- Returns the application's tables that this transaction has locked in order to change them. A cascade takes such a lock too, as does a
 -- statement that finds no row.
-CREATE FUNCTION ringfence.written_tables() RETURNS SETOF pg_class LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$
-    SELECT * FROM pg_class
+CREATE FUNCTION ringfence.written_tables() RETURNS SETOF pg_class LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM pg_class
     WHERE oid = ANY (ARRAY(SELECT relation FROM pg_locks
             WHERE locktype = 'relation' AND pid = pg_backend_pid() AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')))
-        AND relkind IN ('r', 'p', 'f') AND relnamespace NOT IN ('ringfence'::regnamespace, 'pg_catalog'::regnamespace)
-$$;
+        AND relkind IN ('r', 'p', 'f') AND relnamespace NOT IN ('ringfence'::regnamespace, 'pg_catalog'::regnamespace);
+END $$;
 
 -- Returns those of them whose rows are not noted. A partition counts as its table.
 CREATE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$

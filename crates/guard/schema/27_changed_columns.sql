@@ -10,18 +10,19 @@
 --   ringfence.actor   The name that an application gives to a person. Without one, that is the database role.
 --   ringfence.run     The run of the current write, which `resume` sets.
 
--- Returns the block in which `record_N` compares the columns of an update. It fails after a column was dropped or renamed, which leaves
+-- Returns the statement in which `record_N` compares the columns of an update. It fails after a column was dropped or renamed, which leaves
 -- the columns unknown. Types such as `json` have no equality, so their bytes are compared. Every name is quoted, because PL/pgSQL reserves
 -- more words than SQL does.
-CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE sql STABLE AS $$
-    SELECT 'BEGIN changed := nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
+CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT 'changed := nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
             WHEN atttypid = ANY ('{bool, int2, int4, int8, uuid, date, timestamp, timestamptz, bytea}'::regtype[])
                 THEN 'new."%1$s" IS DISTINCT FROM old."%1$s"'
             WHEN atttypid = ANY ('{text, varchar}'::regtype[]) THEN 'new."%1$s" COLLATE "C" IS DISTINCT FROM old."%1$s"'
             ELSE 'record_image_ne(ROW(new."%1$s"), ROW(old."%1$s"))' END, replace(attname, '"', '""')),
-        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}''); EXCEPTION WHEN OTHERS THEN NULL; END;'
-    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped
-$$;
+        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}'');'
+    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped);
+END $$;
 
 -- Returns whether a table of these families has other columns than its recorder compares, as it has from a migration to the next `protect`.
 CREATE FUNCTION ringfence.lacks_columns(families text[]) RETURNS boolean LANGUAGE plpgsql STABLE SET jit = off AS $$
@@ -80,12 +81,13 @@ RETURNS TABLE (item text, id bigint, changed_at timestamptz, actor text, run tex
 $$;
 
 -- Converts items to `columns`, `inserted` and `deleted`, and omits an empty list. `is_incomplete` means that one of them is `unknown`.
-CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
+CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
         CASE kind WHEN 'unknown' THEN 'true' ELSE names END), '{}')
     FROM (SELECT kind, jsonb_agg(DISTINCT substr(item, length(kind) + 2) COLLATE "C" ORDER BY substr(item, length(kind) + 2) COLLATE "C") AS names
-        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds
-$$;
+        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds);
+END $$;
 
 -- Returns the `edits` of these records, newest first, and `is_incomplete`. It has the changes that a snapshot does not see, or else those
 -- that make up the last `unseen_weight` of the version. A version does not show the order of commits, so that goes by their times.

@@ -10,7 +10,7 @@
 -- `check_changes` deletes the triggers' notes, so it first keeps their essence as `noted` in `ringfence.write`: the `count` of resources
 -- besides the subject, the `rows` of the first ones, and the `ranges` of all.
 
--- Adds the unchecked changes of the current write to `noted`.
+-- Adds the unchecked changes of the current write to `noted`. Returns whether any of them needs a grant.
 CREATE FUNCTION ringfence.note_written() RETURNS boolean
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE

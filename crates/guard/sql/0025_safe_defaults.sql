@@ -297,6 +297,40 @@ BEGIN
     RETURN NULL;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.claim(
+    attempt jsonb, times integer, verdict jsonb, now_unix_ms bigint, of ringfence.operations DEFAULT NULL
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    IF (attempt->>'deadline_ms')::bigint <= 0 THEN
+        RAISE 'deadline_ms is %, but must be positive', attempt->>'deadline_ms' USING ERRCODE = 'RF400',
+            DETAIL = ringfence.refusal('invalid_field', '{"field": "deadline_ms"}')::text;
+    END IF;
+    IF attempt->>'deadline_ms' IS NOT NULL AND current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+    SET CONSTRAINTS ringfence.unfinished DEFERRED;
+    IF times > 1 THEN
+        UPDATE ringfence.operations SET state = 'running', run = claims->>'sub', lease = claims->>'lease',
+            fence = (claims->>'fence')::bigint, begun = times, deadline_unix_ms = (verdict->>'deadline_unix_ms')::bigint,
+            approval = coalesce(verdict->>'approval', approval)
+        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+            AND key = attempt->>'key';
+        RETURN true;
+    END IF;
+    INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, business_key, run,
+        lease, fence, deadline_unix_ms, approval, state, outcome, reference, status, headers, body, without_answer,
+        ended_unix_ms, account)
+    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint',
+        attempt->>'resource', attempt->>'action', attempt->>'business_key', claims->>'sub', claims->>'lease',
+        (claims->>'fence')::bigint, (verdict->>'deadline_unix_ms')::bigint, verdict->>'approval',
+        coalesce(of.state, 'running'), CASE WHEN of.key IS NULL THEN 'created' ELSE 'reused' END, of.reference,
+        of.status, of.headers, of.body, of.without_answer, CASE WHEN of.key IS NOT NULL THEN now_unix_ms END, attempt->>'account')
+    ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.finish(
     attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
     of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
@@ -316,7 +350,8 @@ BEGIN
         status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
         body = CASE WHEN of_status IS NOT NULL THEN of_body END,
         without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
-        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END,
+        continuation = CASE WHEN of_state = 'unknown' THEN continuation END
     WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
         AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
         AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
@@ -870,7 +905,7 @@ LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan =
 DECLARE
     conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
     by_rules jsonb := CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => false) END;
-    ignored boolean := ringfence.note_written();
+    needs_cover boolean := ringfence.note_written();
     state jsonb := ringfence.current_write();
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
@@ -882,15 +917,19 @@ DECLARE
     unnamed text[];
     superseded_by jsonb;
 BEGIN
-    WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
-    changed AS MATERIALIZED (
-        SELECT resource, CASE WHEN may_create AND bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource,
-                array_agg(table_number) FILTER (WHERE may_create), array_agg(added_rows) FILTER (WHERE may_create),
-                array_agg(removes_old_row) FILTER (WHERE may_create)) END AS is_new
-        FROM taken WHERE needs_grant AND NOT created_earlier ? resource GROUP BY resource)
-    SELECT array_agg(resource) FILTER (WHERE is_new IS NOT TRUE) AS existing, array_agg(resource) FILTER (WHERE is_new) AS created,
-        (SELECT ARRAY[table_number::text, operation] FROM taken WHERE needs_grant AND resource IS NULL LIMIT 1) AS unnamed
-    INTO existing, created, unnamed FROM changed;
+    IF needs_cover THEN
+        WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
+        changed AS MATERIALIZED (
+            SELECT resource, CASE WHEN may_create AND bool_or(operation = 'INSERT') THEN ringfence.is_new_resource(resource,
+                    array_agg(table_number) FILTER (WHERE may_create), array_agg(added_rows) FILTER (WHERE may_create),
+                    array_agg(removes_old_row) FILTER (WHERE may_create)) END AS is_new
+            FROM taken WHERE needs_grant AND NOT created_earlier ? resource GROUP BY resource)
+        SELECT array_agg(resource) FILTER (WHERE is_new IS NOT TRUE) AS existing, array_agg(resource) FILTER (WHERE is_new) AS created,
+            (SELECT ARRAY[table_number::text, operation] FROM taken WHERE needs_grant AND resource IS NULL LIMIT 1) AS unnamed
+        INTO existing, created, unnamed FROM changed;
+    ELSE
+        DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth;
+    END IF;
 
     IF unnamed IS NOT NULL THEN
         PERFORM ringfence.reject_unnamed(unnamed[1]::integer, unnamed[2]);
@@ -902,7 +941,9 @@ BEGIN
         PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
         WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
     END IF;
-    PERFORM ringfence.reject_in_order(state, conflict, by_rules);
+    IF coalesce(conflict, by_rules) IS NOT NULL THEN
+        PERFORM ringfence.reject_in_order(state, conflict, by_rules);
+    END IF;
 
     IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN
         superseded_by := ringfence.see(attempt->'grant');
@@ -1251,6 +1292,7 @@ DECLARE
             independent text;
             old_resource text;
             new_resource text;
+            has_read_keys boolean;
             has_changed boolean;
             changed text[];
             ignored boolean;
@@ -1264,18 +1306,19 @@ DECLARE
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
-            /* names */
-            IF operation = 'UPDATE' THEN
-                %13$s
-            ELSE
-                changed := CASE operation WHEN 'INSERT' THEN ARRAY['inserted ' || %14$L] WHEN 'DELETE' THEN ARRAY['deleted ' || %14$L] END;
-            END IF;
-            /* end of names */
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
+                has_read_keys := true;
+                /* names */
+                IF operation = 'UPDATE' THEN
+                    %13$s
+                ELSE
+                    changed := CASE operation WHEN 'INSERT' THEN ARRAY['inserted ' || %14$L] WHEN 'DELETE' THEN ARRAY['deleted ' || %14$L] END;
+                END IF;
+                /* end of names */
             EXCEPTION WHEN OTHERS THEN
-                operation := 'ALTERED';
+                operation := CASE WHEN has_read_keys THEN operation ELSE 'ALTERED' END;
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
                 %6$s
@@ -1562,31 +1605,84 @@ CREATE FUNCTION ringfence.is_of_database(read_position text, database_id text) R
     SELECT read_position COLLATE "C" < '8' OR substr(read_position, 12, 4) = database_id
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.snapshot_of(read_position text, epoch text) RETURNS txid_snapshot LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+    numbers text[] := string_to_array(split_part(read_position, '.', 2), '-');
+    ended bigint := ('x' || lpad(numbers[1], 16, '0'))::bit(64)::bigint;
+    first_unseen bigint := ended + cardinality(numbers) - 1;
+    running bigint[] := '{}';
+    first_running bigint;
+BEGIN
+    IF cardinality(numbers) > 1 THEN
+        running := ARRAY(SELECT first_unseen - ('x' || lpad(age, 16, '0'))::bit(64)::bigint FROM unnest(numbers[2:]) AS age ORDER BY 1);
+    END IF;
+    first_running := coalesce(running[1], first_unseen);
+
+    IF NOT starts_with(read_position, epoch) OR first_unseen > txid_snapshot_xmax(txid_current_snapshot())
+        OR first_running < 1 OR ended = 0 OR first_unseen = ANY (running)
+    THEN
+        RETURN NULL;
+    END IF;
+    RETURN format('%s:%s:%s', first_running, first_unseen, array_to_string(running, ','));
+END $$;
+
+CREATE FUNCTION ringfence.position_kind(item text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
+        WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19})?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+        WHEN strpos(item, ';') > 0 THEN 'version'
+        WHEN strpos(item, '=') > 0 THEN 'direct'
+        ELSE 'general' END
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
-LANGUAGE plpgsql STABLE SET jit = off AS $$
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     own_id text := (SELECT database_id FROM ringfence.history WHERE is_only_row);
+    item text COLLATE "C";
+    kind text;
+    value text COLLATE "C";
+    starts_plain boolean;
+    direct_values text[] := '{}';
 BEGIN
-    IF octet_length(header) > 8192 THEN
-        is_valid := false;
+    is_valid := coalesce(octet_length(header), 0) <= 8192;
+    IF NOT is_valid THEN
         RETURN;
     END IF;
 
-    WITH items AS (
-        SELECT kind, resource, value COLLATE "C" AS value, ordinal, ringfence.is_of_database(value, own_id) AS is_own
-        FROM ringfence.position_items(header)
-    ), counted AS (
-        SELECT value, is_own, bool_or(is_own) OVER () AS has_own FROM items
-        WHERE kind = 'general' OR (kind = 'direct' AND (
-            SELECT min(ordinal) FILTER (WHERE kind = 'general') = min(ordinal)
-                AND max(ordinal) FILTER (WHERE kind = 'writer') = max(ordinal) FROM items) IS NOT TRUE)
-    )
-    SELECT
-        ARRAY(SELECT min(value) FROM counted WHERE is_own OR NOT has_own GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
-        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct' AND is_own),
-        (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
-        (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
-    INTO general, direct, writer, is_valid;
+    general := '{}';
+    FOREACH item IN ARRAY coalesce(string_to_array(header, ','), '{}') LOOP
+        item := btrim(item, E' \t');
+        CONTINUE WHEN item = '';
+        kind := ringfence.position_kind(item);
+        value := substr(item, strpos(item, '=') + 1);
+        starts_plain := coalesce(starts_plain, kind = 'general', false);
+
+        IF kind = 'general' THEN
+            general := general || value;
+        ELSIF kind = 'writer' THEN
+            writer := coalesce(writer, value);
+        ELSIF kind = 'direct' THEN
+            direct_values := direct_values || value;
+            IF ringfence.is_of_database(value, own_id) THEN
+                direct := coalesce(direct, '{}') || jsonb_build_object(split_part(item, '=', 1), least(value, direct->>split_part(item, '=', 1)));
+            END IF;
+        ELSIF kind IS NULL THEN
+            is_valid := false;
+        END IF;
+    END LOOP;
+    is_valid := is_valid AND cardinality(direct_values) <= 64;
+
+    IF (starts_plain AND kind = 'writer') IS NOT TRUE THEN
+        general := general || direct_values;
+    END IF;
+    IF cardinality(general) > 1 THEN
+        general := ARRAY(
+            SELECT min(sent COLLATE "C") FROM (
+                SELECT sent, is_own, bool_or(is_own) OVER () AS has_own FROM unnest(general) AS sent, ringfence.is_of_database(sent, own_id) AS is_own
+            ) AS counted
+            WHERE is_own OR NOT has_own GROUP BY split_part(sent, '.', 1) ORDER BY 1 LIMIT 2);
+    END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.with_match(attempt jsonb, verdict jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
@@ -1947,6 +2043,14 @@ BEGIN
     row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
     INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
         is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.written_tables() RETURNS SETOF pg_class LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM pg_class
+    WHERE oid = ANY (ARRAY(SELECT relation FROM pg_locks
+            WHERE locktype = 'relation' AND pid = pg_backend_pid() AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')))
+        AND relkind IN ('r', 'p', 'f') AND relnamespace NOT IN ('ringfence'::regnamespace, 'pg_catalog'::regnamespace);
 END $$;
 
 CREATE FUNCTION ringfence.run_deferred(only_triggers boolean DEFAULT false) RETURNS void
@@ -3179,15 +3283,16 @@ BEGIN
             WHERE CASE WHEN family = ANY (families) THEN NOT ringfence.is_unused_extension(protected, resource) END GROUP BY family) AS described);
 END $$;
 
-CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE sql STABLE AS $$
-    SELECT 'BEGIN changed := nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
+CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT 'changed := nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
             WHEN atttypid = ANY ('{bool, int2, int4, int8, uuid, date, timestamp, timestamptz, bytea}'::regtype[])
                 THEN 'new."%1$s" IS DISTINCT FROM old."%1$s"'
             WHEN atttypid = ANY ('{text, varchar}'::regtype[]) THEN 'new."%1$s" COLLATE "C" IS DISTINCT FROM old."%1$s"'
             ELSE 'record_image_ne(ROW(new."%1$s"), ROW(old."%1$s"))' END, replace(attname, '"', '""')),
-        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}''); EXCEPTION WHEN OTHERS THEN NULL; END;'
-    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped
-$$;
+        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}'');'
+    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped);
+END $$;
 
 CREATE FUNCTION ringfence.lacks_columns(families text[]) RETURNS boolean LANGUAGE plpgsql STABLE SET jit = off AS $$
 BEGIN
@@ -3235,12 +3340,13 @@ RETURNS TABLE (item text, id bigint, changed_at timestamptz, actor text, run tex
         WHERE txid_visible_in_snapshot(id, seen) IS NOT TRUE ORDER BY item, changed_at DESC) AS latest
 $$;
 
-CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
+CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
         CASE kind WHEN 'unknown' THEN 'true' ELSE names END), '{}')
     FROM (SELECT kind, jsonb_agg(DISTINCT substr(item, length(kind) + 2) COLLATE "C" ORDER BY substr(item, length(kind) + 2) COLLATE "C") AS names
-        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds
-$$;
+        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds);
+END $$;
 
 CREATE FUNCTION ringfence.changes_of(
     attempt jsonb, of_resource text, is_new boolean, read_version text, seen txid_snapshot, of_writer uuid, was_absent boolean DEFAULT false
@@ -3571,22 +3677,20 @@ DECLARE
     attempt jsonb := state->'attempt';
     subject text := current_setting('ringfence.subject');
     writer text := nullif(current_setting('ringfence.writer'), '');
-    is_implied boolean := current_setting('ringfence.subject_state') = '' AND state #>> '{verdict,version}' IS NOT NULL;
-    implied ringfence.written_resource[];
+    families jsonb := state #> '{verdict,families}';
+    is_untouched boolean := current_setting('ringfence.subject_state') = '';
     result jsonb;
 BEGIN
-    IF is_implied THEN
-        implied := ARRAY(SELECT (subject, family, false, false)::ringfence.written_resource
-            FROM jsonb_array_elements_text(state #> '{verdict,families}') AS family);
-        PERFORM ringfence.lock_rows(resource, family) FROM unnest(implied);
-        PERFORM ringfence.reject(ringfence.check_written(state, implied)) WHERE ringfence.checks_positions(attempt);
-    END IF;
+    PERFORM ringfence.wait_for_rows(attempt);
 
-    result := ringfence.settle(attempt);
-    IF is_implied AND result->'unchanged' = 'true' THEN
-        PERFORM ringfence.append_change(subject, of_writer => writer::uuid);
-        result := result || jsonb_build_object('version', (result->>'version')::bigint + 1, 'unchanged', false);
+    IF is_untouched AND state #>> '{verdict,version}' IS NOT NULL THEN
+        PERFORM ringfence.record_change(number, 'UPDATE', subject, 0)
+        FROM (SELECT number FROM ringfence.protected_tables WHERE number > 0 AND families ? family ORDER BY is_parent DESC, number LIMIT 1) AS parent;
+    ELSIF is_untouched AND families IS NOT NULL AND ringfence.checks_positions(attempt) THEN
+        PERFORM ringfence.reject(ringfence.check_written(state,
+            ARRAY(SELECT (subject, family, true, false)::ringfence.written_resource FROM jsonb_array_elements_text(families) AS family)));
     END IF;
+    result := ringfence.settle(attempt);
 
     UPDATE ringfence.operations SET deadline_unix_ms = of_deadline_unix_ms, continuation = of_continuation
         || jsonb_build_object('subject', coalesce(result->>'created', subject), 'writer', writer, 'result', result)
@@ -3611,8 +3715,6 @@ BEGIN
     IF NOT FOUND THEN
         PERFORM ringfence.reject_resolved();
     END IF;
-    UPDATE ringfence.operations SET continuation = NULL
-    WHERE (cluster, tenant, principal, key) = (claimed.cluster, claimed.tenant, claimed.principal, claimed.key);
 
     written := claimed.continuation #> '{result,written}';
     SELECT coalesce(jsonb_agg(jsonb_build_object('s', scope, 'm', 'x')), '[]') INTO scopes FROM (
@@ -3640,16 +3742,15 @@ END $$;
 CREATE FUNCTION ringfence.admit_personal_effect(of_resource text) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     subject text := (ringfence.find_rows(of_resource, needs_count => false)).stored_name;
-    blocker ringfence.operations;
 BEGIN
     IF subject IS NULL THEN
         RETURN;
     END IF;
 
     PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0));
-    SELECT * INTO blocker FROM ringfence.operations
-    WHERE resource IN (of_resource, subject) AND state IN ('running', 'unknown') AND without_answer IS NULL LIMIT 1;
-    IF FOUND THEN
+    IF EXISTS (SELECT FROM ringfence.operations
+        WHERE subject IN (resource, continuation->>'subject') AND state IN ('running', 'unknown') AND without_answer IS NULL)
+    THEN
         PERFORM ringfence.reject(ringfence.refusal('operation_in_progress', jsonb_build_object('resource', subject, 'detail', format(
             'an agent''s external effect on %s has no outcome yet, so nothing was done; retry later, or ask the service''s owner to '
             'resolve it', subject))));
@@ -3700,6 +3801,13 @@ RETURNS TABLE (
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid,
         ringfence.without_names(prosrc) AS source
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.position_items(header text) RETURNS TABLE (kind text, resource text, value text, ordinal bigint)
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT ringfence.position_kind(item), split_part(item, '=', 1), substr(item, strpos(item, '=') + 1), ordinal
+    FROM unnest(string_to_array(header, ',')) WITH ORDINALITY AS items (padded, ordinal), btrim(padded COLLATE "C", E' \t') AS item
+    WHERE item <> ''
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET enable_seqscan = on SET jit = off AS $$

@@ -1,0 +1,111 @@
+-- 30. The effect routes of the Rust guard
+--
+-- The handler runs as an ordinary protected write, with all of its checks. `claim_effect` then turns the write's record into the claim of
+-- an external effect, which commits together with the handler's rows. After the call to the provider, a second transaction saves the
+-- outcome between `resume_effect` and `settle_effect`, and ends with `finish`.
+--
+-- A retry must not run the handler again, so `operations.continuation` has what the second transaction needs: the guard's own members,
+-- the `subject`, the `writer`, and the `result` of the first `settle`.
+
+-- Checks the current write, and stores its claim. Raises a rejection.
+CREATE FUNCTION ringfence.claim_effect(of_continuation jsonb, of_deadline_unix_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    attempt jsonb := state->'attempt';
+    subject text := current_setting('ringfence.subject');
+    writer text := nullif(current_setting('ringfence.writer'), '');
+    families jsonb := state #> '{verdict,families}';
+    is_untouched boolean := current_setting('ringfence.subject_state') = '';
+    result jsonb;
+BEGIN
+    -- A person who is changing the resource commits first, or else waits for the claim.
+    PERFORM ringfence.wait_for_rows(attempt);
+
+    -- An effect acts on its resource even if the handler has changed no row of it. That counts as an edit, so positions and rules apply.
+    IF is_untouched AND state #>> '{verdict,version}' IS NOT NULL THEN
+        PERFORM ringfence.record_change(number, 'UPDATE', subject, 0)
+        FROM (SELECT number FROM ringfence.protected_tables WHERE number > 0 AND families ? family ORDER BY is_parent DESC, number LIMIT 1) AS parent;
+    ELSIF is_untouched AND families IS NOT NULL AND ringfence.checks_positions(attempt) THEN
+        -- The resource may have been deleted since the read.
+        PERFORM ringfence.reject(ringfence.check_written(state,
+            ARRAY(SELECT (subject, family, true, false)::ringfence.written_resource FROM jsonb_array_elements_text(families) AS family)));
+    END IF;
+    result := ringfence.settle(attempt);
+
+    UPDATE ringfence.operations SET deadline_unix_ms = of_deadline_unix_ms, continuation = of_continuation
+        || jsonb_build_object('subject', coalesce(result->>'created', subject), 'writer', writer, 'result', result)
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key';
+
+    -- As in `claim`, the record must survive a crash.
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+END $$;
+
+-- Begins the transaction that saves an effect's outcome. `attempt` has the record's key, `begun` and `deadline_unix_ms`. Raises a rejection
+-- if the claim is no longer that attempt's.
+--
+-- The effect has happened, so a lost lease or a person's edit must not keep it from being recorded. Instead of the agent's grant, the
+-- transaction gets one for the resources that have passed the handler's checks.
+CREATE FUNCTION ringfence.resume_effect(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    claimed ringfence.operations;
+    written jsonb;
+    scopes jsonb;
+BEGIN
+    SELECT * INTO claimed FROM ringfence.operations
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = (attempt->>'begun')::integer
+        AND deadline_unix_ms = (attempt->>'deadline_unix_ms')::bigint FOR UPDATE;
+    IF NOT FOUND THEN
+        PERFORM ringfence.reject_resolved();
+    END IF;
+
+    written := claimed.continuation #> '{result,written}';
+    SELECT coalesce(jsonb_agg(jsonb_build_object('s', scope, 'm', 'x')), '[]') INTO scopes FROM (
+        SELECT jsonb_array_elements(written->'changes')->>'resource'
+        UNION SELECT jsonb_array_elements_text(written->'change_scopes')) AS changed (scope);
+
+    PERFORM ringfence.continue_write(jsonb_build_object('key', claimed.key, 'result', claimed.continuation->'result', 'write', jsonb_build_object(
+        'verdict', jsonb_build_object('subject', claimed.continuation->'subject', 'writer', claimed.continuation->'writer'),
+        'attempt', jsonb_build_object('key', claimed.key, 'resource', claimed.resource, 'action', claimed.action, 'check_tables', true,
+            'grant', (attempt->'grant') || jsonb_build_object('sub', claimed.run, 'scopes', scopes)))));
+END $$;
+
+-- Checks the changes since `resume_effect`. Returns the result of `settle` for both transactions together. Its version counts only the
+-- effect's own changes, so it never covers one that the agent has not seen.
+CREATE FUNCTION ringfence.settle_effect(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    first_result jsonb := current_setting('ringfence.earlier')::jsonb->'result';
+    -- With `deadline_ms`, `recheck` leaves the lease alone.
+    result jsonb := ringfence.settle(attempt || '{"deadline_ms": 1, "check_tables": true}');
+    version bigint := (first_result->>'version')::bigint + (current_setting('ringfence.subject_state') <> '')::integer;
+BEGIN
+    IF current_setting('ringfence.subject_state') = 'resized' THEN
+        version := CASE WHEN (ringfence.find_rows(current_setting('ringfence.subject'), needs_count => false)).row_count > 0 THEN version END;
+    END IF;
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written');
+END $$;
+
+-- Runs before the handler of a person's effect. It records a change of the resource, so that an agent which has read it earlier does not
+-- repeat the effect. Raises a rejection while an agent's effect on it has no outcome, because the person could repeat that one.
+CREATE FUNCTION ringfence.admit_personal_effect(of_resource text) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+    subject text := (ringfence.find_rows(of_resource, needs_count => false)).stored_name;
+BEGIN
+    IF subject IS NULL THEN
+        RETURN;
+    END IF;
+
+    -- An agent holds this lock from its admission until its claim has committed.
+    PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0));
+    IF EXISTS (SELECT FROM ringfence.operations
+        WHERE subject IN (resource, continuation->>'subject') AND state IN ('running', 'unknown') AND without_answer IS NULL)
+    THEN
+        PERFORM ringfence.reject(ringfence.refusal('operation_in_progress', jsonb_build_object('resource', subject, 'detail', format(
+            'an agent''s external effect on %s has no outcome yet, so nothing was done; retry later, or ask the service''s owner to '
+            'resolve it', subject))));
+    END IF;
+    PERFORM ringfence.append_change(subject);
+END $$;
