@@ -191,7 +191,7 @@ pub(crate) static ROUTES: &[Route] = &[
         ErrorCode::ScopeUnknown,
         WriteSetConflict,
     ]),
-    write("POST", "/v1/assignments/{assignment}/continue", Permission::CreateRun).errors(&[
+    write("POST", "/v1/assignments/{assignment}/continue", Permission::TakeJob).errors(&[
         IndexRebuilding,
         ErrorCode::ApprovalPending,
         ErrorCode::AssignmentExpired,
@@ -208,7 +208,7 @@ pub(crate) static ROUTES: &[Route] = &[
         ErrorCode::ScopeUnknown,
         WriteSetConflict,
     ]),
-    write("POST", "/v1/assignments/{assignment}/take", Permission::CreateRun).keyed().errors(&[
+    write("POST", "/v1/assignments/{assignment}/take", Permission::TakeJob).keyed().errors(&[
         IndexRebuilding,
         ErrorCode::AssignmentExpired,
         ErrorCode::AssignmentFinished,
@@ -241,7 +241,7 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     write("POST", "/v1/assignments/{assignment}/finish", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
     write("POST", "/v1/assignments/{assignment}/pause", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
-    write("POST", "/v1/assignments/{assignment}/resolve", Permission::Resolve).for_sessions().keyed().errors(
+    write("POST", "/v1/assignments/{assignment}/resolve", Permission::ResolveStep).for_sessions().keyed().errors(
         &[
             FingerprintConflict,
             ErrorCode::IdempotencyKeyMissing,
@@ -285,7 +285,7 @@ pub(crate) static ROUTES: &[Route] = &[
         RunEnded,
     ]),
     write("POST", "/v1/leases/renew", Permission::HoldLease),
-    write("POST", "/v1/leases/poll", Permission::HoldLease),
+    write("POST", "/v1/leases/poll", Permission::PollWaits),
     write("POST", "/v1/leases/{lease}/revoke", Permission::RevokeLease)
         .for_sessions()
         .errors(&[NotFound, StaleFence]),

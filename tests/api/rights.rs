@@ -3,9 +3,9 @@ use crate::{node::OPERATOR, world::World};
 use ringfence_protocol::ErrorCode;
 use std::collections::BTreeMap;
 
-const ALL: &str = "operator admin orchestrator target approver auditor run gateway";
+const ALL: &str = "operator admin orchestrator worker target approver auditor run gateway";
 const ROLES: &str = "operator admin orchestrator target approver auditor";
-const TENANT: &str = "admin orchestrator target approver auditor run";
+const TENANT: &str = "admin orchestrator worker target approver auditor run";
 
 /// Returns the contract's permission table, maintained independently of the implementation.
 #[expect(clippy::too_many_lines, reason = "one line per route")]
@@ -16,16 +16,16 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("GET /v1/assignments", TENANT),
         ("GET /v1/assignments/{assignment}", TENANT),
         ("GET /v1/runs/{run}", TENANT),
-        ("POST /v1/runs/{run}/end", "admin orchestrator run"),
-        ("POST /v1/runs/{run}/revoke", "admin orchestrator"),
+        ("POST /v1/runs/{run}/end", "admin orchestrator worker run"),
+        ("POST /v1/runs/{run}/revoke", "admin orchestrator worker"),
         ("POST /v1/runs/{run}/extend", "admin orchestrator"),
         ("POST /v1/runs/{run}/heartbeat", "admin orchestrator run"),
         ("POST /v1/runs/{run}/accept", "orchestrator run"),
         ("POST /v1/shared-runs", "orchestrator"),
         ("POST /v1/assignments/{assignment}/history", "orchestrator run"),
         ("POST /v1/assignments", "orchestrator"),
-        ("POST /v1/assignments/{assignment}/take", "orchestrator"),
-        ("POST /v1/assignments/{assignment}/continue", "orchestrator"),
+        ("POST /v1/assignments/{assignment}/take", "orchestrator worker"),
+        ("POST /v1/assignments/{assignment}/continue", "orchestrator worker"),
         ("POST /v1/assignments/{assignment}/finish", "admin orchestrator run"),
         ("POST /v1/assignments/{assignment}/pause", "admin orchestrator run"),
         ("POST /v1/assignments/{assignment}/resolve", "orchestrator approver"),
@@ -37,7 +37,7 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/leases/{lease}/revoke", "admin orchestrator"),
         ("POST /v1/leases/renew", "admin orchestrator run"),
         ("POST /v1/leases/cancel", "admin orchestrator run"),
-        ("POST /v1/leases/poll", "admin orchestrator run"),
+        ("POST /v1/leases/poll", "admin orchestrator worker run"),
         ("GET /v1/resources/{resource}", TENANT),
         ("POST /v1/plan", "orchestrator run"),
         ("POST /v1/operations", "orchestrator run"),
@@ -50,7 +50,7 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/operations/{operation}/requeue", "orchestrator run"),
         ("POST /v1/operations/{operation}/resume", "orchestrator run"),
         ("POST /v1/operations/{operation}/preempt", "orchestrator run"),
-        ("POST /v1/operations/{operation}/resolve", "orchestrator approver"),
+        ("POST /v1/operations/{operation}/resolve", "orchestrator worker approver"),
         ("POST /v1/approvals", "approver"),
         ("GET /v1/approvals", TENANT),
         ("GET /v1/approvals/{approval}", TENANT),
@@ -118,10 +118,12 @@ async fn every_route_enforces_the_permission_table_and_requires_a_credential() {
     let run = world.run().await;
     let approver = world.token(&world.admin, "default", "approver", "a").await;
     let auditor = world.token(&world.admin, "default", "auditor", "a").await;
+    let worker = world.token(&world.admin, "default", "worker", "a").await;
     let callers = [
         ("operator", OPERATOR),
         ("admin", &world.admin),
         ("orchestrator", &world.orchestrator),
+        ("worker", &worker),
         ("target", &world.target),
         ("approver", &approver),
         ("auditor", &auditor),

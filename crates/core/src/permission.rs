@@ -17,10 +17,11 @@ pub enum Caller {
 
 impl Caller {
     /// All kinds of caller.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Role(Role::Operator),
         Self::Role(Role::Admin),
         Self::Role(Role::Orchestrator),
+        Self::Role(Role::Worker),
         Self::Role(Role::Target),
         Self::Role(Role::Approver),
         Self::Role(Role::Auditor),
@@ -42,17 +43,23 @@ impl Caller {
 /// A permission that a request can require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Permission {
-    /// Create runs.
+    /// Create runs, and assign jobs.
     CreateRun,
-    /// End a run. A run can end itself, an orchestrator the runs it created, and an admin any run.
+    /// Take and continue the jobs that are meant for the caller.
+    TakeJob,
+    /// End a run. A run can end itself, an orchestrator the runs it created, a worker the jobs that are meant for it,
+    /// and an admin any run.
     EndRun,
-    /// Revoke a run. An orchestrator can revoke the runs it created, and an admin any run.
+    /// Revoke a run. An orchestrator can revoke the runs it created, a worker the jobs that are meant for it, and an
+    /// admin any run.
     RevokeRun,
     /// Extend a run or a job. An orchestrator can extend those it created, and an admin any.
     ExtendRun,
     /// Acquire, renew, release and cancel leases. A run manages its own; an orchestrator or a break-glass
     /// admin manages those of runs it created.
     HoldLease,
+    /// Poll the waits of the caller's runs and jobs.
+    PollWaits,
     /// Acquire a lease in an emergency, ending all conflicting leases.
     BreakGlass,
     /// Revoke a lease. An orchestrator can revoke the leases of runs it created, and an admin any lease.
@@ -68,8 +75,10 @@ pub enum Permission {
     /// Cancel an operation before it starts. A principal can cancel its own operations, and an admin any
     /// operation.
     CancelOperation,
-    /// Resolve an operation's unknown outcome with evidence.
+    /// Resolve an operation's unknown outcome with evidence. A worker can resolve only what its own attempt executed.
     Resolve,
+    /// Decide that a step of a job is done, or is to run again.
+    ResolveStep,
     /// Approve or deny operations, and create allowances.
     Approve,
     /// Replace the tenant's policies.
@@ -117,8 +126,12 @@ impl Permission {
         match self {
             Self::CreateRun => matches!(caller, Of(Role::Orchestrator)),
             Self::Plan => matches!(caller, Run | Of(Role::Orchestrator)),
-            Self::EndRun => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
-            Self::RevokeRun | Self::ExtendRun => matches!(caller, Of(Role::Orchestrator | Role::Admin)),
+            Self::TakeJob => matches!(caller, Of(Role::Orchestrator | Role::Worker)),
+            Self::EndRun | Self::PollWaits => {
+                matches!(caller, Run | Of(Role::Orchestrator | Role::Worker | Role::Admin))
+            }
+            Self::RevokeRun => matches!(caller, Of(Role::Orchestrator | Role::Worker | Role::Admin)),
+            Self::ExtendRun => matches!(caller, Of(Role::Orchestrator | Role::Admin)),
             Self::HoldLease => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
             Self::BreakGlass => matches!(caller, Of(Role::Admin)),
             Self::RevokeLease => matches!(caller, Of(Role::Orchestrator | Role::Admin)),
@@ -126,7 +139,8 @@ impl Permission {
             Self::ManageTokens => matches!(caller, Of(Role::Operator | Role::Admin)),
             Self::Operate => matches!(caller, Run | Of(Role::Orchestrator)),
             Self::CancelOperation => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
-            Self::Resolve => matches!(caller, Of(Role::Orchestrator | Role::Approver)),
+            Self::Resolve => matches!(caller, Of(Role::Orchestrator | Role::Worker | Role::Approver)),
+            Self::ResolveStep => matches!(caller, Of(Role::Orchestrator | Role::Approver)),
             Self::Approve => matches!(caller, Of(Role::Approver)),
             Self::ManagePolicies => matches!(caller, Of(Role::Admin)),
             Self::Verify | Self::FollowFences | Self::AddReceipt => matches!(caller, Of(Role::Target)),
@@ -134,7 +148,7 @@ impl Permission {
             Self::ReadRunJournal => matches!(caller, Run | Of(Role::Orchestrator | Role::Auditor)),
             Self::ReadCluster => true,
             Self::ListGateways => matches!(caller, Of(Role::Admin | Role::Auditor)),
-            Self::SignIn => matches!(caller, Of(_)),
+            Self::SignIn => matches!(caller, Of(role) if !matches!(role, Role::Worker)),
             Self::UseGateway => matches!(caller, Caller::Gateway),
             Self::Freeze => matches!(caller, Of(Role::Admin | Role::Approver)),
             Self::ManageCluster | Self::ReadMetrics => matches!(caller, Of(Role::Operator)),

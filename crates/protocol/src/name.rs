@@ -143,12 +143,21 @@ pub enum Role {
     Approver,
     /// Reads the audit journal.
     Auditor,
+    /// Takes the jobs that are meant for it. Cannot create runs or acquire leases.
+    Worker,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 6] =
-        [Self::Operator, Self::Admin, Self::Orchestrator, Self::Target, Self::Approver, Self::Auditor];
+    pub const ALL: [Self; 7] = [
+        Self::Operator,
+        Self::Admin,
+        Self::Orchestrator,
+        Self::Target,
+        Self::Approver,
+        Self::Auditor,
+        Self::Worker,
+    ];
 
     /// Returns the wire representation.
     #[must_use]
@@ -160,6 +169,7 @@ impl Role {
             Self::Target => "target",
             Self::Approver => "approver",
             Self::Auditor => "auditor",
+            Self::Worker => "worker",
         }
     }
 }
@@ -174,10 +184,9 @@ impl FromStr for Role {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        Self::ALL
-            .into_iter()
-            .find(|role| role.as_str() == text)
-            .ok_or(NameError("a role must be operator, admin, orchestrator, target, approver or auditor"))
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(NameError(
+            "a role must be operator, admin, orchestrator, worker, target, approver or auditor",
+        ))
     }
 }
 
@@ -197,6 +206,12 @@ impl Principal {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns the name without the role.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.split_once(':').map_or("", |(_, name)| name)
     }
 }
 

@@ -220,10 +220,12 @@ async fn serve(
     let status = members::until_complete(dir, &client, nodes).await?;
     wait_until_ready(&client).await?;
     let urls: Vec<&str> = status.nodes.iter().map(|node| node.api.as_str()).collect();
-    let tokens = match known {
+    let mut saved = match known {
         Some(known) if tokens_are_valid(&client, &known).await => known.tokens,
-        Some(_) | None => make_tokens(&client, &operator).await?,
+        Some(_) | None => BTreeMap::new(),
     };
+    saved.insert(Role::Operator, operator);
+    let tokens = complete_tokens(&client, saved).await?;
     let file = ClusterFile {
         format: ringfence_protocol::format::V1,
         cluster: status.cluster,
@@ -296,21 +298,30 @@ async fn tokens_are_valid(client: &Client, known: &ClusterFile) -> bool {
     !matches!(refusal, Some(ErrorCode::Unauthenticated | ErrorCode::CredentialRevoked))
 }
 
-/// Creates a token for each role in the `default` tenant. The operator creates the admin token, and the admin
-/// creates the others.
-async fn make_tokens(client: &Client, operator: &str) -> Result<BTreeMap<Role, String>, Failure> {
-    let admin = make_token(client, Role::Admin).await?;
-    let by_admin = client
-        .with_token(&admin)
-        .map_err(|error| Failure::local("failed to create the API client", error))?;
-    let mut tokens = BTreeMap::from([(Role::Operator, operator.to_owned()), (Role::Admin, admin)]);
-    for role in [Role::Orchestrator, Role::Target, Role::Approver, Role::Auditor] {
-        tokens.insert(role, make_token(&by_admin, role).await?);
+/// Creates a token in the `default` tenant for each role that lacks one. The admin creates all but its own.
+async fn complete_tokens(
+    client: &Client,
+    mut tokens: BTreeMap<Role, String>,
+) -> Result<BTreeMap<Role, String>, Failure> {
+    for role in Role::ALL {
+        if tokens.contains_key(&role) {
+            continue;
+        }
+        let creator = tokens.get(&Role::Admin).unwrap_or(&tokens[&Role::Operator]);
+        let creator = client
+            .with_token(creator)
+            .map_err(|error| Failure::local("failed to create the API client", error))?;
+        match make_token(&creator, role).await {
+            Ok(token) => drop(tokens.insert(role, token)),
+            // The cluster holds a feature level that lacks the role. A later start adds the token.
+            Err(error) if error.code() == Some(ErrorCode::InvalidTransition) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(tokens)
 }
 
-async fn make_token(client: &Client, role: Role) -> Result<String, Failure> {
+async fn make_token(client: &Client, role: Role) -> Result<String, ringfence_client::Error> {
     // Self-approval is forbidden, so the approver needs a different name.
     let name = if role == Role::Approver { "local-approver" } else { "local" };
     let name: Name = name.parse().expect("a name");

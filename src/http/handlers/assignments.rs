@@ -247,7 +247,7 @@ pub(crate) async fn update_history(
 
 /// Get an assignment with its attempts and its history.
 ///
-/// A run sees only the history of its own job.
+/// A run sees only the history of its own job, and a worker those of the jobs that are meant for it.
 #[utoipa::path(get, path = "/v1/assignments/{assignment}", operation_id = "get_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Assignment ID.")),
     responses((status = 200, body = AssignedJob, description = "The assignment.")))]

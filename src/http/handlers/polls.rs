@@ -25,8 +25,8 @@ use tokio::time::timeout;
 /// Poll waiting leases.
 ///
 /// The request keeps the leases in the queue, and returns once any of them is granted or has left it, or after
-/// `wait_ms`. A run can poll its own leases, and an orchestrator those of the runs it created and the reservations
-/// of the jobs that list it as a worker.
+/// `wait_ms`. A run can poll its own leases, and an orchestrator those of the runs it created. An orchestrator or a
+/// worker can also poll the reservations of the jobs that are meant for it.
 ///
 /// Queue each lease with `Prefer: batch-poll`, and poll again at once after each response or failure. Renew a lease as
 /// soon as it is `held`. A response has one result for a repeated ID, and leaves the results beyond 4 MiB to the next poll.

@@ -25,7 +25,7 @@ fn up_reports_readiness_and_writes_connection_details() {
     assert_eq!(members(&file), ["cluster", "nodes", "tokens"]);
     assert_eq!(
         members(&file["tokens"]),
-        ["admin", "approver", "auditor", "operator", "orchestrator", "target"]
+        ["admin", "approver", "auditor", "operator", "orchestrator", "target", "worker"]
     );
     let nodes = file["nodes"].as_array().unwrap();
     assert_eq!(nodes.len(), 3);
@@ -45,7 +45,7 @@ fn up_reports_readiness_and_writes_connection_details() {
 #[test]
 fn each_role_has_a_working_token() {
     let local = Local::start_three();
-    for role in ["operator", "admin", "orchestrator", "target", "approver", "auditor"] {
+    for role in ["operator", "admin", "orchestrator", "worker", "target", "approver", "auditor"] {
         local.json(&["cluster", "status", "--role", role]);
     }
     local.json(&["run", "create", "a run"]);

@@ -10,7 +10,7 @@ use crate::shared::{
 use clap::Subcommand;
 use ringfence_client::{Call, Client};
 use ringfence_protocol::{
-    Role, Tenant, TokenId,
+    ErrorCode, Role, Tenant, TokenId,
     api::{CreateToken, TokenRole},
 };
 use std::{
@@ -23,10 +23,12 @@ use std::{
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Each principal is named after its role, so that the approver can approve the orchestrator's requests.
-const ROLES: [(&str, TokenRole); 6] = [
+/// Each principal is named after its role, so that the approver can approve the orchestrator's requests. The worker has
+/// the orchestrator's name, so that it can take the orchestrator's jobs.
+const ROLES: [(&str, TokenRole); 7] = [
     ("admin", TokenRole::Admin),
     ("orchestrator", TokenRole::Orchestrator),
+    ("worker", TokenRole::Worker),
     ("target", TokenRole::Target),
     ("approver", TokenRole::Approver),
     ("auditor", TokenRole::Auditor),
@@ -115,8 +117,16 @@ async fn write_profile(
     created: &mut Vec<TokenId>,
 ) -> Result<(), Failure> {
     for (name, role) in ROLES {
-        let request = CreateToken::new(name.parse().expect("a name"), role, Some(tenant.clone()));
-        let token = client.api().create_token(&request, None).await?.body;
+        let principal = if role == TokenRole::Worker { Role::Orchestrator.as_str() } else { name };
+        let request = CreateToken::new(principal.parse().expect("a name"), role, Some(tenant.clone()));
+        let token = match client.api().create_token(&request, None).await {
+            // The cluster holds a feature level that lacks the role.
+            Err(error) if error.code() == Some(ErrorCode::InvalidTransition) => {
+                output::note(&format!("note: the profile has no {name} token: {error}"));
+                continue;
+            }
+            response => response?.body,
+        };
         created.push(token.id);
         let secret = token.secret.expect("a token created without a key has its secret");
         directory.write(&token_file_name(name), format!("{secret}\n"))?;

@@ -41,7 +41,7 @@ pub(crate) enum JobCommand {
         /// job's command finds it in RINGFENCE_CHOSEN.
         #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = scope::entry)]
         pool: Vec<WriteSetEntry>,
-        /// Name of another orchestrator token that may take the job; may be repeated. A final `*` matches any rest.
+        /// Name of another token that may take the job; may be repeated. A final `*` matches any rest.
         #[arg(long = "worker", value_name = "NAME")]
         workers: Vec<String>,
         /// Scope that a worker may use, which must include the write set; may be repeated. Default: it may read any.
@@ -127,7 +127,7 @@ pub(crate) async fn run(
     let client = if matches!(command, JobCommand::Resolve(_)) {
         target.client(Role::Approver).or_else(|_| target.client(Role::Orchestrator))?
     } else {
-        target.client(Role::Orchestrator)?
+        target.client(target.available_role(&[Role::Orchestrator, Role::Worker]))?
     };
     let client = wait_notice::reporting(&client, "the job's write set");
     match command {

@@ -15,6 +15,7 @@ mod lifetime;
 mod progress;
 pub(crate) mod read;
 mod takeover;
+mod workers;
 
 use crate::{
     auth::{RequestContext, Subject, done, runs::RunRequest},

@@ -91,10 +91,13 @@ impl State {
             (job.id, job.continued_by) = (requested, Some(id));
         }
 
-        // A run can be confined to other resources than those of this job.
-        let is_other_run = subject.run.is_some_and(|run| self.jobs.assignment_of(run) != Some(id));
-        job.may_be_incomplete |= is_other_run;
-        if let Some(history) = self.jobs.history(id).filter(|_| !is_other_run) {
+        // A run or a worker can be confined to other resources than those of this job.
+        let is_outsider = match subject.run {
+            Some(run) => self.jobs.assignment_of(run) != Some(id),
+            None => subject.is_worker() && self.assigned_run(subject, id).is_none(),
+        };
+        job.may_be_incomplete |= is_outsider;
+        if let Some(history) = self.jobs.history(id).filter(|_| !is_outsider) {
             let view = |entry: &Entry| {
                 let mut view = history.view(entry, self.log_ms);
                 view.approval_operation = entry.approval_operation;

@@ -1,9 +1,9 @@
 //! The moves of an assigned write set. Each happens within one log entry, before any waiter is granted.
 use super::{attempts, reservation};
 use crate::{
-    auth::{RequestContext, Subject, done, owner_of, runs::RunRequest},
+    auth::{RequestContext, done, owner_of, runs::RunRequest},
     command::{LeaseAttributes, LeaseRequest, Terms, assignment::Takeover},
-    lessor::records::{LeaseRecord, RunRecord},
+    lessor::records::LeaseRecord,
     outcome::{Refusal, Success},
     state::{
         ApplyContext, State,
@@ -15,11 +15,7 @@ use crate::{
     },
     stored::text,
 };
-use alloc::{
-    collections::BTreeMap,
-    string::{String, ToString},
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
 use ringfence_protocol::{
     Mode, Principal, RunId,
     api::{Actions, AttemptEnd, RunState, WriteSetEntry},
@@ -28,21 +24,7 @@ use ringfence_protocol::{
     refusal::AssignmentRefusal,
 };
 
-fn is_listed(workers: &[String], principal: &Principal) -> bool {
-    let name = principal.as_str().split_once(':').map_or("", |(_, name)| name);
-    workers
-        .iter()
-        .any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix)))
-}
-
 impl State {
-    /// Returns the run of an assignment that lists this token as a worker. Only a worker may know that a job has failed for good.
-    pub(crate) fn assigned_run(&self, subject: &Subject, id: RunId) -> Option<&RunRecord> {
-        let is_worker = subject.run.is_none()
-            && is_listed(&self.jobs.assignment(id)?.workers, subject.principal.as_ref()?);
-        self.lessor.run(id).filter(|run| is_worker && subject.tenant.as_ref() == Some(&run.tenant))
-    }
-
     pub(super) fn take_assignment(
         &mut self,
         context: &RequestContext,
@@ -61,7 +43,7 @@ impl State {
         let record = self.open_assignment(tenant, id).map_err(reject)?;
         let (phase, job) = (record.phase, record.job);
         let own = self.run_view(id, self.log_ms).expect("an open assignment has a run");
-        if own.created_by != *worker && !is_listed(&record.workers, worker) {
+        if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
             return Err(reject(AssignmentRefusal::NotWorker(worker.clone())));
         }
         // A delayed copy of this request must not fence out a later worker.
@@ -71,6 +53,10 @@ impl State {
         let is_strict = self.jobs.history(id).is_some();
         if is_strict {
             self.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
+        } else if context.subject.is_worker() {
+            // The run of a job without a history could lease any scope.
+            let detail = "a worker's token cannot take a job that has no history; use an orchestrator's token";
+            return Err(Refusal::Forbidden(detail.into()));
         }
 
         let (Phase::Reserved(earlier) | Phase::Taken { lease: earlier, .. }) = phase else {

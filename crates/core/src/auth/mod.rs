@@ -51,6 +51,11 @@ impl Subject {
         Err(Refusal::Forbidden(permission.denial(self.caller)))
     }
 
+    /// Returns whether the caller has a token of the `worker` role.
+    pub(crate) fn is_worker(&self) -> bool {
+        self.caller == Caller::Role(ringfence_protocol::Role::Worker)
+    }
+
     /// Returns the caller's tenant. Fails for the operator, which has none.
     pub(crate) fn tenant(&self) -> Result<&Tenant, Refusal> {
         self.tenant.as_ref().ok_or_else(|| {
@@ -267,6 +272,7 @@ impl State {
 fn ownership_hint(subject: &Subject) -> &'static str {
     match subject.caller {
         Caller::Run => "a run credential can only act for its own run",
+        Caller::Role(ringfence_protocol::Role::Worker) => "a worker can only act for jobs that are meant for it",
         Caller::Role(_) | Caller::Gateway => "an orchestrator can only act for runs that it created",
     }
 }

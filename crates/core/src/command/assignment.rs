@@ -155,18 +155,14 @@ pub struct Takeover {
 impl AssignmentRequest {
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
-            Self::Create(_)
-            | Self::Take(_)
-            | Self::CreateStrict { .. }
-            | Self::TakeStrict(..)
-            | Self::TakeNamed(..)
-            | Self::Continue(_) => Permission::CreateRun,
+            Self::Create(_) | Self::CreateStrict { .. } => Permission::CreateRun,
+            Self::Take(_) | Self::TakeStrict(..) | Self::TakeNamed(..) | Self::Continue(_) => Permission::TakeJob,
             Self::Finish(_)
             | Self::FinishAndWithdraw(_)
             | Self::FinishUnapplied { .. }
             | Self::Pause(_)
             | Self::PauseFor(..) => Permission::HoldLease,
-            Self::Resolve(..) => Permission::Resolve,
+            Self::Resolve(..) => Permission::ResolveStep,
             Self::Load { .. } => Permission::ReadTenant,
             Self::Update(..) => Permission::Operate,
         }

@@ -289,6 +289,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
         let mut operation = self.operation_of(&context.subject, id)?.as_ref().clone();
+        self.check_worker_resolves_own(&context.subject, &operation)?;
         let ResolveOperation { state, result, evidence } = resolution;
         if operation.state != OperationState::Unknown {
             let is_same = operation.state == state.state() && operation.evidence.as_ref() == Some(&evidence);

@@ -76,7 +76,7 @@ impl RequestKind {
         };
         match self {
             _ if !self.pool().is_empty() => QUEUE,
-            Self::Freeze(_) => HANDOFF,
+            Self::Freeze(_) | Self::CreateToken { role: TokenRole::Worker, .. } => HANDOFF,
             Self::ExtendRun { .. } => QUEUE,
             _ if self.write_set().iter().any(is_collection) => JOB_IDENTITY,
             Self::Acquire { attributes, .. } => attributes.level(),

@@ -18,8 +18,8 @@ pub struct CreateAssignment {
     /// taken it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
-    /// Names of the orchestrator tokens that may take the assignment, besides the caller's. A final `*` matches any
-    /// rest. At most 64.
+    /// Names of the worker or orchestrator tokens that may take the assignment, besides the caller's. A final `*`
+    /// matches any rest. At most 64.
     #[serde(default, deserialize_with = "super::null_as_default")]
     #[cfg_attr(feature = "openapi", schema(nullable))]
     pub workers: Vec<String>,

@@ -23,6 +23,8 @@ pub enum TokenRole {
     Auditor,
     /// Executes operations on behalf of runs.
     Gateway,
+    /// The `worker` role.
+    Worker,
 }
 
 impl TokenRole {
@@ -36,6 +38,7 @@ impl TokenRole {
             Self::Target | Self::Gateway => Role::Target,
             Self::Approver => Role::Approver,
             Self::Auditor => Role::Auditor,
+            Self::Worker => Role::Worker,
         }
     }
 }
@@ -49,6 +52,7 @@ impl From<Role> for TokenRole {
             Role::Target => Self::Target,
             Role::Approver => Self::Approver,
             Role::Auditor => Self::Auditor,
+            Role::Worker => Self::Worker,
         }
     }
 }

@@ -14,7 +14,7 @@ from harness.console import CSRF_HEADER
 
 from .files import contents, mode
 
-ROLES = ["admin", "orchestrator", "target", "approver", "auditor", "gateway"]
+ROLES = ["admin", "orchestrator", "worker", "target", "approver", "auditor", "gateway"]
 
 
 @pytest.fixture

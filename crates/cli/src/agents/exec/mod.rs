@@ -78,7 +78,7 @@ struct Ready {
 /// Returns [`Failure::Lost`] if the lease is lost, or the API error if it cannot be acquired.
 pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
     let mut signals = crate::shared::signals::listen_as_job()?;
-    let caller = target.client(Role::Orchestrator)?;
+    let caller = target.client(target.available_role(&[Role::Orchestrator, Role::Worker]))?;
     if let Some(assignment) = &job.assignment {
         let id = assignment.id(&caller).await?;
         return Box::pin(assignment::run(id, &job, target, &caller, signals)).await;

@@ -45,6 +45,7 @@ mod progress;
 mod recovery;
 mod scopes;
 mod stuck;
+mod workers;
 
 fn begin(step: &str, argument: u8, undoes: Option<&str>) -> Value {
     json!({"begin": {"step": step, "arguments": format!("sha256:{argument:064}"), "undoes": undoes}})
