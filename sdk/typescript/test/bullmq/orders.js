@@ -37,7 +37,7 @@ async function submit(client, seed) {
 async function supervise() {
   const env = {
     RINGFENCE_URL: cluster.urls.join(),
-    RINGFENCE_TOKEN: await cluster.token("orchestrator", "worker"),
+    RINGFENCE_TOKEN: await cluster.token("worker", "worker"),
   };
   const args = [join(import.meta.dirname, "worker.js"), JSON.stringify({ queue: queue.name, connection })];
   const start = () => new Process(process.execPath, args, { env });

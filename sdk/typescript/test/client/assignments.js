@@ -49,7 +49,7 @@ function failAfter(assignment, work) {
 
 describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
   let worker;
-  before(async () => (worker = cluster.connect({ token: await cluster.token("orchestrator", "worker-1") })));
+  before(async () => (worker = cluster.connect({ token: await cluster.token("worker", "worker-1") })));
 
   it("reserves its write set until a worker has finished it", async () => {
     const { job, scope, assignment } = await assigned();

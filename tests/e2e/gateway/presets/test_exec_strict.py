@@ -31,9 +31,11 @@ def job(cli):
 
 
 @pytest.fixture
-def work(launch, job):
+def work(launch, tenant, job):
+    token = tenant.cluster.role("worker", "orchestrator", tenant.name).token
+
     def work(script, *options, gateway=None):
-        return launch(gateway, ["sh", "-c", script], "--assignment", job, *options)
+        return launch(gateway, ["sh", "-c", script], "--assignment", job, *options, token=token)
 
     return work
 

@@ -26,7 +26,7 @@ def events(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def worker(cluster, redis_address, events):
-    env = cluster.cli_env(cluster.role("orchestrator", "worker").token)
+    env = cluster.cli_env(cluster.role("worker", "worker").token)
     env |= {"QUEUE": "tasks", "QUEUE_ADDRESS": redis_address}
     process = start_module(CELERY, events.file.parent, "worker", env)
     yield process

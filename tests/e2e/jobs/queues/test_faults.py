@@ -54,7 +54,7 @@ class Fleet:
     """Four workers, each with its own token."""
 
     def __init__(self, start, command, cluster, events):
-        self._tokens = {f"worker-{n}": cluster.role("orchestrator", f"worker-{n}").token for n in range(4)}
+        self._tokens = {f"worker-{n}": cluster.role("worker", f"worker-{n}").token for n in range(4)}
         self._start = lambda name: start(command, name, self._tokens[name])
         self._workers = {name: self._start(name) for name in self._tokens}
         self._events = events

@@ -467,7 +467,7 @@ async def test_a_coroutine_behind_a_plain_wrapper_does_not_finish_the_job(cluste
     def wrapper(lease, argument):
         return succeed(lease, argument)
 
-    with ringfence.Client(cluster.urls, cluster.role("orchestrator", "worker").token) as client:
+    with ringfence.Client(cluster.urls, cluster.role("worker", "worker").token) as client:
         start = await serve(wrapper, client)
         error = await failure(await start(max_attempts=1))
     assert "returned a coroutine" in str(error.cause)

@@ -19,7 +19,7 @@ class Crash(Exception):
 
 @pytest.fixture
 def workers(cluster, tenant, cleanup):
-    tokens = [cluster.role("orchestrator", f"worker-{n}", tenant.name).token for n in (1, 2)]
+    tokens = [cluster.role("worker", f"worker-{n}", tenant.name).token for n in (1, 2)]
     return [cleanup.enter_context(ringfence.Client(cluster.urls, token)) for token in tokens]
 
 
