@@ -1,6 +1,7 @@
 // One process runs these suites in order, so that they share a cluster.
 import "./client/api.js";
 import "./client/transport.js";
+import "./client/multiplexing.js";
 import "./client/replays.js";
 import "./client/leases.js";
 import "./client/waiting.js";

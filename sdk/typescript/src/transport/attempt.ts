@@ -3,6 +3,9 @@ import { now } from "../common/time.js";
 
 const decoder = new TextDecoder();
 
+/** The request was not sent, because its connection failed first. */
+export class NotSent extends Error {}
+
 interface TextResponse {
   status: number;
   text: string;
@@ -24,11 +27,12 @@ export class Attempt implements Dispatcher.DispatchHandler {
 
   constructor(readonly node: number) {}
 
-  send(dispatcher: Dispatcher, options: Dispatcher.DispatchOptions): Promise<TextResponse> {
+  /** `dispatch` must pass this attempt to a connection. */
+  send(dispatch: () => void): Promise<TextResponse> {
     return new Promise((resolve, reject) => {
       this.#resolve = resolve;
       this.#reject = reject;
-      dispatcher.dispatch(options, this);
+      dispatch();
     });
   }
 
@@ -54,7 +58,11 @@ export class Attempt implements Dispatcher.DispatchHandler {
   }
 
   onComplete(): void {
-    this.#resolve?.({ status: this.#status, text: decoder.decode(Buffer.concat(this.#chunks)) });
+    this.onResponse(this.#status, Buffer.concat(this.#chunks));
+  }
+
+  onResponse(status: number, body: Buffer): void {
+    this.#resolve?.({ status, text: decoder.decode(body) });
   }
 
   onError(error: Error): void {

@@ -1,8 +1,8 @@
 import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../common/errors.js";
 import { backoffMs, now, timerMs } from "../common/time.js";
 import type { Problem } from "../common/types.js";
-import { Attempt } from "./attempt.js";
-import { type Nodes, NotSent } from "./nodes.js";
+import { Attempt, NotSent } from "./attempt.js";
+import type { Nodes } from "./nodes.js";
 import { isCertificateRejected } from "./tls.js";
 import { isTransient, parseJson, parseProblem, locate } from "./wire.js";
 
@@ -122,12 +122,20 @@ export class Call<T> {
     }
   }
 
+  #dispatch(attempt: Attempt): void {
+    const [{ method, headers, body, urgent, waitMs }, { nodes }] = [this.request, this];
+    const isPooled = !urgent && waitMs === 0;
+    // The response to a GET can be long enough to delay other calls, or too long for a frame.
+    if (isPooled && method !== "GET" && nodes.multiplexer(attempt.node).dispatch(this.request, attempt))
+      return;
+
+    const { origin, path } = locate(nodes.url(attempt.node), this.request.path);
+    (isPooled ? nodes.pooled : nodes.unlimited).dispatch({ origin, path, method, headers, body }, attempt);
+  }
+
   async #exchange(attempt: Attempt): Promise<void> {
-    const { method, headers, body, urgent, waitMs } = this.request;
-    const agent = urgent || waitMs > 0 ? this.nodes.unlimited : this.nodes.pooled;
     try {
-      const { origin, path } = locate(this.nodes.url(attempt.node), this.request.path);
-      const { status, text } = await attempt.send(agent, { origin, path, method, headers, body });
+      const { status, text } = await attempt.send(() => this.#dispatch(attempt));
       if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, status, text);
     } catch (error) {
       if (!this.#inFlight.delete(attempt)) return;

@@ -5,14 +5,13 @@ import request from "undici/lib/api/api-request.js";
 import buildConnector from "undici/lib/core/connect.js";
 import BareAgent from "undici/lib/dispatcher/agent.js";
 import { messageOf, RingfenceError } from "../common/errors.js";
+import { NotSent } from "./attempt.js";
+import { Multiplexer } from "./multiplexer.js";
 import type { Settings } from "./settings.js";
 import { isCertificateRejected, type Tls } from "./tls.js";
 
 const POOLED_CONNECTIONS = 64;
 const CONNECT_TIMEOUT_MS = 3000;
-
-/** A TCP or TLS connection failed, so the request was not sent. */
-export class NotSent extends Error {}
 
 /** The connections to a cluster, and the node to try first. A client shares them with its runs. */
 export class Nodes {
@@ -24,6 +23,7 @@ export class Nodes {
   readonly pooled: Agent;
   /** For renewals, which must not queue behind other calls, and for waits and streams, which would block them. */
   readonly unlimited: Agent;
+  readonly #multiplexers: Multiplexer[];
   preferred = 0;
   closed = false;
 
@@ -36,18 +36,25 @@ export class Nodes {
     const options = { connect: connectorFor(tls), headersTimeout: 0, bodyTimeout: 0 };
     this.pooled = createAgent({ ...options, connections: POOLED_CONNECTIONS });
     this.unlimited = createAgent(options);
+    this.#multiplexers = urls.map((url) => new Multiplexer(url, options.connect));
   }
 
   url(node: number): string {
     return this.urls[node % this.urls.length]!;
   }
 
+  multiplexer(node: number): Multiplexer {
+    return this.#multiplexers[node % this.urls.length]!;
+  }
+
   avoid(node: number): void {
+    this.multiplexer(node).retire();
     if (this.preferred === node) this.preferred = (node + 1) % this.urls.length;
   }
 
   async close(): Promise<void> {
     this.closed = true;
+    for (const multiplexer of this.#multiplexers) multiplexer.close();
     await Promise.all([this.pooled.destroy(), this.unlimited.destroy()]);
   }
 }
