@@ -1,4 +1,4 @@
-// Compares jobs of five HTTP writes on ringfence and Restate. ../README.md describes the method.
+// Compares jobs of HTTP writes on ringfence and Restate. ../README.md describes the method.
 import { availableParallelism } from "node:os";
 import { resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -19,6 +19,8 @@ function readOptions() {
       seconds: { type: "string", default: "2" },
       "warm-up": { type: "string", default: "25" },
       "at-once": { type: "string", default: "1,32" },
+      steps: { type: "string", default: "5" },
+      padding: { type: "string", default: "1" },
       partitions: { type: "string", default: "1" },
       alone: { type: "boolean" },
       against: { type: "string" },
@@ -35,19 +37,21 @@ function readOptions() {
     rounds: count("rounds"),
     seconds: count("seconds"),
     warmUpSeconds: count("warm-up"),
+    steps: Array.from({ length: count("steps") }, (_, index) => `write-${index + 1}`),
+    paddingBytes: count("padding"),
     partitions: count("partitions"),
     loads: values["at-once"].split(",").map((text) => count("at-once", text)),
   };
 }
 
 /** Adds everything that it starts to `resources`, so that the caller can close it after a failure too. */
-async function startSystems(target, resources, { alone, against, partitions, profile }) {
+async function startSystems(target, resources, { alone, against, partitions, profile, steps, paddingBytes }) {
   const systems = [];
   async function add(name, nodes, settings) {
     const system = new System(name, nodes, profile);
     resources.push(system);
     systems.push(system);
-    await system.call({ target, ...settings });
+    await system.call({ target, steps, paddingBytes, ...settings });
   }
 
   const cluster = await Cluster.start();
@@ -94,7 +98,7 @@ async function reportIdleLoad(systems) {
 
 const options = readOptions();
 const { rounds, seconds, warmUpSeconds, loads } = options;
-const target = new Target();
+const target = new Target(options.steps);
 const resources = [];
 try {
   const systems = await startSystems(await target.listen(), resources, options);

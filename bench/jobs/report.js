@@ -1,4 +1,4 @@
-const GOAL = 1;
+const GOAL = 2;
 
 function median(values) {
   const sorted = values.toSorted((a, b) => a - b);

@@ -3,8 +3,6 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 
-export const STEPS = ["reserve", "charge", "pack", "ship", "notify"];
-
 /** A service that responds as a guarded one does, but deduplicates nothing, so that a repeated write shows. */
 export class Target {
   /** The number of arrivals of each write. */
@@ -22,6 +20,11 @@ export class Target {
     response.end(JSON.stringify(body));
   });
 
+  /** `steps` are the names of each job's writes. */
+  constructor(steps) {
+    this.steps = steps;
+  }
+
   /** Returns the service's URL. */
   async listen() {
     await once(this.#server.listen(0, "127.0.0.1").unref(), "listening");
@@ -30,7 +33,7 @@ export class Target {
 
   /** Throws unless the writes since the last check are exactly those of the named jobs. */
   check(jobs) {
-    for (const write of jobs.flatMap((job) => STEPS.map((step) => `${job}/${step}`))) {
+    for (const write of jobs.flatMap((job) => this.steps.map((step) => `${job}/${step}`))) {
       const count = this.#arrivals.get(write) ?? 0;
       assert.equal(count, 1, `the write ${write} arrived ${count} times`);
       this.#arrivals.delete(write);

@@ -4,15 +4,16 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http2";
 import { createRequire } from "node:module";
-import { STEPS } from "./target.js";
 
 const [settings] = await once(process, "message");
+const { steps } = settings;
+const padding = "x".repeat(settings.paddingBytes);
 
 async function write(send, job, step, headers) {
   const response = await send(`${settings.target}/orders`, {
     method: "POST",
     headers: { "Content-Type": "application/json", ...headers },
-    body: JSON.stringify({ job, step }),
+    body: JSON.stringify({ job, step, padding }),
   });
   assert.equal(response.status, 200);
   return (await response.json()).id;
@@ -22,7 +23,7 @@ const writeWithKey = (job, step) => write(fetch, job, step, { "Idempotency-Key":
 
 function bare() {
   return async (job) => {
-    for (const step of STEPS) await writeWithKey(job, step);
+    for (const step of steps) await writeWithKey(job, step);
   };
 }
 
@@ -34,7 +35,7 @@ function ringfence({ sdk, urls, token }) {
     const assignment = await client.assignJob(job, `order/${job}`);
     await client.take(assignment, async (lease) => {
       const send = guardFetch(lease);
-      for (const step of STEPS) await lease.step(step, job, () => write(send, job, step));
+      for (const step of steps) await lease.step(step, job, () => write(send, job, step));
     });
   };
 }
@@ -43,7 +44,7 @@ async function restate({ admin, ingress }) {
   const { createEndpointHandler, service } = await import("@restatedev/restate-sdk");
   const { connect, rpc } = await import("@restatedev/restate-sdk-clients");
   async function run(context, job) {
-    for (const step of STEPS) await context.run(step, () => writeWithKey(job, step));
+    for (const step of steps) await context.run(step, () => writeWithKey(job, step));
   }
   const orders = service({ name: "orders", handlers: { run } });
 
