@@ -133,6 +133,9 @@ export function guardFetch(
 
   return async (input, init) => {
     noteRequest();
+    const job = lease.run?.worker;
+    if (job?.moves.isDeclared) job.checkAddress(isRequest(input) ? input.url : String(input));
+
     const [method, caller] = [methodOf(input, init), { rereader, ...stepOf(lease) }];
     if (read || READS.includes(method)) {
       const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);

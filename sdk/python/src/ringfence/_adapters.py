@@ -15,7 +15,7 @@ from ._job.observer import OBSERVER, note_read, note_request
 from ._lease.evidence import CURRENT_WRITES
 from ._lease.freeze import wait_while_frozen
 from ._lease.lease import LeaseState
-from ._lease.step_context import RUNNING_STEPS, current_step, refuse_unnamed, step_of, unnamed
+from ._lease.step_context import RUNNING_STEPS, current_step, refuse, refuse_unnamed, step_of, unnamed
 from ._lease.view import LeaseView
 from ._request.attempt import CURRENT, Attempt, current_attempt
 from ._request.bodies import keep_async_body, keep_body
@@ -157,11 +157,19 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         return bool(reads and reads.gives_positions(request))
 
     def _run_reads(self) -> RunReads | None:
+        lease = self._lease_if_any()
+        return reads_of(lease.run) if lease else None
+
+    def _lease_if_any(self) -> LeaseState | None:
         """Unlike a write, a read needs no lease, and then belongs to no run."""
         source, step = self._source or CURRENT.get(None), current_step()
         view = source.lease if isinstance(source, Attempt) else source
-        lease = view._state if view else step.job.lease if step else current_takeover()
-        return reads_of(lease.run) if lease else None
+        return view._state if view else step.job.lease if step else current_takeover()
+
+    def _check_address(self, lease: LeaseState | None, request: Any) -> None:
+        job = lease.run.job if lease else None
+        if job and job.moves and (refusal := job.moves.refusal_of(str(request.url))):
+            refuse(refusal)
 
     def _note_read(self, request: Any, response: Any, began: int) -> None:
         note_read(request, response, is_gateway=False)
@@ -180,6 +188,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         return self._only_reads or request.method in READS
 
     def _mark_read(self, request: Any) -> None:
+        self._check_address(self._lease_if_any(), request)
         request.headers[_READ] = "true"
         if self._only_reads:
             request.headers.pop(KEY, None)
@@ -188,6 +197,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         if has_kept_body := self._needs_body(request):
             keep_body(request)
         source, lease = self._current_source(), self._current_lease()
+        self._check_address(lease, request)
         request.headers.update(source._headers() if isinstance(source, Attempt) else lease.headers(None))
 
         step = step_of(lease.run) if is_write(request) else None

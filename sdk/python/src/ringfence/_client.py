@@ -16,6 +16,7 @@ from ._job import assignment as _assignment
 from ._job import readiness, reservation
 from ._job.assignment_ids import path_of
 from ._job.cancel import FailedTakes, cancel
+from ._job.moves import Moves
 from ._keys.route import RoutingNames
 from ._lease.process_exit import handle_sigterm
 from ._lease.run import RunState
@@ -138,7 +139,8 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 the member that its first worker gets, which is `job.chosen`.
             redo: Whether to reopen a job that has finished or was canceled, and to let it repeat the writes
                 that a restore of a service's database has lost.
-            workers: The names of the tokens that may take it, besides the caller's. A trailing `*` matches any rest.
+            workers: The names of the tokens that may take it, besides the caller's. A trailing `*` matches
+                any rest.
             expires_in: Time for which it waits for a worker, also after one has failed. Default: 10 minutes.
             wait: Time to wait for conflicting leases and jobs to end. It can be `math.inf`. The job keeps its
                 position in the queue for up to 30 days.
@@ -172,6 +174,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         attempt: int | None = None,
         http: Any = None,
         routing: Sequence[str] | None = None,
+        moved: Mapping[str, str] | None = None,
     ) -> T:
         """Describe an attempt at a job. A `with` block takes it, and fences out any earlier worker.
 
@@ -194,18 +197,29 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             routing: The names of the headers and query parameters that select a service's database, besides
                 the usual ones such as `X-Tenant` and `region`. List a credential too if it selects one. With
                 any list, even an empty one, the worker makes no routing checks. Default: checks find them.
+            moved: The new origin of each guarded service that has moved, by its old one, as in
+                `{"https://old.example": "https://new.example"}`. The job then continues at the new address,
+                if that has the same database. A request to the old one raises `StepError` and is not sent.
 
         Raises:
             AssignmentError: On entry, if the job is finished, expired, canceled, foreign or has no history.
             Conflict: On entry, if another worker still holds the job after `wait`.
-            Unavailable: A guarded service that has writes of the job does not respond to the lookup.
+            Unavailable: A guarded service that has writes of the job does not respond to the lookup, or
+                has moved and cannot be shown to have the same database.
             LeaseLost: On exit, if the lease was lost, for example to another worker.
             OutcomeUnknown: On exit, if the write of a step is still unknown.
             WriteLost: On exit, if a restore of a service's database has lost a write.
         """
         request = millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall)
         takeover = _assignment.Takeover(
-            self._root, assignment, request, attempt, http, RoutingNames(routing), self._failed_takes
+            self._root,
+            assignment,
+            request,
+            attempt,
+            http,
+            RoutingNames(routing),
+            Moves(moved),
+            self._failed_takes,
         )
         return self._taken_class(takeover, seconds("wait", wait))
 

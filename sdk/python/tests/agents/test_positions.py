@@ -183,3 +183,11 @@ def test_a_full_header_has_the_version_of_the_last_read_if_all_have_one_position
     reads = header(",".join(f"{name}={position},{name};7={position}" for name in names))
     sent = header(str(positions(read_receipts("shop", reads)).header("shop")))
     assert list(sent.versions) == names[-8:]
+
+
+def test_a_conversation_keeps_the_positions_of_a_service_that_has_moved():
+    old, new = "http://old.test", "https://new.test"
+    receipts = read_receipts(service_of(old, False), header("A1"))
+    service = service_of(f"{new}/orders/7", False)
+    assert not Positions("job", receipts).header(service).general
+    assert str(Positions("job", receipts, {old: new}).header(service)) == expand("A1")

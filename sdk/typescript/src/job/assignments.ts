@@ -20,6 +20,7 @@ import type { Work } from "../run.js";
 import type { Reply } from "../transport/call.js";
 import { noteTakeError } from "./cancel.js";
 import { reserve } from "./reservation.js";
+import { Moves } from "./moves.js";
 import { takeovers } from "./takeover.js";
 import { Worker } from "./worker.js";
 
@@ -69,6 +70,12 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
    * makes no routing checks. Default: checks find them.
    */
   routing?: readonly string[];
+  /**
+   * The new origin of each guarded service that has moved, by its old one, as in
+   * `{ "https://old.example": "https://new.example" }`. The job then continues at the new address, and `take` throws
+   * `Unavailable` unless that has the same database. A request to the old one throws `StepError`. Default: none.
+   */
+  moved?: Readonly<Record<string, string>>;
 }
 
 export async function assignJob(
@@ -104,7 +111,8 @@ export async function take<T>(
   options: TakeOptions,
   work: Work<TakenLease, T>,
 ): Promise<T> {
-  const { fetch, routing, ...terms } = options;
+  const { fetch, routing, moved, ...terms } = options;
+  const moves = new Moves(moved);
   const declared = routing === undefined ? undefined : declare(routing);
   const { body, sentAt } = await takeWhenFree(client, checkId(assignment), terms).catch(async (error) => {
     await noteTakeError(client, assignment, error, { signal: options.signal });
@@ -122,7 +130,7 @@ export async function take<T>(
     if (!body.labels.strict_attempt) throw withoutHistory(assignment, body.name);
 
     const lease = run.adopt({ body: info, sentAt }, body.name, options);
-    const worker = (run.worker = new Worker(assignment, body.labels, lease, { fetch, declared }));
+    const worker = (run.worker = new Worker(assignment, body.labels, lease, { fetch, declared, moves }));
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
 
     const result = await worker.run(() => takeovers.run(takeover, () => lease.during(() => work(lease))));
@@ -156,7 +164,7 @@ async function takeWhenFree(
     attempt,
     signal,
     ...rest
-  }: Omit<TakeOptions, "fetch" | "routing">,
+  }: Omit<TakeOptions, "fetch" | "routing" | "moved">,
 ): Promise<Reply<RunInfo & { token: string }>> {
   rejectUnknown(rest);
   const deadline = now() + checkDuration("waitMs", waitMs);

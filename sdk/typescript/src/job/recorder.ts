@@ -1,5 +1,6 @@
 import {
   AlreadyWritten,
+  hasCode,
   LeaseLost,
   OutcomeUnknown,
   RingfenceError,
@@ -16,7 +17,8 @@ import { addAdvice, type JobRecord, resolveCommand } from "./advice.js";
 import { DeferredBegins } from "./deferral.js";
 import type { Begin, Finding, HistoryEvent, HistoryUpdate } from "./events.js";
 import { KnownEntries } from "./known.js";
-import type { Access, LookupResult } from "./lookup.js";
+import { type Access, type LookupResult, originOf } from "./lookup.js";
+import { declarationFor, mayBeWritten, type Moves } from "./moves.js";
 import { storedResponses } from "./responses.js";
 import { type LookupOptions, Routing } from "./routing.js";
 
@@ -34,14 +36,18 @@ export class Recorder {
   readonly attempt: number;
   readonly known: KnownEntries;
   readonly routing: Routing;
+  readonly moves: Moves;
   #sequence = 0;
+  /** An origin that has not responded to the latest lookups. */
+  #unreachable?: string;
 
   constructor(
     private readonly assignment: string,
     readonly lease: TakenLease,
     labels: Record<string, string>,
-    { fetch, declared }: LookupOptions,
+    { fetch, declared, moves }: LookupOptions,
   ) {
+    this.moves = moves;
     this.attempt = Number(labels.strict_attempt);
     this.known = new KnownEntries(this.attempt === 1 && !labels.history_incomplete);
     this.routing = new Routing(lease, declared, fetch);
@@ -49,6 +55,7 @@ export class Recorder {
 
   async job(): Promise<AssignedJob> {
     const job = await this.#call<AssignedJob>("GET", "");
+    if (this.moves.isDeclared) for (const entry of job.history) this.moves.translateEntry(entry);
     this.begins.observe(job);
     this.known.isCurrent = false;
     for (const entry of job.history) this.known.note(entry);
@@ -58,7 +65,17 @@ export class Recorder {
   /** Returns nothing if the step is new. Its next event then carries the `begin`. */
   async begin(begin: Begin): Promise<HistoryUpdate | undefined> {
     this.lease.check();
-    return this.begins.defer(begin, ++this.#sequence) ? undefined : this.recordSettled({ begin });
+    if (this.begins.defer(begin, ++this.#sequence)) return undefined;
+
+    // The input can contain the URL of a service that has moved, and the cluster has only its digest.
+    const digests = this.moves.digestsFor(begin.step, begin.arguments);
+    for (;;) {
+      try {
+        return await this.recordSettled({ begin: { ...begin, arguments: digests.shift()! } });
+      } catch (error) {
+        if (digests.length === 0 || !hasCode(error, "fingerprint_conflict")) throw error;
+      }
+    }
   }
 
   record(event: HistoryEvent): Promise<HistoryUpdate> {
@@ -81,6 +98,7 @@ export class Recorder {
     }
 
     this.begins.pending.delete(step);
+    if (this.moves.isDeclared) this.moves.translateUpdate(update);
     if (update.entry) this.known.note(update.entry);
     return update;
   }
@@ -95,7 +113,16 @@ export class Recorder {
     }
     await this.settle();
     checkStillWanted?.();
-    return this.record(event);
+    return this.record(event).catch((error) => {
+      const origin = error instanceof OutcomeUnknown && error.problem?.field === "step" && this.#unreachable;
+      throw origin ? addAdvice(error, declarationFor(origin)) : error;
+    });
+  }
+
+  /** Settles the history of the earlier attempts. Its lookups must not go to another database. */
+  async takeOver(): Promise<void> {
+    if (this.moves.isDeclared) await this.routing.checkMoves((await this.job()).history, this.moves);
+    await this.settle();
   }
 
   /** Compares the history with the records of the guarded services, reports the differences, and returns the result. */
@@ -147,7 +174,8 @@ export class Recorder {
       if (!route) return entry;
       const name = entry.name ?? undefined;
       const write = entry.called_in ? { step: name } : { key: entry.key, name };
-      return (await this.recordSettled({ send: { ...write, target: entry.target!, route } })).entry!;
+      const target = this.moves.targetToRecord(entry.target!, entry);
+      return (await this.recordSettled({ send: { ...write, target, route } })).entry!;
     } catch (error) {
       // A failure here must not look like a failed write.
       if (error instanceof RingfenceError) return entry;
@@ -182,6 +210,7 @@ export class Recorder {
 
   async #reportDifferences(entries: HistoryEntry[]): Promise<boolean> {
     let hasChanged = false;
+    this.#unreachable = undefined;
     for (const batch of this.routing.batches(entries)) {
       const report = await this.#findings(batch);
       if (report.length === 0) continue;
@@ -207,10 +236,15 @@ export class Recorder {
   async #findings(batch: HistoryEntry[]): Promise<Finding[]> {
     const found = await this.routing.find(batch, false).catch((error) => {
       if (!(error instanceof Unavailable)) throw error;
+      const origin = (this.#unreachable = originOf(batch.at(-1)!.target!));
       // A service that is down may be in the middle of a restore.
       const done = batch.find(({ outcome, guard }) => outcome === "done" && guard);
       const command = done && resolveCommand(this.lease.job, done, "--done");
-      if (command) throw addAdvice(error, `If the service has moved, check its data and run ${command}`);
+      if (!command) return;
+      throw addAdvice(
+        error,
+        `${declarationFor(origin)}. If its database is gone, check the data and run ${command}`,
+      );
     });
     if (!found) return [];
 
@@ -241,10 +275,6 @@ export class Recorder {
       throw isRunOver(error) ? new LeaseLost(this.lease.id, "run_ended", STOP_ATTEMPT) : error;
     }
   }
-}
-
-function mayBeWritten({ outcome }: HistoryEntry): boolean {
-  return outcome === "done" || outcome === "unknown";
 }
 
 function differenceOf(

@@ -26,7 +26,10 @@ export async function sendResumed(
 
   const [target, access] = [targetOf(request), recorder.routing.accessOfWrite(adapter.fetch, request)];
   const route = await recorder.checkedRoute(target, access, recorder.known.get(key)).catch(throwUnsent);
-  const { entry } = await announce({ target, route });
+  const { entry } = await announce({
+    target: recorder.moves.targetToRecord(target, recorder.known.get(key)),
+    route,
+  });
   const report = async (evidence: Evidence, response?: Response) => {
     const finding = findingOf(entry!, evidence, response);
     if (finding) await recorder.correctRoute(entry!, finding);

@@ -1,6 +1,6 @@
 /** Sends each lookup to the database of its write, and knows when it cannot show that it has. */
 import { isDeepStrictEqual } from "node:util";
-import { warnOnce } from "../common/errors.js";
+import { Unavailable, warnOnce } from "../common/errors.js";
 import type { HistoryEntry } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
 import type { Fetch, Prepared } from "../request/prepare.js";
@@ -20,7 +20,9 @@ import {
   SELECTS,
   storedParts,
 } from "../request/route.js";
+import { resolveCommand } from "./advice.js";
 import { type Access, lookUp, type LookupResult, originOf } from "./lookup.js";
+import { mayBeWritten, type Moves } from "./moves.js";
 import { databaseOf, ignoreOutage, Probes } from "./probes.js";
 
 const MAX_KEYS = 50;
@@ -31,6 +33,7 @@ export interface LookupOptions {
   fetch?: Fetch;
   /** Missing unless the worker has declared the names, so that no probe looks for others. */
   declared?: Declared;
+  moves: Moves;
 }
 
 type Recorded = HistoryEntry["route"];
@@ -163,6 +166,62 @@ export class Routing {
       "pass `take` a `fetch` that has the service's credentials and trusts its CA",
     );
     return undefined;
+  }
+
+  /** Throws unless each service that has moved shows the database that it had at its old address. */
+  async checkMoves(history: HistoryEntry[], moves: Moves): Promise<void> {
+    for (const old of moves.origins.keys()) {
+      const entries = history.filter((each) => {
+        const target = moves.oldTargetOf(each);
+        return target && originOf(target) === old;
+      });
+      const results = new Map<HistoryEntry, LookupResult | undefined>();
+      for (const batch of this.batches(entries)) {
+        const result = await this.find(batch, false);
+        for (const entry of batch) results.set(entry, result);
+      }
+
+      for (const entry of results.keys()) {
+        const problem = this.#doubtAbout(entry, results);
+        if (!problem) continue;
+        const command = resolveCommand(this.lease.job, entry, "--done|--again");
+        throw new Unavailable(
+          "unavailable",
+          `job "${this.lease.job}" has written nothing more: ${originOf(entry.target!)} ${problem}, and the write ` +
+            `"${entry.name ?? entry.number}" went to ${old}; correct \`moved\`, or check the data and run ${command}`,
+        );
+      }
+    }
+  }
+
+  /** Returns why the lookups may not have reached the database of a write. */
+  #doubtAbout(entry: HistoryEntry, results: Map<HistoryEntry, LookupResult | undefined>): string | undefined {
+    const result = results.get(entry);
+    const isSame = result && this.#shows(entry, result);
+    if (isSame === false) return "has another database";
+    // A write without an effect cannot be repeated.
+    if (isSame || !mayBeWritten(entry)) return undefined;
+    if (!result) return "does not answer lookups (pass a `fetch` that has its credentials and trusts its CA)";
+
+    // A write without a response names no database, but another on its route can.
+    const idOf = ({ guard }: LookupResult) => databaseOf(guard) ?? guard;
+    const isShown = [...results].some(
+      ([other, found]) =>
+        found?.guard &&
+        idOf(found) === idOf(result) &&
+        isDeepStrictEqual(other.route, entry.route) &&
+        this.#shows(other, found),
+    );
+    return isShown ? undefined : "cannot be shown to have the same database";
+  }
+
+  /** Returns whether a lookup has reached the database of a write, or `undefined` if nothing shows that. */
+  #shows(entry: HistoryEntry, result: LookupResult): boolean | undefined {
+    // A copy has the records too, so the IDs come first.
+    const [recorded, reached] = [databaseOf(entry.guard ?? undefined), databaseOf(result.guard)];
+    if (recorded && reached) return recorded === reached;
+    if (reached && hasMark(entry.route, DATABASE)) return !this.#isOtherDatabase(entry, result);
+    return result.records.has(entry.key) || this.#isGuardOf(entry, result) || undefined;
   }
 
   /** Returns the ways to try a lookup. The write's own credential may have expired. */

@@ -201,7 +201,8 @@ export class StepWrite {
 
   async #announceRequest(target: string, access: Access): Promise<void> {
     await this.#report();
-    await this.announce({ target, route: await this.recorder.checkedRoute(target, access, this.entry) });
+    const route = await this.recorder.checkedRoute(target, access, this.entry);
+    await this.announce({ target: this.recorder.moves.targetToRecord(target, this.entry), route });
   }
 
   /** Records that a request to `target`, or the claim of an operation's `key`, is about to be sent. */

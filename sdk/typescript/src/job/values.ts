@@ -7,10 +7,18 @@ import type { Lease } from "../lease.js";
 
 const MAX_RESULT_BYTES = 32 << 10;
 
+export function digestOf(text: string): string {
+  return `sha256:${createHash("sha256").update(text).digest("hex")}`;
+}
+
 export function digestInput(step: string, input: unknown): string {
+  return digestOf(encodeInput(step, input));
+}
+
+export function encodeInput(step: string, input: unknown): string {
   try {
     const list = input === undefined ? [] : [encodeCommand(input, "input")];
-    return `sha256:${createHash("sha256").update(canonicalJson(list)).digest("hex")}`;
+    return canonicalJson(list);
   } catch (error) {
     const { cause = error } = error as Error;
     throw new StepError(

@@ -11,6 +11,7 @@ import { warnAboutSteps } from "./advice.js";
 import { type Begin, targetOf } from "./events.js";
 import { type History, historyOf } from "./history.js";
 import { MissingWrites } from "./missing.js";
+import type { Moves } from "./moves.js";
 import { Recorder } from "./recorder.js";
 import { checkNotRefused, sendIfRead, unnamedWrite } from "./refusals.js";
 import { storedResponses } from "./responses.js";
@@ -18,7 +19,7 @@ import { sendResumed } from "./resumed-write.js";
 import type { LookupOptions } from "./routing.js";
 import { type OnceHooks, type StepCall, stepCalls, type StepResult, type StepRules } from "./step.js";
 import { Steps } from "./steps.js";
-import { digestInput, parseResult, resultProblem, serializeResult } from "./values.js";
+import { digestInput, digestOf, encodeInput, parseResult, resultProblem, serializeResult } from "./values.js";
 
 const MAX_AWAITED_APPROVALS = 100;
 
@@ -59,7 +60,7 @@ export class Worker {
 
   /** Runs the job's code between two comparisons of the history with the services' records, and finishes the job. */
   async run<T>(work: () => Promise<T>): Promise<T> {
-    if (this.attempt > 1) await this.#recorder.settle();
+    if (this.attempt > 1) await this.#recorder.takeOver();
     const result = await work();
 
     if (this.finishRefusal && !this.#ending) throw new StepError("invalid_transition", this.finishRefusal);
@@ -152,6 +153,10 @@ export class Worker {
     { undoes, rerunnable }: StepOptions,
   ): Promise<unknown> {
     const digest = digestInput(name, input);
+    const { moves } = this;
+    if (moves.isDeclared)
+      moves.noteArguments(digest, moves.formerTexts(encodeInput(name, input)).map(digestOf));
+
     const checkedWork = () => {
       // A loop can change the object before the function starts.
       if (typeof input !== "object" || digestInput(name, input) === digest) return work(input);
@@ -213,6 +218,17 @@ export class Worker {
     await this.adopt();
     request.init.headers.set("Idempotency-Key", randomUUID());
     return checkNotRefused(request, await adapter.send(request));
+  }
+
+  get moves(): Moves {
+    return this.#recorder.moves;
+  }
+
+  /** Throws if the URL is at the old address of a service that has moved. */
+  checkAddress(url: string): void {
+    const refusal = this.moves.refusalOf(url);
+    if (refusal && this.#call) this.#call.refusal = refusal;
+    if (refusal) throw refusal;
   }
 
   get lease(): TakenLease {

@@ -10,9 +10,9 @@ const POSITION = "Ringfence-Read-Position";
 const client = new Client();
 const workers = new Map();
 
-function take({ worker, assignment, attempt, roles }) {
+function take({ worker, assignment, attempt, moved, roles }) {
   return new Promise((resolve, reject) => {
-    const left = client.take(assignment, { attempt, ttlMs: 120_000 }, (lease) => {
+    const left = client.take(assignment, { attempt, moved, ttlMs: 120_000 }, (lease) => {
       const rule = new Rule(lease, roles);
       resolve({});
       return new Promise((leave) => workers.set(worker, { lease, rule, leave, left }));

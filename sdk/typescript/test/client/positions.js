@@ -5,7 +5,7 @@ import { Conflicts, readsBeforeAsking } from "../../dist/agents/checks/conflicts
 import { formatLabel, parseLabel } from "../../dist/agents/history/label.js";
 import { Ledger } from "../../dist/agents/history/ledger.js";
 import { FOREIGN, PositionHeader } from "../../dist/request/position-header.js";
-import { Positions, readReceipts } from "../../dist/agents/conversation/positions.js";
+import { Positions, readReceipts, serviceOf } from "../../dist/agents/conversation/positions.js";
 import { Writing } from "../../dist/agents/execution/requests.js";
 import { routes } from "../../dist/agents/execution/routes.js";
 import { Versions } from "../../dist/agents/conversation/versions.js";
@@ -40,6 +40,14 @@ describe("the read positions of an agent's write", () => {
       assert.equal(sent.replace(/writer=(?!1{32})[0-9a-f]{32}/, "writer=NEW"), expand(rest.header));
     });
   }
+
+  it("includes those of a service that has moved", () => {
+    const [old, current] = ["http://old.test", "https://new.test"];
+    const receipts = [expand(`p,${serviceOf(new URL(old), false)},A1`)];
+    const sent = (moved) =>
+      String(new Positions("job", receipts, moved).header(serviceOf(new URL(current), false)));
+    assert.deepEqual([sent([]), sent([[old, current]])], ["", expand("A1")]);
+  });
 
   it("has the latest direct reads that fit", () => {
     for (const { width, count } of [

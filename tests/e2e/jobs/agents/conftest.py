@@ -73,8 +73,8 @@ def warnings(driver: Driver, node_driver: Process, caplog: pytest.LogCaptureFixt
 
 @pytest.fixture
 def take(driver: Driver, order: Order, cleanup: ExitStack) -> Callable[..., Worker]:
-    def take(order: Order = order) -> Worker:
-        worker = Worker(driver, order)
+    def take(order: Order = order, moved: dict[str, str] | None = None) -> Worker:
+        worker = Worker(driver, order, moved)
         cleanup.callback(worker.send, "leave")
         return worker
 

@@ -45,7 +45,8 @@ class Python:
             return {"error": type(error).__name__, "text": str(error), "calls": calls, "approvals": approvals}
 
     def _take(self, command: Json) -> Json:
-        lease = self._shop.client.take(command["assignment"], attempt=command["attempt"], ttl=120).acquire()
+        options = {"attempt": command["attempt"], "moved": command["moved"]}
+        lease = self._shop.client.take(command["assignment"], ttl=120, **options).acquire()
         self._workers[command["worker"]] = (
             lease,
             Rule(lease._state.strict_job, Roles(**command["roles"]), Framework()),
@@ -158,10 +159,10 @@ class Worker:
 
     _attempts = itertools.count(1)
 
-    def __init__(self, driver: Driver, order: Order) -> None:
+    def __init__(self, driver: Driver, order: Order, moved: dict[str, str] | None = None) -> None:
         self._driver, self._order, self._id = driver, order, uuid4().hex
         roles = {"reads": ["read"], "delegates": ["billing", "packing"], "guarded": ["add", "save"]}
-        options = {"attempt": next(self._attempts), "roles": roles}
+        options = {"attempt": next(self._attempts), "roles": roles, "moved": moved or {}}
         taken = self.send("take", assignment=order.assignment, **options)
         assert not taken.error, taken.text
 

@@ -144,6 +144,20 @@ def test_a_plain_client_passes_positions_through_the_gateway(shop, stock):
     assert problem(save(160, listed(), "discount", key)) == stale and product.price == 300
 
 
+def test_a_conversation_continues_at_the_new_address_of_its_service(take, stock, product):
+    worker = take()
+    seen = [product.read(worker, "")]
+    seen.append(product.save(worker, 90, *seen))
+
+    # Without any fault, this only sends the requests to the front.
+    product.fail()
+    worker = take(moved={stock.url: stock.front.url})
+    seen.append(product.save(worker, 80, *seen))
+    assert product.price == 80, seen[-1].text
+    product.edit()
+    assert "412" in product.save(worker, 70, *seen).text and product.price == 200
+
+
 def test_the_oldest_position_outlasts_trimming_and_a_checkpoint(take, product):
     worker = take()
     product.read(worker, "")

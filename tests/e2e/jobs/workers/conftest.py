@@ -105,6 +105,13 @@ def shops(
         yield start
 
 
+@pytest.fixture(scope="package")
+def eu(postgres: Postgres, tenant: Tenant) -> Iterator[Shop]:
+    """A guarded service with a database of its own."""
+    with closing(MockUpstream()) as front, GuardedShop(postgres.create_database(), front, tenant) as shop:
+        yield shop
+
+
 @pytest.fixture(params=["guard", "explicit", pytest.param("transparent", marks=pytest.mark.long)])
 def kind(request: pytest.FixtureRequest) -> str:
     """The guard, or a mode of the gateway."""

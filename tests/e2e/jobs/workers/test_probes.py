@@ -29,12 +29,6 @@ ROUTES = {
 }
 
 
-@pytest.fixture(scope="module")
-def eu(postgres, tenant):
-    with closing(MockUpstream()) as front, GuardedShop(postgres.create_database(), front, tenant) as shop:
-        yield shop
-
-
 class Router:
     """Sends a request to the second database if any of its values ends with `-eu`."""
 

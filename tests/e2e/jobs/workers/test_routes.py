@@ -13,13 +13,13 @@ import ringfence
 from ringfence import AlreadyWritten, OutcomeUnknown
 
 from harness import REPOSITORY
-from harness.gateway import DROP, MockUpstream, Reply
+from harness.gateway import DROP, Reply
 from harness.selection import in_ci
 
 from .driver import Crash, Driver
 from .marks import guard_only
 from .sdks import needs
-from .shop import INVALID, GuardedShop
+from .shop import INVALID
 
 pytestmark = guard_only
 SECRET = "secret-of-eu"
@@ -33,12 +33,6 @@ ROUTES = {
 }
 DECLARED = ["x-pool", "Authorization", "token"]
 some_routes = pytest.mark.parametrize("route", ["header", "credential"])
-
-
-@pytest.fixture(scope="module")
-def eu(postgres, tenant):
-    with closing(MockUpstream()) as front, GuardedShop(postgres.create_database(), front, tenant) as shop:
-        yield shop
 
 
 @pytest.fixture(scope="module")

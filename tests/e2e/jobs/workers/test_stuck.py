@@ -85,7 +85,7 @@ def test_person_decides_on_a_step_whose_arguments_have_changed(order, decision, 
 
 
 @pytest.mark.parametrize("stopped", in_ci(["finish", "retry"], "retry"))
-def test_job_waits_for_a_service_that_has_moved_until_a_person_confirms_its_write(
+def test_job_waits_for_a_service_that_is_gone_until_a_person_confirms_its_write(
     shop, order, upstream, driver, stopped
 ):
     upstream.default, new_url, order.url = shop.forward, order.url, f"{upstream.url}/orders/{order.name}"

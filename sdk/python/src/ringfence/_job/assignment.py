@@ -22,6 +22,7 @@ from .assignment_ids import path_of
 from .cancel import FailedTakes
 from .job import StrictJob
 from .lookup import Lookups
+from .moves import Moves
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
@@ -57,12 +58,13 @@ class Takeover(LeaseState):
         queue_attempt: int | None,
         http: Any,
         routing: RoutingNames,
+        moves: Moves,
         failed_takes: FailedTakes,
     ) -> None:
         super().__init__(RunState(worker, {}), request, worker.blocking)
         self._path, self._queue_attempt = path_of(assignment), queue_attempt
         self._assignment, self._failed_takes = assignment, failed_takes
-        self._lookups = Lookups(self, http, routing)
+        self._lookups, self._moves = Lookups(self, http, routing), moves
         self._name = ""
         self._outer: Takeover | None = None
         self._has_tried_to_pause = False
@@ -104,7 +106,7 @@ class Takeover(LeaseState):
             )
             self._keep(await self._wait(0).for_grant(Reply(run["leases"][0], sent)))
             if job.attempt > 1:
-                await job.settle(self._session)
+                await job.take_over(self._session)
         except BaseException as error:
             if not isinstance(error, GeneratorExit):
                 await self._end_run("failed")
@@ -135,7 +137,7 @@ class Takeover(LeaseState):
                 "worker that has not been upgraded, or check its writes and use `assign_job` with a new name",
                 code="invalid_transition",
             )
-        return StrictJob(self, self._path, int(labels["strict_attempt"]), self._lookups)
+        return StrictJob(self, self._path, int(labels["strict_attempt"]), self._lookups, self._moves)
 
     async def release(self, check: bool = False) -> None:
         """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""

@@ -16,7 +16,7 @@ from .job import StrictJob, needs_settling
 from .observer import OBSERVER
 from .records import Begin, End, Entry
 from .step import UNRECORDED, Step
-from .values import StepValues, takes_keyword
+from .values import StepValues, digest_of, takes_keyword
 
 
 @dataclass(frozen=True)
@@ -40,6 +40,9 @@ async def run_step(
     is_option = "rerunnable" in kwargs and not takes_keyword(function, "rerunnable")
     is_rerunnable = is_option and bool(kwargs.pop("rerunnable"))
     values = StepValues(name, function, args, kwargs)
+    if job.moves:
+        former = job.moves.former_texts(values.arguments_text)
+        job.moves.note_arguments(values.arguments, [digest_of(each) for each in former])
 
     begin = Begin(name, values.arguments, undoes, is_rerunnable)
     encode = functools.partial(values.encode, problem_of=job.result_problem)

@@ -259,8 +259,9 @@ class ResumedExchange(_RecordedExchange):
         key = key_of(self._request)
         write = Write(key=key, name=self._name)
         if not self._is_gateway:
-            route = await self._checked_route(self._job.entries.get(key))
-            write = replace(write, target=self._target, route=route)
+            earlier = self._job.entries.get(key)
+            target = earlier.target_to_record(self._target) if earlier else self._target
+            write = replace(write, target=target, route=await self._checked_route(earlier))
         if write.name or write.target:
             self._entry = await self._job.announce(self._session, write)
         self._is_announced = True

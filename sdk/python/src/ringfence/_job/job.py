@@ -12,10 +12,11 @@ from .._common.time import now
 from .._common.types import Json, present
 from .._transport.session import Call, Session
 from ..errors import Error, OutcomeUnknown, StepError
-from .advice import finish_warnings, resolve_command
+from .advice import add_advice, finish_warnings, resolve_command
 from .deferral import DeferredBegins
 from .history import History, history_of
 from .lookup import Lookups
+from .moves import Moves, declaration_for
 from .records import Begin, End, Entry, Finding, FindingKind, JobRecord, Update, Write, to_json
 from .refused import Refusals
 from .responses import stored_responses
@@ -37,13 +38,13 @@ MAX_RESULT_BYTES = 32 << 10
 class StrictJob:
     """The methods take a session, because a blocking client can write under an asynchronous lease."""
 
-    def __init__(self, lease: "Takeover", path: str, attempt: int, lookups: Lookups) -> None:
+    def __init__(self, lease: "Takeover", path: str, attempt: int, lookups: Lookups, moves: Moves) -> None:
         self.lease, self.attempt = lease, attempt
         self.undone_work: Json = {}
         """The fields of the request to finish that list the job's unapplied calls."""
         self.should_withdraw = False
         """Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval."""
-        self.lookups = lookups
+        self.lookups, self.moves = lookups, moves
         self.routing = Routing(lease.job, lookups)
         self.is_resumed = self.is_adopting = False
         self.finish_refusal: str | None = None
@@ -75,10 +76,14 @@ class StrictJob:
             return dict((await session.send(call)).body)
         except Error as error:
             self.lease.raise_if_lost(error)
+            if self.routing.unreachable and isinstance(error, OutcomeUnknown) and needs_settling(error):
+                add_advice(error, declaration_for(self.routing.unreachable))
             raise
 
     async def read(self, session: Session) -> JobRecord:
         job = JobRecord.parse(await self._send(session, Call("GET", self._path)))
+        if self.moves:
+            job = self.moves.job(job)
         self.begins.observe(job)
         self.entries.update({entry.key: entry for entry in job.history})
         return job
@@ -94,6 +99,8 @@ class StrictJob:
             begin=deferred and to_json(deferred.begin),
         )
         update = Update.parse(await self._send(session, Call("POST", f"{self._path}/history", body)))
+        if self.moves:
+            update = self.moves.update(update)
 
         self.begins.pending.pop(step, None)
         if update.entry:
@@ -101,7 +108,18 @@ class StrictJob:
         return update
 
     async def begin(self, session: Session, begin: Begin) -> Update:
-        return await self._record(session, "begin", begin)
+        if not self.moves:
+            return await self._record(session, "begin", begin)
+
+        # The arguments can contain the service's URL, and the cluster has only their digest.
+        *others, last = self.moves.digests_for(begin.step, begin.arguments)
+        for digest in others:
+            try:
+                return await self._record(session, "begin", replace(begin, arguments=digest))
+            except StepError as error:
+                if error.code != "fingerprint_conflict":
+                    raise
+        return await self._record(session, "begin", replace(begin, arguments=last))
 
     async def end(self, session: Session, end: End) -> Update:
         return await self._record(session, "end", end, end.step)
@@ -148,8 +166,15 @@ class StrictJob:
         with suppress(Error):
             if route := await self.routing.corrected_route(session, entry, guard):
                 write = Write(key=entry.key, name=entry.name) if self.is_resumed else Write(entry.name)
-                return await self.announce(session, replace(write, target=entry.target, route=route))
+                target = entry.target_to_record(entry.target)
+                return await self.announce(session, replace(write, target=target, route=route))
         return entry
+
+    async def take_over(self, session: Session) -> None:
+        """Settle the history of the earlier attempts. Its lookups must not go to another database."""
+        if self.moves:
+            await self.routing.check_moves(session, (await self.read(session)).history)
+        await self.settle(session)
 
     async def settle(self, session: Session, only: int | None = None) -> JobRecord:
         """Bring the history up to date with the targets, and return the job. `only` selects one entry."""

@@ -77,6 +77,8 @@ class Entry:
     outcome: Outcome
     name: str | None = None
     target: str | None = None
+    old_target: str | None = None
+    """The target that the cluster has, if the service has moved since."""
     route: Route | None = None
     operation: str | None = None
     approval_operation: str | None = None
@@ -119,6 +121,11 @@ class Entry:
         is_resumed = bool(self.name) and not (self.called_in or self.operation or self.resolution)
         is_out_of_reach = self.outcome == "unknown" and bool(self.route and self.route.has(SELECTS))
         return is_resumed and (self.is_unwritten or is_out_of_reach) and self.status is None
+
+    def target_to_record(self, target: str | None) -> str | None:
+        """The cluster accepts no other target for a write that may have taken effect."""
+        is_resend = target == self.target and not self.is_unwritten
+        return self.old_target if self.old_target and is_resend else target
 
     def finding(self, kind: FindingKind, status: int | None = None, guard: str | None = None) -> Finding:
         return Finding(self.number, self.sends, kind, status, guard)

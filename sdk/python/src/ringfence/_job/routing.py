@@ -13,6 +13,7 @@ from .._transport.session import Session
 from ..errors import Unavailable
 from .advice import resolve_command
 from .lookup import GuardRecord, LookupResult, Lookups, origin_of, url_of
+from .moves import declaration_for
 from .probes import Probes, Verdict, database_of
 from .records import Entry
 
@@ -42,6 +43,8 @@ class Routing:
         self._job, self._lookups = job, lookups
         self.names = lookups.names
         self.has_probes = not self.names.is_complete
+        self.unreachable: str | None = None
+        """An origin that has not responded to the latest lookups."""
         self._probes = Probes(job, lookups)
         self._sent: dict[str, Parts] = {}
         self._revealed: dict[tuple[str, Part], Part] = {}
@@ -135,9 +138,65 @@ class Routing:
             if origin in outages and done:
                 command = resolve_command(self._job, done[0].label, "--done")
                 raise Unavailable(
-                    f"{outages[origin]}. If the service has moved, check its data and run {command}"
+                    f"{outages[origin]}. {declaration_for(origin)}. If its database is gone, check the data "
+                    f"and run {command}"
                 )
+        self.unreachable = next(iter(outages), None)
         return found
+
+    async def check_moves(self, session: Session, history: Iterable[Entry]) -> None:
+        """Raise unless each service that has moved shows the database that it had at its old address."""
+        services = defaultdict(list)
+        for entry in history:
+            if entry.old_target:
+                services[origin_of(url_of(entry.old_target))].append(entry)
+
+        for old, entries in services.items():
+            results: dict[int, LookupResult] = {}
+            batches = list(self._batches(entries))
+            for batch in batches:
+                for each in await self._find_batch(session, batch, responses=False):
+                    results[each.entry.number] = each.result
+            if failure := self._unproven([each for batch in batches for each in batch], results):
+                raise self._move_error(old, *failure)
+
+    def _unproven(self, entries: list[Entry], results: dict[int, LookupResult]) -> tuple[Entry, str] | None:
+        """Return a write whose database the lookups may not have reached, and the reason."""
+        answered = [(each, results[each.number]) for each in entries if each.number in results]
+        proven = {
+            (each.route, _identity_of(result)) for each, result in answered if self._shows(each, result)
+        }
+
+        for entry in entries:
+            result = results.get(entry.number)
+            is_same = self._shows(entry, result) if result else None
+            if is_same is False:
+                return entry, "has another database"
+            # A write without an effect cannot be repeated.
+            if is_same or entry.is_unwritten:
+                continue
+            if not result:
+                return entry, "does not answer lookups (pass a client with its credentials and CA as `http`)"
+            # A write without a response names no database, but another on its route can.
+            if not result.guard or (entry.route, _identity_of(result)) not in proven:
+                return entry, "cannot be shown to have the same database"
+        return None
+
+    def _shows(self, entry: Entry, result: LookupResult) -> bool | None:
+        """Return whether a lookup has reached the database of a write, or `None` if nothing shows that."""
+        # A copy has the records too, so the IDs come first.
+        if database_of(entry.guard) and database_of(result.guard):
+            return database_of(entry.guard) == database_of(result.guard)
+        if _route_of(entry).has(DATABASE) and database_of(result.guard):
+            return not self._is_other_database(entry, result)
+        return entry.key in result.records or self._is_guard_of(entry, result) or None
+
+    def _move_error(self, old: str, entry: Entry, problem: str) -> Unavailable:
+        command = resolve_command(self._job, entry.label, "--done|--again")
+        return Unavailable(
+            f"job {self._job!r} has written nothing more: {_origin_of(entry)} {problem}, and the write "
+            f"{entry.label!r} went to {old}; correct `moved`, or check the data and run {command}"
+        )
 
     def _batches(self, entries: Iterable[Entry]) -> Iterator[list[Entry]]:
         """Group the writes that one lookup can cover. Those with the same guard are in one database."""
@@ -219,6 +278,10 @@ class Routing:
 
     def _identity(self, parts: Parts) -> set[Part]:
         return self.names.identity_of(self._job, self.names.route_of(self._job, parts))
+
+
+def _identity_of(result: LookupResult) -> str | None:
+    return database_of(result.guard) or result.guard
 
 
 def _route_of(entry: Entry) -> Route:

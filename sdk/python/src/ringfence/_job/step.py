@@ -124,6 +124,7 @@ class Step:
         self, session: Session, key: str | None = None, target: str | None = None, route: Route | None = None
     ) -> None:
         await self.report(session)
+        target = self.entry.target_to_record(target)
         self.entry = await self.job.announce(session, Write(self.name, key, target=target, route=route))
 
     @contextmanager

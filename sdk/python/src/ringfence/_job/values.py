@@ -16,6 +16,10 @@ from .._values.signature import Signature
 from ..errors import InvalidRequest, StepError
 
 
+def digest_of(arguments: str) -> str:
+    return "sha256:" + hashlib.sha256(arguments.encode()).hexdigest()
+
+
 class StepValues:
     def __init__(self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Json) -> None:
         self._name = name
@@ -29,7 +33,8 @@ class StepValues:
                 f"the step {name!r} cannot run: {error}; pass only the values that identify its effect, and "
                 "bind the others with a closure or functools.partial"
             ) from None
-        self.arguments = "sha256:" + hashlib.sha256(rfc8785.dumps(passed)).hexdigest()
+        self.arguments_text = rfc8785.dumps(passed).decode()
+        self.arguments = digest_of(self.arguments_text)
         self._hint = signature.initial_result_hint
 
     def encode(self, value: Any, problem_of: Callable[[str], str | None]) -> str:

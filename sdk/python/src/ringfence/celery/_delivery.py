@@ -1,8 +1,9 @@
 """Handles one delivery of a message that carries an assignment."""
 
+import functools
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NoReturn
@@ -59,6 +60,7 @@ class Delivery:
     ttl_s: float
     http: Any
     routing: Sequence[str] | None
+    moved: Mapping[str, str]
     waits_for_approval: bool = False
     # An exception of the job's own code, which says nothing about this assignment whatever its type.
     _job_error: Exception | None = None
@@ -156,15 +158,20 @@ class Delivery:
         self._postpone("it waits for an approver", delay_s, **{READINESS_CHECKS: checks})
 
     def _take(self) -> TakenLease:
+        take = functools.partial(
+            self.client.take,
+            self.assignment,
+            ttl=self.ttl_s,
+            http=self.http,
+            routing=self.routing,
+            moved=self.moved,
+        )
         if not self._is_queued:
-            return self.client.take(self.assignment, ttl=self.ttl_s, http=self.http, routing=self.routing)
+            return take()
 
         # Redis also redelivers a job that merely outlasts the visibility timeout. Such a copy has the same
         # number, so it replaces no worker. It waits in the queue, where it occupies none.
-        attempt = self.task.request.retries + 1
-        return self.client.take(
-            self.assignment, ttl=self.ttl_s, http=self.http, routing=self.routing, attempt=attempt, wait=0
-        )
+        return take(attempt=self.task.request.retries + 1, wait=0)
 
     def _has_finished(self, lease: TakenLease) -> bool:
         """Find out whether a finish without a response took effect. No later delivery continues the chain."""

@@ -2,7 +2,7 @@
 
 import functools
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from celery import Celery, Task, signals
@@ -12,6 +12,7 @@ from .._client import Client
 from .._common.time import Duration, seconds
 from .._handles import TakenLease
 from .._job.approval_waits import is_denial
+from .._job.moves import Moves
 from ..errors import AssignmentError, AssignmentPaused, ConfigurationError, StepError, WriteLost
 from ._delivery import Delivery, is_held_error
 
@@ -30,6 +31,7 @@ def assigned_task(
     ttl: Duration = 10,
     http: Any = None,
     routing: Sequence[str] | None = None,
+    moved: Mapping[str, str] | None = None,
     wait_for_approval: bool = False,
     **options: Any,
 ) -> "Callable[[Callable[Concatenate[TakenLease, P], T]], Task[Concatenate[str, P], T | None]]":
@@ -57,6 +59,7 @@ def assigned_task(
         ttl: As for `Client.take`. Also the delay of a message that returns to the queue.
         http: As for `Client.take`.
         routing: As for `Client.take`.
+        moved: As for `Client.take`.
         wait_for_approval: Whether to wait for an approver in the queue, and then run again. The job pauses if
             the function raises `ApprovalPending` or `Unfinished` with `approvals`, or an error whose
             `response` is a gateway's `approval_pending`. The function can also pause with approvals itself.
@@ -81,6 +84,7 @@ def assigned_task(
         # Options become class attributes, so a function would turn into a method.
         "ringfence_http": staticmethod(http) if callable(http) else http,
         "ringfence_routing": routing,
+        "ringfence_moved": Moves(moved).origins,
         "ringfence_waits": wait_for_approval,
     }
 
@@ -112,6 +116,7 @@ class AssignedTask:
     ringfence_ttl_s: float
     ringfence_http: Any
     ringfence_routing: Sequence[str] | None
+    ringfence_moved: Mapping[str, str]
     ringfence_waits: bool
 
     @classmethod
@@ -134,6 +139,7 @@ class AssignedTask:
             self.ringfence_ttl_s,
             self.ringfence_http,
             self.ringfence_routing,
+            self.ringfence_moved,
             self.ringfence_waits,
         )
 

@@ -2,7 +2,7 @@
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_type_hints, overload
 
@@ -14,6 +14,7 @@ from .._common.io import plain_result
 from .._common.time import Duration
 from .._handles import AsyncTakenLease, TakenLease
 from .._job.approval_waits import pause_if_pending
+from .._job.moves import Moves
 from ..errors import ConfigurationError
 from ._assigner import WAITS_SUFFIX
 from ._failures import classified_errors, classified_job_errors
@@ -26,7 +27,12 @@ Function = Callable[..., Any]
 
 @overload
 def assigned(
-    client: AsyncClient, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] | None = None
+    client: AsyncClient,
+    *,
+    ttl: Duration = 10,
+    http: Any = None,
+    routing: Sequence[str] | None = None,
+    moved: Mapping[str, str] | None = None,
 ) -> Callable[
     [Callable[Concatenate[AsyncTakenLease, P], Awaitable[T]]],
     Callable[Concatenate[str, P], Awaitable[T | None]],
@@ -35,7 +41,12 @@ def assigned(
 
 @overload
 def assigned(
-    client: Client, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] | None = None
+    client: Client,
+    *,
+    ttl: Duration = 10,
+    http: Any = None,
+    routing: Sequence[str] | None = None,
+    moved: Mapping[str, str] | None = None,
 ) -> Callable[[Callable[Concatenate[TakenLease, P], T]], Callable[Concatenate[str, P], T | None]]: ...
 
 
@@ -45,6 +56,7 @@ def assigned(
     ttl: Duration = 10,
     http: Any = None,
     routing: Sequence[str] | None = None,
+    moved: Mapping[str, str] | None = None,
 ) -> Callable[[Function], Function]:
     """Make an activity take the job whose ID is its first argument, and pass the job in its place.
 
@@ -62,13 +74,15 @@ def assigned(
         ttl: As for `Client.take`.
         http: As for `Client.take`.
         routing: As for `Client.take`.
+        moved: As for `Client.take`.
     """
+    options = {"ttl": ttl, "http": http, "routing": routing, "moved": Moves(moved).origins}
 
     def decorate(function: Function) -> Function:
         _check(function, client)
         if isinstance(client, AsyncClient):
-            return _describe(_awaiting(function, client, ttl=ttl, http=http, routing=routing), function)
-        return _describe(_blocking(function, client, ttl=ttl, http=http, routing=routing), function)
+            return _describe(_awaiting(function, client, **options), function)
+        return _describe(_blocking(function, client, **options), function)
 
     return decorate
 

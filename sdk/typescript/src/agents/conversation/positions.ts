@@ -97,8 +97,12 @@ export class Positions {
   readonly #versions = new Map<string, string>();
   readonly #writers = new Map<string, string>();
   readonly #actions = new Actions();
+  readonly #moved = new Map<string, string>();
 
-  constructor(job: string, receipts: Iterable<string> = []) {
+  /** `moved` has the new origins of services, whose receipts can name the old ones. */
+  constructor(job: string, receipts: Iterable<string> = [], moved: Iterable<[string, string]> = []) {
+    for (const [old, current] of moved)
+      this.#moved.set(serviceOf(new URL(old), false), serviceOf(new URL(current), false));
     this.#job = shortHash(job).slice(0, 10);
     this.apply(receipts);
   }
@@ -115,7 +119,7 @@ export class Positions {
       else if (kind === OLDEST && job === this.#job) this.#add(service, value);
       else if (kind === WRITER && !job) this.#loseWriter();
       // Two jobs can continue the same messages, and neither sees the writes of the other.
-      else if (kind === WRITER && job === this.#job) this.#writers.set(service, value);
+      else if (kind === WRITER && job === this.#job) this.#writers.set(this.#current(service), value);
     }
   }
 
@@ -124,7 +128,12 @@ export class Positions {
     this.hasLostWriter = true;
   }
 
+  #current(service: string): string {
+    return this.#moved.get(service) ?? service;
+  }
+
   #add(service: string, position: string, resource = ""): void {
+    service = this.#current(service);
     const epoch = epochOf(position);
     this.#epochs.set(service, (this.#epochs.get(service) ?? new Set<string>()).add(epoch));
     this.#oldest.set(epoch, older(position, this.#oldest.get(epoch)));
@@ -139,7 +148,7 @@ export class Positions {
   /** Adds the oldest positions of results that may have been trimmed. They permit no further write. */
   recall(earlier: Positions): void {
     for (const [service, position] of earlier.#general())
-      this.#add(this.#epochs.has(service) ? service : NO_SERVICE, position);
+      this.#add(this.#epochs.has(this.#current(service)) ? service : NO_SERVICE, position);
   }
 
   #general(): GeneralRead[] {
@@ -170,6 +179,7 @@ export class Positions {
 
   /** Returns what a write sends, which is nothing unless the service has given a position. */
   header(service: string, isWholeOrigin = false): PositionHeader {
+    service = this.#current(service);
     const prefix = isWholeOrigin ? service.split(".")[0]! : service;
     const epochs = new Set(
       [...this.#epochs].flatMap(([name, each]) => (name.startsWith(prefix) ? [...each] : [])),

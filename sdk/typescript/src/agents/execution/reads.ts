@@ -84,7 +84,7 @@ export class Reads {
 
   positions(call: Call, parent?: Positions): Positions {
     const inherited = parent ? [...parent.carried(), ...parent.directReceipts()] : [];
-    const positions = new Positions(this.job, [...inherited, ...call.receipts]);
+    const positions = new Positions(this.job, [...inherited, ...call.receipts], this.worker.moves.origins);
     for (const [earlier, receipts] of this.#absences)
       if (earlier.delegation === call.delegation && earlier.reply !== call.reply) positions.apply(receipts);
     positions.recall(this.#oldest);

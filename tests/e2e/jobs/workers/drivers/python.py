@@ -87,6 +87,7 @@ class Driver:
             attempt=command.get("attempt"),
             http=http,
             routing=command.get("routing"),
+            **_given(command, "moved"),
         )
         self._leases[command["worker"]] = lease.acquire()
         return lease.attempt

@@ -18,13 +18,13 @@ function clientOf({ url, token }) {
 
 /** Keeps the callback of `take` running until a later command ends it. */
 function take(command) {
-  const { assignment, ttl_ms: ttlMs, wait_ms: waitMs, attempt, headers, routing } = command;
+  const { assignment, ttl_ms: ttlMs, wait_ms: waitMs, attempt, headers, routing, moved } = command;
   const signed =
     headers && ((url, init) => fetch(url, { ...init, headers: { ...headers, ...init.headers } }));
   return new Promise((taken, failed) => {
     const ended = clientOf(command).take(
       assignment,
-      { ttlMs, waitMs, attempt, routing, fetch: signed },
+      { ttlMs, waitMs, attempt, routing, moved, fetch: signed },
       (lease) =>
         new Promise((resolve) => {
           workers.set(command.worker, { lease, end: (result) => (resolve(result), ended) });

@@ -1,6 +1,6 @@
 """The read positions of a conversation, from its receipts. This module does no I/O."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
@@ -84,8 +84,12 @@ class PositionPin:
 class Positions:
     """An epoch names one database, so all services that have given its positions share them."""
 
-    def __init__(self, job: str, receipts: Iterable[str] = ()) -> None:
+    def __init__(
+        self, job: str, receipts: Iterable[str] = (), moved: Mapping[str, str] | None = None
+    ) -> None:
+        """`moved` has the new origins of services, whose receipts can name the old ones."""
         self._job = short_hash(job)[:10]
+        self._moved = {service_of(old, False): service_of(new, False) for old, new in (moved or {}).items()}
         self._epochs: dict[str, set[str]] = {}
         """The epochs of each service."""
         self._oldest: dict[str, str] = {}
@@ -118,11 +122,14 @@ class Positions:
                 self.has_lost_writer = True
             # Two jobs can continue the same messages, and neither sees the writes of the other.
             elif kind == WRITER and fields[0] == self._job:
-                self._writers[fields[1]] = fields[2]
+                self._writers[self._current(fields[1])] = fields[2]
+
+    def _current(self, service: str) -> str:
+        return self._moved.get(service, service)
 
     def _add(self, service: str, position: str, resource: str = "") -> None:
         epoch = epoch_of(position)
-        self._epochs.setdefault(service, set()).add(epoch)
+        self._epochs.setdefault(self._current(service), set()).add(epoch)
         self._oldest[epoch] = min(position, self._oldest.get(epoch, position))
         self._newest[epoch] = max(position, self._newest.get(epoch, position))
         if resource and position >= self._direct.get((epoch, resource), position):
@@ -132,7 +139,7 @@ class Positions:
     def recall(self, earlier: "Positions") -> None:
         """Add the oldest positions of results that may have been trimmed. They permit no further write."""
         for service, position in earlier._general():
-            self._add(service if service in self._epochs else NO_SERVICE, position)
+            self._add(service if self._current(service) in self._epochs else NO_SERVICE, position)
 
     def _general(self) -> list[tuple[str, str]]:
         pairs = [(service, self._oldest[each]) for service, epochs in self._epochs.items() for each in epochs]
@@ -156,6 +163,7 @@ class Positions:
 
     def header(self, service: str, is_whole_origin: bool = False) -> PositionHeader:
         """Return what a write sends, which is nothing unless the service has given a position."""
+        service = self._current(service)
         prefix = service.partition(".")[0] if is_whole_origin else service
         epochs = {epoch for name, each in self._epochs.items() if name.startswith(prefix) for epoch in each}
         if not epochs:

@@ -84,7 +84,7 @@ class Reads:
 
     def positions(self, call: Call, parent: Positions | None = None) -> Positions:
         inherited = [*parent.carried(), *parent.direct_receipts()] if parent else []
-        positions = Positions(self._name, [*inherited, *call.receipts])
+        positions = Positions(self._name, [*inherited, *call.receipts], self._job.moves.origins)
         for earlier, receipts in self._absences:
             if earlier.delegation == call.delegation and earlier.reply != call.reply:
                 positions.apply(receipts)
