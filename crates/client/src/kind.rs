@@ -1,6 +1,6 @@
 //! The kinds of error on which a caller decides what to do next.
 use crate::{Error, Lost, job::JobError};
-use ringfence_protocol::{ErrorCode, Problem, problem::Applied};
+use ringfence_protocol::{ErrorCode, OperationState, Problem, problem::Applied};
 use std::iter::successors;
 
 /// The kind of an error of the client, a lease, a job or a guarded request.
@@ -29,6 +29,18 @@ pub enum ErrorKind {
     OutcomeUnknown,
     /// The request had no effect, and can be retried.
     Unavailable,
+    /// A write awaits a person's decision, and has had no effect. Continue the job once it is ready.
+    ApprovalPending,
+    /// A person or a rule has denied a write. Do not retry, because the denial is final.
+    ApprovalDenied,
+    /// The job has already finished. Drop its message.
+    JobFinished,
+    /// The job is paused. Drop its message, because [continuing](crate::Client::continue_job) it gives it a new ID.
+    JobPaused,
+    /// The job was canceled. Drop its message.
+    JobCanceled,
+    /// No worker took the job in time, or its lifetime has passed. It can be [continued](crate::Client::continue_job).
+    JobExpired,
     /// Any other error.
     Other,
 }
@@ -60,10 +72,11 @@ impl ErrorKind {
         of_job.or_else(|| error.downcast_ref::<Error>().map(Error::kind))
     }
 
-    fn of_problem(problem: &Problem) -> Self {
+    pub(crate) fn of_problem(problem: &Problem) -> Self {
         use ErrorCode::{
-            AlreadyHeld, Deadlock, Internal, LeaseEnded, OutcomeUncertain, OutcomeUnknown, RunEnded,
-            StaleFence, StaleVersion, WriteSetConflict,
+            AlreadyHeld, ApprovalDenied, ApprovalPending, AssignmentExpired, AssignmentFinished, Deadlock,
+            Internal, LeaseEnded, OutcomeUncertain, OutcomeUnknown, RunEnded, StaleFence, StaleVersion,
+            WriteSetConflict,
         };
 
         let code = problem.error;
@@ -77,6 +90,18 @@ impl ErrorKind {
             Self::LeaseLost
         } else if code == StaleVersion {
             Self::Stale
+        } else if code == ApprovalPending {
+            Self::ApprovalPending
+        } else if code == ApprovalDenied {
+            Self::ApprovalDenied
+        } else if code == AssignmentFinished {
+            Self::JobFinished
+        } else if code == AssignmentExpired && problem.state == Some(OperationState::Canceled) {
+            Self::JobCanceled
+        } else if code == AssignmentExpired && problem.field.as_deref() == Some("paused") {
+            Self::JobPaused
+        } else if code == AssignmentExpired {
+            Self::JobExpired
         } else if matches!(problem.status, 429 | 503) {
             Self::Unavailable
         } else {

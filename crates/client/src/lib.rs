@@ -78,6 +78,7 @@ mod header_budget;
 mod hold;
 pub mod job;
 mod kind;
+mod listing;
 mod liveness;
 mod nodes;
 mod query;
@@ -109,6 +110,7 @@ pub use hold::{
     TakenAssignment, TimingError, local_deadline,
 };
 pub use kind::ErrorKind;
+pub use listing::Listing;
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use query::{LeaseFilter, PageOf, RunFilter};
 #[cfg(feature = "reqwest")]
@@ -120,3 +122,8 @@ pub use ringfence_protocol::{self as protocol, Mode, Role, RunId};
 pub use run::{LeaseBuilder, RunBuilder, RunHandle, RunLease};
 pub use transport::{Chunks, Exchange, SendError, StreamExchange, Transport};
 pub use write_set::WriteSet;
+
+/// Compiles the guide's excerpts.
+#[cfg(all(doctest, feature = "reqwest"))]
+#[doc = include_str!("../../../docs/guides/rust-jobs.md")]
+struct Guide;

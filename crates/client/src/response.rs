@@ -135,7 +135,7 @@ fn read_newer(body: &[u8]) -> Option<Problem> {
     serde_json::from_value(value).ok()
 }
 
-fn excerpt(body: &[u8]) -> String {
+pub(crate) fn excerpt(body: &[u8]) -> String {
     const MAX_CHARS: usize = 200;
     let text = String::from_utf8_lossy(body);
     let line = text.chars().filter(|character| !character.is_control());

@@ -40,7 +40,7 @@ impl Client {
     /// Reserves a job's write set. Pass the `id` of the response to a worker, for [`Client::take_job`].
     ///
     /// The ID is not a credential. The job always writes in steps, whatever `request.strict` says.
-    /// Repeating the call returns the same assignment. To cancel it, [end the run](crate::Api::end_run) with that ID.
+    /// Repeating the call returns the same assignment. To cancel it, call [`Client::cancel_job`].
     ///
     /// # Errors
     /// Returns `write_set_conflict` if the write set is not free within `wait_ms`, and `assignment_finished` if the
@@ -185,7 +185,13 @@ async fn keep_run(
 ) -> Option<Result<super::Ending, Error>> {
     task::renew_until_dropped(&client, &view, timing, &owner, &client.keeper(Renewals::default()).changes())
         .await;
-    end_attempt(&client, run, outcome.get().unwrap_or(&FAILED)).await;
+    // The local deadline comes first, so the cluster would not see that a limit has ended the attempt.
+    let failure = match view.lost() {
+        Some(Lost::NoProgress) => "stalled",
+        Some(Lost::LimitReached) => "reached its time limit",
+        Some(_) | None => FAILED,
+    };
+    end_attempt(&client, run, outcome.get().unwrap_or(&failure)).await;
     None
 }
 
@@ -213,7 +219,9 @@ impl TakenAssignment {
     /// # Errors
     /// Returns `run_ended` if this worker has lost the assignment. See also [`Client::send`].
     pub async fn finish(self) -> Result<(), Error> {
-        self.end_with("finish", serde_json::json!({})).await
+        let finished = self.end_with("finish", serde_json::json!({})).await;
+        self.close().await;
+        finished
     }
 
     /// Leaves the job to the next worker, as dropping does.
@@ -222,7 +230,8 @@ impl TakenAssignment {
         self.lease.give_up();
     }
 
-    pub(crate) async fn end_with(self, action: &str, body: serde_json::Value) -> Result<(), Error> {
+    /// Finishes or pauses the job. The attempt ends even if that fails.
+    pub(crate) async fn end_with(&self, action: &str, body: serde_json::Value) -> Result<(), Error> {
         self.lease.end(Lost::Released);
         let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &body);
         let finished = self.client.send(call).await;
@@ -230,8 +239,13 @@ impl TakenAssignment {
             self.client.failed_takes.remove(self.id);
             self.outcome.get_or_init(|| if action == "pause" { "paused" } else { "finished" });
         }
-        drop(self.lease.release().await);
+        self.lease.give_up();
         finished.map(drop)
+    }
+
+    /// Ends the worker's run, and waits for that.
+    pub(crate) async fn close(self) {
+        drop(self.lease.release().await);
     }
 }
 

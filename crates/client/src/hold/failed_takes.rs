@@ -1,5 +1,5 @@
 //! Keeps the handler of a late message from canceling a job that has continued under another ID.
-use crate::{Client, Error};
+use crate::{Client, Error, ErrorKind};
 use ringfence_protocol::{ErrorCode, Problem, RunId};
 use std::{
     collections::VecDeque,
@@ -65,8 +65,7 @@ impl Client {
         }
 
         // Once a paused job has continued, the message is a late one.
-        let is_paused =
-            problem.error == ErrorCode::AssignmentExpired && problem.field.as_deref() == Some("paused");
+        let is_paused = ErrorKind::of_problem(problem) == ErrorKind::JobPaused;
         if is_paused && !self.latest_id(take.id).await.is_ok_and(|latest| latest != take.id) {
             take.counts = false;
             self.failed_takes.remove(take.id);
@@ -88,14 +87,27 @@ impl Client {
         if !self.failed_takes.contains(id) {
             return Ok(());
         }
-        let latest = self.latest_id(id).await?;
-        if latest == id {
+        self.check_not_outdated(id, self.latest_id(id).await?, false)
+    }
+
+    /// Fails if this client's take of `id` has failed, and its job has continued under `latest` or still can.
+    pub(crate) fn check_not_outdated(
+        &self,
+        id: RunId,
+        latest: RunId,
+        has_expired: bool,
+    ) -> Result<(), Error> {
+        if !self.failed_takes.contains(id) || (latest == id && !has_expired) {
             return Ok(());
         }
 
-        let detail = format!(
-            "this client's take of {id} has failed, and {latest} continues its job; revoke the run to cancel the job"
-        );
+        let fate = if latest == id {
+            "its job has expired, but can be continued".to_owned()
+        } else {
+            format!("{latest} continues its job")
+        };
+        let detail =
+            format!("this client's take of {id} has failed, and {fate}; revoke the run to cancel the job");
         let problem = Box::new(Problem::new(ErrorCode::InvalidTransition, detail.as_str()));
         Err(Error::Refused { problem, unanswered: None })
     }

@@ -255,6 +255,12 @@ impl LeaseView {
         known.reported = known.reported.max(Some(progress));
     }
 
+    /// Reports progress without a counter of the caller's.
+    pub(crate) fn increment_progress(&self) {
+        let mut known = self.progress_lock();
+        known.reported = Some(known.reported.unwrap_or(0).saturating_add(1));
+    }
+
     /// Renews the lease now, because a guard finds this grant outdated. Returns whether a newer one has come in time.
     pub(crate) async fn renew_grant(&self, rejected: &str) -> bool {
         let mut grants = self.grants();

@@ -24,6 +24,11 @@ pub(super) fn warn_of_origin(entry: &HistoryEntry, warning: &'static str) {
     }
 }
 
+/// Returns the word by which `job resolve` knows a write.
+pub(super) fn label_of(entry: &HistoryEntry) -> String {
+    entry.name.as_ref().map_or_else(|| entry.number.to_string(), ToString::to_string)
+}
+
 fn shell_word(text: &str) -> String {
     let is_plain = text.chars().all(|it| it.is_ascii_alphanumeric() || "_./:-".contains(it));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }

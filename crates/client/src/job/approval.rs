@@ -153,6 +153,6 @@ impl StrictJob {
                 return Ok(state);
             }
         }
-        Err(JobError::ApprovalPending(approval))
+        Err(JobError::ApprovalPending(self.pending.issue(approval)))
     }
 }

@@ -22,7 +22,9 @@ impl Client {
             name: name.to_owned(),
             write_set: write_set.into(),
             workers: Vec::new(),
+            allow: None,
             wait: None,
+            expires_in: None,
             lifetime: None,
         }
     }
@@ -38,7 +40,9 @@ pub struct JobBuilder {
     name: String,
     write_set: WriteSet,
     workers: Vec<String>,
+    allow: Option<Vec<String>>,
     wait: Option<Duration>,
+    expires_in: Option<Duration>,
     lifetime: Option<Duration>,
 }
 
@@ -46,6 +50,18 @@ impl JobBuilder {
     /// Sets how long to wait for the write set, up to 30 days. Default: no wait.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
+        self
+    }
+
+    /// Sets how long the job waits for a worker, also after one has failed, from a second to an hour. Default: 10 minutes.
+    pub const fn expires_in(mut self, expires_in: Duration) -> Self {
+        self.expires_in = Some(expires_in);
+        self
+    }
+
+    /// Confines each worker's run to these scopes, so that it can lease no others. Default: any.
+    pub fn allow<S: Into<String>>(mut self, scopes: impl IntoIterator<Item = S>) -> Self {
+        self.allow.get_or_insert_default().extend(scopes.into_iter().map(Into::into));
         self
     }
 
@@ -57,7 +73,8 @@ impl JobBuilder {
         self
     }
 
-    /// Lets the orchestrator tokens of this name take the job, besides the caller's. A final `*` matches any rest.
+    /// Lets the worker or orchestrator tokens of this name take the job, besides those that have the name of the
+    /// caller's token. A final `*` matches any rest.
     pub fn worker(mut self, name: impl Into<String>) -> Self {
         self.workers.push(name.into());
         self
@@ -68,6 +85,10 @@ impl JobBuilder {
         let mut request = CreateAssignment::new(parse("job name", &self.name)?, write_set);
         (request.pool, request.workers) = (pool, self.workers);
         (request.wait_ms, request.lifetime_ms) = (self.wait.map(millis), self.lifetime.map(millis));
+        request.expires_in_ms = self.expires_in.map(millis);
+        if let Some(scopes) = &self.allow {
+            request.allow = Some(scopes.iter().map(|scope| parse("scope", scope)).collect::<Result<_, _>>()?);
+        }
         Ok(self.client.assign_job(&request).await?.body.id)
     }
 }

@@ -1,5 +1,12 @@
 //! Asks guarded services which of a job's writes they have.
-use super::{JobError, StrictJob, advice::warn_of_origin, invalid, route::Part, write::header};
+use super::{
+    JobError, StrictJob,
+    advice::{label_of, warn_of_origin},
+    invalid,
+    moves::{declaration_for, origin_of},
+    route::Part,
+    write::header,
+};
 use crate::SendError;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -42,33 +49,35 @@ fn finding_kind(entry: &HistoryEntry, found: &LookupResult) -> Option<FindingKin
     }
 }
 
+/// Groups the writes that a guard can have, so that one lookup covers each group.
+pub(super) fn lookup_batches<'a>(job: &StrictJob, history: &'a [HistoryEntry]) -> Vec<Vec<&'a HistoryEntry>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for entry in history.iter().filter(|it| it.operation.is_none() && it.outcome != HistoryOutcome::Lost) {
+        // The service of a resolved step may be gone.
+        let (Some(target), None) = (&entry.target, entry.resolution) else { continue };
+        let is_routed =
+            entry.route.is_some() || job.sent_parts().get(&entry.key).is_some_and(|it| !it.is_empty());
+        let ungrouped = if is_routed { Group::Entry(entry.number) } else { Group::Target(target) };
+        groups.entry(entry.guard.as_ref().map_or(ungrouped, Group::Guard)).or_default().push(entry);
+    }
+    groups.values().flat_map(|entries| entries.chunks(Lookup::MAX_KEYS)).map(<[_]>::to_vec).collect()
+}
+
 impl StrictJob {
     /// Compares the history with the records of the guarded services, reports the differences, and returns the result.
     pub(super) async fn settle(&self) -> Result<AssignedJob, JobError> {
-        let job = self.taken.client().job_after_reports(self.id).await?;
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for entry in
-            job.history.iter().filter(|it| it.operation.is_none() && it.outcome != HistoryOutcome::Lost)
-        {
-            // The service of a resolved step may have moved.
-            let (Some(target), None) = (&entry.target, entry.resolution) else { continue };
-            let is_routed =
-                entry.route.is_some() || self.sent_parts().get(&entry.key).is_some_and(|it| !it.is_empty());
-            let ungrouped = if is_routed { Group::Entry(entry.number) } else { Group::Target(target) };
-            groups.entry(entry.guard.as_ref().map_or(ungrouped, Group::Guard)).or_default().push(entry);
-        }
+        let job = self.moves.translate_job(self.taken.client().job_after_reports(self.id).await?);
+        self.moves.set_unreachable(None);
 
         let mut has_changed = false;
-        // An iterator with a closure would keep the compiler from proving that the future is `Send`.
-        let lookups: Vec<_> = groups.values().flat_map(|entries| entries.chunks(Lookup::MAX_KEYS)).collect();
-        for entries in lookups {
-            let findings = self.findings(entries).await?;
+        for entries in lookup_batches(self, &job.history) {
+            let findings = self.findings(&entries).await?;
             if !findings.is_empty() {
                 self.record(HistoryEvent::Report(findings)).await?;
                 has_changed = true;
             }
         }
-        Ok(if has_changed { self.taken.client().job(self.id).await?.body } else { job })
+        Ok(if has_changed { self.read().await? } else { job })
     }
 
     async fn findings(&self, entries: &[&HistoryEntry]) -> Result<Vec<WriteFinding>, JobError> {
@@ -80,16 +89,19 @@ impl StrictJob {
             (Ok(Some(found)), _) => found,
             // A service that is down may be in the middle of a restore.
             (Err(JobError::Send(mut error)), Some(done)) => {
-                let step = done.name.as_ref().map_or_else(|| done.number.to_string(), ToString::to_string);
                 let (SendError::NotSent(text) | SendError::NoAnswer(text)) = &mut error;
                 *text = format!(
-                    "{text}. If the service has moved, check its data and run {}",
-                    self.resolve_command(&step, "--done")
+                    "{text}. {}. If its database is gone, check the data and run {}",
+                    declaration_for(&origin_of(done).unwrap_or_default()),
+                    self.resolve_command(&label_of(done), "--done")
                 );
                 return Err(error.into());
             }
             (Err(error), Some(_)) => return Err(error),
-            (Err(_), None) => return Ok(Vec::new()),
+            (Err(_), None) => {
+                self.moves.set_unreachable(origin_of(entries[0]));
+                return Ok(Vec::new());
+            }
             (Ok(None), _) => {
                 warn_of_origin(
                     entries[0],

@@ -18,9 +18,13 @@
 mod advice;
 mod approval;
 mod builder;
+mod error;
 mod freeze;
 mod history;
 mod lookup;
+mod manage;
+mod moves;
+mod pending;
 mod probes;
 mod refused;
 pub(crate) mod route;
@@ -31,19 +35,19 @@ mod worker;
 mod write;
 
 pub use builder::JobBuilder;
+pub use error::JobError;
 pub use history::{Resumed, describe};
+pub use pending::PendingApproval;
+pub use ringfence_protocol::api::{JobFilter, JobState};
 #[cfg(feature = "reqwest")]
 pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
 
-use crate::{
-    Call, Client, Error, ErrorKind, Exchange, KeepAlive, Lost, SendError, TakenAssignment,
-    reads::{Rejection, TaskReads},
-};
+use crate::{Call, Client, Error, Exchange, KeepAlive, SendError, TakenAssignment, reads::TaskReads};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
-    ApprovalId, ErrorCode, Reason, RunId,
+    ApprovalId, ErrorCode, Fingerprint, Reason, RunId,
     api::{
         AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryEvent, HistoryOutcome, HistoryUpdate, Json,
         ResolveStep, TakeAssignment, UpdateHistory,
@@ -63,82 +67,6 @@ use std::{
 
 const MAX_RESULT_BYTES: usize = 32 << 10;
 
-/// An error of a job.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum JobError {
-    /// A request to the cluster failed, or the job's history does not permit the call.
-    #[error(transparent)]
-    Cluster(#[from] Error),
-    /// This worker has lost the assignment.
-    #[error(transparent)]
-    Lost(#[from] Lost),
-    /// A request to a service got no response.
-    #[error(transparent)]
-    Send(#[from] SendError),
-    /// The service did not confirm the write.
-    #[error("the write got the status {}; send it again, or let the job fail and retry{}", .0.status(), changes_in(.0))]
-    Status(Box<Response<Bytes>>),
-    /// An earlier request of this step took effect, and this different one did not. The error has the first response,
-    /// if the service can still return it.
-    #[error(
-        "an earlier, different request of this step has taken effect; continue with the response in this error"
-    )]
-    AlreadyWritten(Option<Box<Response<Bytes>>>),
-    /// The function of this step returned although its write was not confirmed. The step can run again.
-    #[error(
-        "the step `{0}` returned, but its write was not confirmed; return the write's error from the step"
-    )]
-    Unconfirmed(String),
-    /// The write awaits a decision, and has had no effect. Pause the job, or call the step again.
-    #[error(
-        "the write awaits the approval {0}; pause the job, or call the step again after the decision. To get the guard's 409 instead, call `request_approval(false)` on the write"
-    )]
-    ApprovalPending(ApprovalId),
-    /// A person or a rule has denied the write, for this reason. The same write is denied again.
-    #[error("the write was denied: {0}")]
-    ApprovalDenied(String),
-}
-
-impl JobError {
-    /// Returns the kind of this error.
-    #[must_use]
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Cluster(error) => error.kind(),
-            Self::Lost(_) => ErrorKind::LeaseLost,
-            Self::Send(SendError::NotSent(_)) => ErrorKind::Unavailable,
-            Self::Send(SendError::NoAnswer(_)) => ErrorKind::OutcomeUnknown,
-            Self::Status(response) if response.status() == 412 => ErrorKind::Stale,
-            Self::Status(response) if write::evidence(response).is_none() => ErrorKind::OutcomeUnknown,
-            Self::Status(_)
-            | Self::AlreadyWritten(_)
-            | Self::Unconfirmed(_)
-            | Self::ApprovalPending(_)
-            | Self::ApprovalDenied(_) => ErrorKind::Other,
-        }
-    }
-
-    /// Returns the IDs of the resources that a guard's 412 or 428 names, such as `shop/products/7`.
-    ///
-    /// Read each at its own URL, and then decide again. The list is empty for any other error.
-    #[must_use]
-    pub fn resources_to_read(&self) -> Vec<String> {
-        if let Self::Status(response) = self {
-            Rejection::parse(response.body()).resources
-        } else {
-            Vec::new()
-        }
-    }
-}
-
-/// Returns sentences about the changes that a guard's 412 lists, or nothing.
-fn changes_in(response: &Response<Bytes>) -> String {
-    let problem = serde_json::from_slice::<ringfence_protocol::Problem>(response.body()).ok();
-    let changes = problem.and_then(|problem| problem.changes).unwrap_or_default();
-    changes.iter().take(3).flat_map(|resource| [". ".to_owned(), resource.to_string()]).collect()
-}
-
 fn invalid(error: impl fmt::Display) -> JobError {
     Error::Invalid(error.to_string()).into()
 }
@@ -154,12 +82,14 @@ pub struct StrictJob {
     /// Whether the worker has listed the routing names, so that no probe looks for others.
     is_routing_declared: bool,
     probes: Mutex<probes::Probes>,
+    moves: Arc<moves::Moves>,
     /// The headers and parameters of this attempt's writes, by key. They include credentials, so they stay in memory.
     sent_parts: Mutex<BTreeMap<String, Vec<route::Part>>>,
     /// The steps that this attempt is running, or that have returned.
     called: Mutex<BTreeSet<Reason>>,
     reads: step_reads::JobReads,
     refusals: refused::Refusals,
+    pending: pending::PendingApprovals,
     /// The number of reads that the job's own HTTP clients have made.
     reads_sent: Arc<AtomicU64>,
 }
@@ -171,9 +101,9 @@ impl Client {
     /// service's own credentials there, and neither retry nor follow redirects.
     ///
     /// # Errors
-    /// Returns `write_set_conflict` if another worker still holds the job, and `assignment_finished`,
-    /// `assignment_expired` or `foreign_assignment` if the job must not run. Returns `invalid_transition` for a stored
-    /// assignment that has no history. See also [`Client::send`].
+    /// The error's [kind](JobError::kind) is `Conflict` if another worker still holds the job, and `JobFinished`,
+    /// `JobPaused`, `JobCanceled` or `JobExpired` if it must not run. Returns `foreign_assignment` if the job is not for
+    /// this token, and `invalid_transition` for a stored assignment that has no history. See also [`Client::send`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the job can be taken again at once.
@@ -187,7 +117,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        self.take_strict(id, terms, wait, None, http).await
+        self.take_job_with_moved(id, terms, wait, None, &[], http).await
     }
 
     /// Like [`Client::take_job`], but makes no routing checks to find out what selects a service's database.
@@ -208,21 +138,32 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        self.take_strict(id, terms, wait, Some(routing), http).await
+        self.take_job_with_moved(id, terms, wait, Some(routing), &[], http).await
     }
 
-    async fn take_strict<F>(
+    /// Like [`Client::take_job`], or with `routing` like [`Client::take_job_with_routing`], if a guarded service has a
+    /// new address.
+    ///
+    /// `moved` has the old and the new origin of each such service, as in `("https://old.example", "https://new.example")`.
+    /// The job continues at the new one, and refuses to send a write to the old one.
+    ///
+    /// # Errors
+    /// The error's [kind](JobError::kind) is `Unavailable` if a new address cannot be shown to have the database of the
+    /// job's earlier writes. See also [`Client::take_job`].
+    pub async fn take_job_with_moved<F>(
         &self,
         id: RunId,
         terms: &TakeAssignment,
         wait: Duration,
-        declared: Option<&[&str]>,
+        routing: Option<&[&str]>,
+        moved: &[(&str, &str)],
         http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
     ) -> Result<StrictJob, JobError>
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        let routing = route::RoutingNames::new(declared.unwrap_or_default()).ok_or_else(|| {
+        let (is_routing_declared, moves) = (routing.is_some(), Arc::new(moves::Moves::new(moved)?));
+        let routing = route::RoutingNames::new(routing.unwrap_or_default()).ok_or_else(|| {
             invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
         })?;
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
@@ -233,29 +174,24 @@ impl Client {
             http: Box::new(move |request| Box::pin(http(request))),
             sequence: AtomicU64::new(1),
             routing,
-            is_routing_declared: declared.is_some(),
+            is_routing_declared,
             probes: Mutex::default(),
+            moves,
             sent_parts: Mutex::default(),
             called: Mutex::default(),
             reads: step_reads::JobReads::default(),
             refusals: refused::Refusals::default(),
+            pending: pending::PendingApprovals::default(),
             reads_sent: Arc::default(),
         };
         if job.taken.attempt() > 1 {
+            Box::pin(job.check_moves()).await?;
             // A `begin` clears the mark of a stale step, so it is read here.
             let history = job.settle().await?.history;
             history.iter().for_each(|entry| job.reads.note_end(entry));
             job.refusals = refused::Refusals::of(&history);
         }
         Ok(job)
-    }
-
-    /// Returns an assignment with its attempts and its history.
-    ///
-    /// # Errors
-    /// See [`Client::send`].
-    pub async fn job(&self, id: RunId) -> Result<crate::ApiResponse<AssignedJob>, Error> {
-        self.ask(Call::get(format!("/v1/assignments/{id}"))).await
     }
 
     /// Marks a step as done, or as to be run again.
@@ -346,13 +282,13 @@ impl StrictJob {
 
     async fn run_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
         &self,
-        begin: BeginStep,
+        call: StepCall,
         task: Option<TaskReads>,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
+        let (step, is_rerunnable) = (call.begin.step.clone(), call.begin.rerunnable);
         self.refusals.note_call(&step);
-        let HistoryUpdate { entry, result, read_positions, .. } = self.begin_step(begin).await?;
+        let HistoryUpdate { entry, result, read_positions, .. } = self.begin_step(call).await?;
         let Some(entry) = entry else {
             tracing::debug!(%step, "the step has nothing to undo");
             return Ok(None);
@@ -431,10 +367,10 @@ impl StrictJob {
         self.record(HistoryEvent::End(EndStep::new(step.clone(), None, None))).await.ok();
     }
 
-    async fn begin_step(&self, begin: BeginStep) -> Result<HistoryUpdate, JobError> {
-        let step = begin.step.clone();
+    async fn begin_step(&self, call: StepCall) -> Result<HistoryUpdate, JobError> {
+        let step = call.begin.step.clone();
         let is_first_call = self.called().insert(step.clone());
-        let result = self.record_settled(HistoryEvent::Begin(begin)).await;
+        let result = self.record_begin(call).await;
 
         let problem = if let Err(JobError::Cluster(error)) = &result { error.problem() } else { None };
         let is_rejected = problem.is_some_and(|it| {
@@ -482,7 +418,7 @@ impl StrictJob {
             return Ok(entry);
         }
         self.called().remove(&step);
-        Err(JobError::Unconfirmed(step.to_string()))
+        Err(write.approval_error.unwrap_or_else(|| JobError::Unconfirmed(step.to_string())))
     }
 
     /// Checks that the guarded services still have the job's writes, and finishes it.
@@ -512,6 +448,12 @@ impl StrictJob {
     /// # Errors
     /// See [`Self::pause`].
     pub async fn pause_for(self, approvals: &[ApprovalId]) -> Result<(), JobError> {
+        let paused = self.request_pause(approvals).await;
+        self.taken.close().await;
+        paused
+    }
+
+    async fn request_pause(&self, approvals: &[ApprovalId]) -> Result<(), JobError> {
         self.settle().await?;
         let mut body = ringfence_protocol::api::PauseAssignment::default();
         body.approvals = approvals.to_vec();
@@ -531,10 +473,15 @@ impl StrictJob {
         let send = || self.taken.client().update_history(self.id, sequence, event.clone());
 
         // The cluster recognizes the sequence number, so a second copy shows what became of the first.
-        match send().await {
+        let update = match send().await {
             Err(error) if error.problem().is_none_or(|problem| problem.status >= 500) => send().await,
             result => result,
-        }
+        };
+        Ok(self.moves.translate_update(update?))
+    }
+
+    async fn read(&self) -> Result<AssignedJob, Error> {
+        Ok(self.moves.translate_job(self.taken.client().job(self.id).await?.body))
     }
 
     /// Records an event that the cluster may reject until the outcome of an unknown write has been determined.
@@ -542,7 +489,7 @@ impl StrictJob {
         match self.record(event.clone()).await {
             Err(error) if error.code() == Some(ErrorCode::OutcomeUnknown) => {
                 self.settle().await?;
-                Ok(self.record(event).await?)
+                Ok(self.record(event).await.map_err(|error| self.moves.with_advice(error))?)
             }
             result => Ok(result?),
         }
@@ -565,17 +512,30 @@ fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
-    let text = Json::from(&serde_json::to_value(arguments).map_err(invalid)?);
-    Ok(BeginStep::new(
-        name.parse().map_err(invalid)?,
-        format!("sha256:{}", sha256_hex(text.as_str().as_bytes())).parse().map_err(invalid)?,
-        undoes.map(str::parse).transpose().map_err(invalid)?,
-    ))
+fn digest_of(arguments: &str) -> Result<Fingerprint, JobError> {
+    format!("sha256:{}", sha256_hex(arguments.as_bytes())).parse().map_err(invalid)
 }
 
-fn rerunnable_call(name: &str, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
-    Ok(BeginStep { rerunnable: true, ..call_of(name, None, arguments)? })
+/// The call of a step, with the arguments of which the cluster gets only the digest.
+struct StepCall {
+    begin: BeginStep,
+    arguments: Json,
+}
+
+fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<StepCall, JobError> {
+    let arguments = Json::from(&serde_json::to_value(arguments).map_err(invalid)?);
+    let begin = BeginStep::new(
+        name.parse().map_err(invalid)?,
+        digest_of(arguments.as_str())?,
+        undoes.map(str::parse).transpose().map_err(invalid)?,
+    );
+    Ok(StepCall { begin, arguments })
+}
+
+fn rerunnable_call(name: &str, arguments: &impl Serialize) -> Result<StepCall, JobError> {
+    let mut call = call_of(name, None, arguments)?;
+    call.begin.rerunnable = true;
+    Ok(call)
 }
 
 impl fmt::Debug for StrictJob {

@@ -23,7 +23,7 @@ pub(super) enum ResendCheck {
     Refused,
 }
 
-const fn is_unwritten(entry: &HistoryEntry) -> bool {
+pub(super) const fn is_unwritten(entry: &HistoryEntry) -> bool {
     matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost)
 }
 
@@ -49,7 +49,7 @@ impl StrictJob {
         missing: &[HistoryEntry],
     ) -> Result<Option<String>, JobError> {
         // The key keeps its position in the history, which must show the effects in their order.
-        let history = self.taken.client().job(self.id).await?.body.history;
+        let history = self.read().await?.history;
         let last_effect = history.iter().rfind(|it| !is_unwritten(it));
         let first_free = last_effect.map_or(0, |it| if is_missing(it) { it.number } else { it.number + 1 });
 
@@ -193,7 +193,7 @@ impl StrictJob {
     }
 
     /// Whether a lookup has reached a database that a restart or a failover cannot explain.
-    fn is_other_database(&self, entry: &HistoryEntry, found: &Found) -> bool {
+    pub(super) fn is_other_database(&self, entry: &HistoryEntry, found: &Found) -> bool {
         let Some(database) = found.guard.as_ref().and_then(database_of) else { return false };
         let digest = Part::new(DATABASE, database).digested(self.name());
         entry.route.as_ref().is_some_and(|it| !it.withheld.contains(&digest))
@@ -227,7 +227,7 @@ impl StrictJob {
         Ok(None)
     }
 
-    fn is_guard_of(&self, entry: &HistoryEntry, found: &Found) -> bool {
+    pub(super) fn is_guard_of(&self, entry: &HistoryEntry, found: &Found) -> bool {
         let Some(guard) = &found.guard else { return false };
         // A probe records the ID of a write's guard among the withheld parts.
         let digest = Part::new(Lookup::GUARD_HEADER, guard.as_str()).digested(self.name());

@@ -1,14 +1,17 @@
 //! A worker whose requests go through reqwest.
-use super::{JobError, JobWrite, StrictJob, call_of, invalid, require_entry, rerunnable_call};
-use crate::{Client, Http, TakenAssignment, guarded, reads::RunReads, wait::millis};
+use super::{
+    JobError, JobWrite, StepCall, StrictJob, call_of, invalid, moves::Moves, require_entry, rerunnable_call,
+};
+use crate::{
+    Client, Error, Http, LeaseView, Lost, TakenAssignment, guarded, reads::RunReads, wait::millis,
+    write_set::parse,
+};
 use futures_util::future::BoxFuture;
 use reqwest_middleware::{Middleware, Next, RequestBuilder};
-use ringfence_protocol::{
-    ApprovalId, RunId,
-    api::{BeginStep, TakeAssignment},
-};
+use ringfence_protocol::{ApprovalId, ErrorCode, Problem, RunId, api::TakeAssignment};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
+    future::pending,
     mem,
     sync::{
         Arc,
@@ -50,7 +53,16 @@ impl Client {
     /// ```
     pub fn work_on(&self, id: RunId, http: reqwest::ClientBuilder) -> WorkerBuilder {
         let terms = TakeAssignment::default();
-        WorkerBuilder { client: self.clone(), id, http, terms, wait: DEFAULT_WAIT, routing: None }
+        WorkerBuilder {
+            client: self.clone(),
+            id,
+            http,
+            terms,
+            name: None,
+            wait: DEFAULT_WAIT,
+            routing: None,
+            moved: Vec::new(),
+        }
     }
 }
 
@@ -67,8 +79,10 @@ pub struct WorkerBuilder {
     id: RunId,
     http: reqwest::ClientBuilder,
     terms: TakeAssignment,
+    name: Option<String>,
     wait: Duration,
     routing: Option<Vec<String>>,
+    moved: Vec<(String, String)>,
 }
 
 impl WorkerBuilder {
@@ -85,17 +99,52 @@ impl WorkerBuilder {
         self
     }
 
+    /// Gives the job to the next worker if this one makes no progress for this long, from a second to an hour. A
+    /// finished step is progress, and so is a call of [`Job::progress`] or [`JobWrite::progress`]. Default: no limit.
+    pub fn stall(mut self, stall: Duration) -> Self {
+        self.terms.stall_ms = Some(millis(stall));
+        self
+    }
+
+    /// Gives the job to the next worker after this time, whatever its progress. Default: the job's lifetime.
+    pub fn max_hold(mut self, max_hold: Duration) -> Self {
+        self.terms.max_hold_ms = Some(millis(max_hold));
+        self
+    }
+
+    /// Sets the name that the job's attempts show for this worker. Default: `RINGFENCE_WORKER_NAME`, or else the host
+    /// and the process ID.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
     /// Lists the names that select a service's database. See [`Client::take_job_with_routing`].
     pub fn routing(mut self, names: &[&str]) -> Self {
         self.routing = Some(names.iter().map(|&name| name.to_owned()).collect());
         self
     }
 
+    /// States that a guarded service has moved from the origin `old`, such as `https://old.example`, to `new`.
+    ///
+    /// The job continues there if the database is the same, and refuses to send a request to the old address. See
+    /// [`Client::take_job_with_moved`].
+    pub fn moved(mut self, old: impl Into<String>, new: impl Into<String>) -> Self {
+        self.moved.push((old.into(), new.into()));
+        self
+    }
+
     /// Takes the job, calls `work` with it, and finishes it. After an error, it frees the job for the next worker
     /// before it returns.
     ///
+    /// If `work` returns [`JobError::ApprovalPending`], also inside another error, the job pauses for that approval and
+    /// frees its write set. If `work` has [paused](Job::pause_for) the job itself, it stays paused.
+    ///
+    /// With [`stall`](Self::stall) or [`max_hold`](Self::max_hold), the future of `work` is dropped once the lease is
+    /// lost, so a call that hangs does not occupy the worker either.
+    ///
     /// # Errors
-    /// Returns the error of `work`, of [`Client::take_job`] or of [`Job::finish`].
+    /// Returns the error of `work`, of [`Client::take_job`], of [`Job::finish`] or of a pause, or [`JobError::Lost`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the job is left to the next worker in the background.
@@ -120,14 +169,37 @@ impl WorkerBuilder {
         self,
         work: impl AsyncFnOnce(&mut Job) -> Result<T, E>,
     ) -> Result<T, E> {
+        let has_limit = self.terms.stall_ms.or(self.terms.max_hold_ms).is_some();
         let mut job = self.into_future().await?;
+        let lease = LeaseView::clone(job.lease());
+        let result = tokio::select! {
+            biased;
+            result = work(&mut job) => result,
+            lost = loss_of(&lease), if has_limit => Err(JobError::from(lost).into()),
+        };
+
+        // A pause has ended the attempt, even if it has failed. A normal return must not hide that failure.
+        if let Some(paused) = job.pause.clone() {
+            return result
+                .and_then(|value| paused.map(|()| value).map_err(|error| JobError::from(error).into()));
+        }
+        let error = match result {
+            Ok(value) => return Ok(job.finish().await.map(|()| value)?),
+            Err(error) => error,
+        };
+
+        let approvals = job.strict.pending.unhandled();
+        if !approvals.is_empty() {
+            // If this fails, the caller must not get an error that says that the job has paused.
+            job.pause_for(&approvals).await?;
+        }
         // A clone in another task would otherwise keep the job.
-        let value = work(&mut job).await.inspect_err(|_| job.strict.taken.give_up())?;
-        job.finish().await?;
-        Ok(value)
+        job.strict.taken.give_up();
+        Err(error)
     }
 
-    async fn take(self) -> Result<Job, JobError> {
+    async fn take(mut self) -> Result<Job, JobError> {
+        self.terms.worker_name = self.name.map(|name| parse("worker name", &name)).transpose()?;
         let http = Http::new(
             self.http.retry(reqwest::retry::never()),
             None,
@@ -139,10 +211,23 @@ impl WorkerBuilder {
 
         let routing: Option<Vec<&str>> =
             self.routing.as_ref().map(|it| it.iter().map(String::as_str).collect());
-        let strict =
-            self.client.take_strict(self.id, &self.terms, self.wait, routing.as_deref(), send).await?;
+        let moved: Vec<_> = self.moved.iter().map(|(old, new)| (old.as_str(), new.as_str())).collect();
+        let strict = self
+            .client
+            .take_job_with_moved(self.id, &self.terms, self.wait, routing.as_deref(), &moved, send)
+            .await?;
+        let http = http.with(RefuseOldAddresses(Arc::clone(&strict.moves)));
         let http = http.with(CountReads(Arc::clone(&strict.reads_sent)));
-        Ok(Job { strict: Arc::new(strict), http })
+        Ok(Job { strict: Arc::new(strict), http, pause: None })
+    }
+}
+
+/// Waits until the lease is lost, unless the worker itself ends it.
+async fn loss_of(lease: &LeaseView) -> Lost {
+    lease.cancelled().await;
+    match lease.lost() {
+        Some(Lost::Released) | None => pending().await,
+        Some(lost) => lost,
     }
 }
 
@@ -158,6 +243,22 @@ impl Middleware for CountReads {
         next: Next<'_>,
     ) -> reqwest_middleware::Result<reqwest::Response> {
         self.0.fetch_add(u64::from(request.method().is_safe()), Ordering::Relaxed);
+        next.run(request, extensions).await
+    }
+}
+
+struct RefuseOldAddresses(Arc<Moves>);
+
+#[async_trait::async_trait]
+impl Middleware for RefuseOldAddresses {
+    async fn handle(
+        &self,
+        request: reqwest::Request,
+        extensions: &mut http::Extensions,
+        next: Next<'_>,
+    ) -> reqwest_middleware::Result<reqwest::Response> {
+        let origin = request.url().origin().ascii_serialization();
+        self.0.check_origin(&origin).map_err(reqwest_middleware::Error::middleware)?;
         next.run(request, extensions).await
     }
 }
@@ -200,12 +301,19 @@ impl IntoFuture for WorkerBuilder {
 pub struct Job {
     strict: Arc<StrictJob>,
     http: Http,
+    /// The outcome of this attempt's pause. There is no clone at that time.
+    pause: Option<Result<(), Error>>,
 }
 
 impl Job {
     /// Returns the worker's lease and run, for a pool's chosen member and to notice a loss.
     pub fn lease(&self) -> &TakenAssignment {
         self.strict.lease()
+    }
+
+    /// Reports progress between steps, for a worker with a [stall limit](WorkerBuilder::stall).
+    pub fn progress(&self) {
+        self.strict.taken.increment_progress();
     }
 
     /// Returns the client for reads outside a step. It refuses to send a write.
@@ -259,12 +367,13 @@ impl Job {
 
     async fn run_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
         &mut self,
-        begin: BeginStep,
+        call: StepCall,
         function: impl AsyncFnOnce(&mut JobWrite<'_>, &mut Http) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let Self { strict, http } = self;
+        self.check_not_paused()?;
+        let Self { strict, http, .. } = self;
         let task = http.reads().clone();
-        strict.run_step(begin, Some(task), async move |write| function(write, http).await).await
+        strict.run_step(call, Some(task), async move |write| function(write, http).await).await
     }
 
     /// Checks that the guarded services still have the job's writes, and finishes it.
@@ -275,24 +384,52 @@ impl Job {
     /// # Cancel safety
     /// If the future is dropped, the job is either finished or left to the next worker.
     pub async fn finish(self) -> Result<(), JobError> {
-        self.into_last()?.finish().await
+        self.check_not_paused()?;
+        Arc::try_unwrap(self.strict).map_err(|shared| give_up_shared(&shared))?.finish().await
     }
 
     /// Frees the job's write set, and keeps its history. See [`StrictJob::pause_for`] for `approvals`, which can be
-    /// empty.
+    /// empty. Any later step fails with [`ErrorKind::JobPaused`](crate::ErrorKind::JobPaused).
     ///
     /// # Errors
-    /// See [`Self::finish`].
-    pub async fn pause_for(self, approvals: &[ApprovalId]) -> Result<(), JobError> {
-        self.into_last()?.pause_for(approvals).await
+    /// See [`Self::finish`]. The attempt ends even then.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job is either paused or left to the next worker.
+    pub async fn pause_for(&mut self, approvals: &[ApprovalId]) -> Result<(), JobError> {
+        if let Some(paused) = self.pause.clone() {
+            return Ok(paused?);
+        }
+        self.pause = Some(Err(Error::Invalid("the job's pause has failed; retry the job".to_owned())));
+        if Arc::strong_count(&self.strict) > 1 {
+            return Err(give_up_shared(&self.strict));
+        }
+
+        let paused = self.strict.request_pause(approvals).await;
+        self.strict.taken.give_up();
+        match &paused {
+            Ok(()) => self.pause = Some(Ok(())),
+            Err(JobError::Cluster(error)) => self.pause = Some(Err(error.clone())),
+            Err(error) => tracing::debug!(%error, "failed to pause the job"),
+        }
+        paused
     }
 
-    fn into_last(self) -> Result<StrictJob, JobError> {
-        Arc::try_unwrap(self.strict).map_err(|shared| {
-            shared.taken.give_up();
-            invalid("a clone of the job may still run a step; drop every clone before the job ends")
-        })
+    fn check_not_paused(&self) -> Result<(), JobError> {
+        let Some(paused) = self.pause.clone() else { return Ok(()) };
+        paused?;
+
+        // The next worker gets the same problem from the cluster.
+        let mut problem =
+            Problem::new(ErrorCode::AssignmentExpired, "this attempt has paused the job; return from it");
+        problem.field = Some("paused".to_owned());
+        Err(Error::Refused { problem: Box::new(problem), unanswered: None }.into())
     }
+}
+
+fn give_up_shared(job: &StrictJob) -> JobError {
+    job.taken.give_up();
+    invalid("a clone of the job may still run a step; drop every clone before the job ends")
 }
 
 impl JobWrite<'_> {

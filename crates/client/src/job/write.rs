@@ -9,7 +9,7 @@ use super::{
     sha256_hex,
 };
 use crate::{
-    Error, OperationFilter, SendError, fresh_key,
+    Error, ErrorKind, OperationFilter, SendError, fresh_key,
     hold::{MAX_GRANT_RENEWALS, wants_newer_grant},
     reads::{Location, TaskReads, WriteReads, content_digest},
 };
@@ -50,6 +50,8 @@ pub struct JobWrite<'a> {
     unanswered: Option<String>,
     /// The version with which the last request was rejected as stale.
     pub(super) stale: Option<String>,
+    /// A copy of the last request's error if that was about its approval, for a step whose function ignores it.
+    pub(super) approval_error: Option<JobError>,
     approval_wait: Duration,
     requests_approval: bool,
     /// The missing writes of earlier attempts that have the name of this resumed one, until its first request.
@@ -171,6 +173,7 @@ impl<'a> JobWrite<'a> {
             last_evidence: None,
             unanswered: None,
             stale: None,
+            approval_error: None,
             approval_wait: Duration::ZERO,
             requests_approval: true,
             missing: Vec::new(),
@@ -184,7 +187,13 @@ impl<'a> JobWrite<'a> {
         self.has_written || self.is_unconfirmed || self.entry.outcome == HistoryOutcome::Done
     }
 
-    /// Sets how long [`Self::to_guard`] waits for an approver's decision. Default: no wait.
+    /// Reports that a long step is making progress, for a worker with a stall limit.
+    pub fn progress(&self) {
+        self.job.taken.increment_progress();
+    }
+
+    /// Sets how long [`Self::to_guard`] waits for an approver's decision. That wait is not progress, so keep it below
+    /// the worker's stall limit. Default: no wait.
     pub const fn wait_for_approval(&mut self, wait: Duration) -> &mut Self {
         self.approval_wait = wait;
         self
@@ -210,6 +219,12 @@ impl<'a> JobWrite<'a> {
 
         let target = format!("{} {scheme}://{host}{}", request.method(), uri.path());
         let location = Location::new(scheme.as_str(), uri.host().unwrap_or(host), uri.port_u16(), uri.path());
+        if let Err(error) = self.job.moves.check_origin(location.origin()) {
+            // A function that ignores this error must not finish its step.
+            self.is_unconfirmed = true;
+            return Err(error);
+        }
+
         let digest = || content_digest(uri.query(), request.headers(), request.body());
         self.positions = self
             .task
@@ -280,12 +295,27 @@ impl<'a> JobWrite<'a> {
         if is_unanswered || matches!(result, Err(JobError::Status(_))) {
             self.unanswered = (is_unanswered && self.announcement.target.is_none()).then_some(line);
         }
+        self.note_approval(result.as_mut().err()).await;
 
         // A failed report must not look like a failed write. A lookup finds the outcome again.
         if !is_step {
             self.report().await.ok();
         }
         result
+    }
+
+    async fn note_approval(&mut self, error: Option<&mut JobError>) {
+        self.approval_error = None;
+        let Some(error) = error else { return };
+        if error.kind() == ErrorKind::ApprovalPending {
+            Box::pin(self.job.attach_pending_approval(&self.entry.key, error)).await;
+        }
+
+        if let JobError::ApprovalPending(approval) = error {
+            self.approval_error = Some(JobError::ApprovalPending(approval.clone()));
+        } else if let JobError::ApprovalDenied(reason) = error {
+            self.approval_error = Some(JobError::ApprovalDenied(reason.clone()));
+        }
     }
 
     /// Returns the request for approval that an earlier send of this write has led to, if it has a summary.
@@ -433,7 +463,7 @@ impl<'a> JobWrite<'a> {
         let parts = self.job.routing.parts_of(request);
         self.choose_route(&parts).await?;
 
-        self.entry = match self.job.record_settled(HistoryEvent::Send(self.announcement.clone())).await {
+        self.entry = match self.job.record_settled(self.send_event()).await {
             Err(JobError::Cluster(error)) if error.code() == Some(ErrorCode::FingerprintConflict) => {
                 return Err(self.already_written().await?.unwrap_or(error.into()));
             }
@@ -490,6 +520,10 @@ impl<'a> JobWrite<'a> {
         Err(earlier.unwrap_or_else(|| JobError::Status(Box::new(response))))
     }
 
+    fn send_event(&self) -> HistoryEvent {
+        self.job.moves.send_event(&self.announcement, &self.entry)
+    }
+
     /// Records where a write of unknown outcome has gone, while this attempt still has its credential.
     pub(super) async fn note_failure(&mut self) {
         if self.last_evidence.is_none() {
@@ -507,7 +541,7 @@ impl<'a> JobWrite<'a> {
         self.announcement.route = Some(route);
 
         // A failure here must not look like a failed write.
-        let update = self.job.record(HistoryEvent::Send(self.announcement.clone())).await;
+        let update = self.job.record(self.send_event()).await;
         if let Some(entry) = update.ok().and_then(|it| it.entry) {
             self.entry = entry;
         }
@@ -594,7 +628,7 @@ impl<'a> JobWrite<'a> {
         if self.finding.as_ref().is_some_and(|it| it.kind == FindingKind::Done) {
             self.report().await?;
         }
-        let history = self.job.taken.client().job(self.job.id).await?.body.history;
+        let history = self.job.read().await?.history;
         let done =
             history.iter().find(|it| it.number == self.entry.number && it.outcome == HistoryOutcome::Done);
         let Some(entry) = done else { return Ok(None) };

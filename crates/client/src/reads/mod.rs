@@ -50,6 +50,10 @@ impl Location {
         Some(Self::new(uri.scheme_str()?, uri.host()?, uri.port_u16(), uri.path()))
     }
 
+    pub(crate) fn origin(&self) -> &str {
+        &self.origin
+    }
+
     fn url(&self) -> String {
         format!("{}{}", self.origin, self.path.trim_end_matches('/'))
     }

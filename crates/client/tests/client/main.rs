@@ -17,6 +17,8 @@ mod guarded;
 #[cfg(test)]
 mod keeping;
 #[cfg(test)]
+mod listing;
+#[cfg(test)]
 mod long_waits;
 #[cfg(test)]
 mod many;

@@ -33,3 +33,17 @@ async fn an_assignment_without_a_history_is_left_to_the_next_worker() {
     let ended: Vec<_> = cluster.received("/end").into_iter().map(|request| request.path).collect();
     assert_eq!(ended, [format!("/v1/runs/{WORKER_RUN}/end")]);
 }
+
+#[cfg(feature = "reqwest")]
+#[tokio::test(start_paused = true)]
+async fn a_workers_progress_goes_with_its_next_renewal() {
+    let (cluster, client) = PolledCluster::start();
+    let worker = client.work_on(RUN, reqwest::Client::builder());
+    let job = worker.stall(Duration::from_secs(9)).await.unwrap();
+    job.progress();
+    job.progress();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+
+    let renewal = cluster.received("/renew")[0].body.to_string();
+    assert!(renewal.contains(r#""progress":2"#), "{renewal}");
+}

@@ -24,6 +24,9 @@ pub enum JobState {
     Canceled,
     /// No worker took the assignment in time, or its lifetime has passed.
     Expired,
+    /// A worker has paused the job. A node sends this as `expired` with `is_paused`, which the client converts.
+    #[serde(skip_deserializing, rename = "expired")]
+    Paused,
 }
 
 impl JobState {
@@ -37,6 +40,7 @@ impl JobState {
             Self::Finished => "finished",
             Self::Canceled => "canceled",
             Self::Expired => "expired",
+            Self::Paused => "paused",
         }
     }
 }
@@ -371,6 +375,12 @@ impl JobFilter {
             Self::Ready => job.is_ready,
             Self::State(_) | Self::Paused => self == job.status(),
         }
+    }
+}
+
+impl From<JobState> for JobFilter {
+    fn from(state: JobState) -> Self {
+        if state == JobState::Paused { Self::Paused } else { Self::State(state) }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs the commands of the job scenarios with the Rust client. The README describes them.
 mod rust_agent;
+mod rust_worker;
 
 use bytes::Bytes;
 use http::{HeaderName, Request, Response};
@@ -185,7 +186,11 @@ impl Driver {
 
         let routing: Vec<_> = command["routing"].as_array().into_iter().flatten().map(text).collect();
         let http = move |request| exchange(with_headers(request, &headers));
-        let taken = if command["routing"].is_null() {
+        let taken = if let Some(moved) = command["moved"].as_object() {
+            let moved: Vec<_> = moved.iter().map(|(old, new)| (old.as_str(), text(new))).collect();
+            let routing = command["routing"].is_array().then_some(routing.as_slice());
+            Box::pin(client.take_job_with_moved(id, &terms, wait, routing, &moved, http)).await
+        } else if command["routing"].is_null() {
             Box::pin(client.take_job(id, &terms, wait, http)).await
         } else {
             Box::pin(client.take_job_with_routing(id, &terms, wait, &routing, http)).await
@@ -280,6 +285,7 @@ async fn main() {
             let error = rust_agent::in_job(id).await.expect_err("every attempt fails");
             tracing::warn!("{error:#}");
         }
+        [mode, command] if mode == "worker" => reply(&rust_worker::run(command).await),
         _ => drop(Driver::default().serve(None).await),
     }
 }

@@ -1,0 +1,369 @@
+//! The services that have a new address.
+//!
+//! The cluster keeps the address to which a write was sent. The worker translates what it gets from the cluster, so the
+//! rest of the client knows only the new address.
+use super::{
+    JobError, StepCall, StrictJob,
+    advice::label_of,
+    digest_of, invalid,
+    lookup::{Found, lookup_batches},
+    probes::database_of,
+    route::{DATABASE, has_mark},
+    routing::is_unwritten,
+};
+use crate::{Error, SendError, reads::Location};
+use http::Uri;
+use ringfence_protocol::{
+    ErrorCode, Reason,
+    api::{AssignedJob, BeginStep, HistoryEntry, HistoryEvent, HistoryUpdate, SendWrite},
+};
+use serde_json::{Map, Value};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+/// Returns the origin as all SDKs spell it, if the text is nothing else.
+fn parse_origin(text: &str) -> Option<String> {
+    let uri: Uri = text.parse().ok()?;
+    let (host, authority) = (uri.host()?, uri.authority()?.as_str());
+    let is_plain = matches!(uri.scheme_str(), Some("http" | "https"))
+        && uri.path() == "/"
+        && !text.contains(['?', '#', '@'])
+        && !host.is_empty()
+        && (authority == host || uri.port_u16().is_some());
+    Some(Location::of_uri(&uri).filter(|_| is_plain)?.origin().to_owned())
+}
+
+/// An origin, a URL, or a method with a URL.
+struct Address<'a> {
+    /// Includes its space.
+    method: &'a str,
+    origin: String,
+    path: &'a str,
+}
+
+impl<'a> Address<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let method = text.split_once(' ').filter(|(it, _)| it.bytes().all(|byte| byte.is_ascii_uppercase()));
+        let (method, url) = text.split_at(method.map_or(0, |(it, _)| it.len() + 1));
+        let (origin, path) = url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at));
+        Some(Self { method, origin: parse_origin(origin)?, path })
+    }
+}
+
+pub(super) fn origin_of(entry: &HistoryEntry) -> Option<String> {
+    Some(Address::parse(entry.target.as_deref()?)?.origin)
+}
+
+/// Returns the advice for a service that does not respond.
+pub(super) fn declaration_for(origin: &str) -> String {
+    format!(r#"If the service has moved, call `.moved("{origin}", "NEW_ORIGIN")` after `work_on`"#)
+}
+
+/// Replaces an origin, except if it is only the start of a longer one.
+fn replace_origin(text: &str, from: &str, to: &str) -> String {
+    let mut pieces = text.split(from);
+    let mut replaced = pieces.next().unwrap_or_default().to_owned();
+    for rest in pieces {
+        let continues = rest.starts_with(|it: char| it.is_alphanumeric() || "_.:@-".contains(it));
+        replaced.extend([if continues { from } else { to }, rest]);
+    }
+    replaced
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// The current origin of each service, by its former ones.
+    origins: BTreeMap<String, String>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The targets that the cluster has for the writes that may have taken effect at an old address, by key.
+    old_targets: BTreeMap<String, String>,
+    /// The steps of those writes.
+    written_steps: BTreeSet<Reason>,
+    /// An origin that has not responded to the latest lookups.
+    unreachable: Option<String>,
+}
+
+impl Moves {
+    pub(super) fn new(declared: &[(&str, &str)]) -> Result<Self, JobError> {
+        let mut next = BTreeMap::new();
+        for (old, new) in declared {
+            // The text can contain a password, so the error does not quote it.
+            let (old, new) = parse_origin(old).zip(parse_origin(new)).ok_or_else(|| {
+                invalid(
+                    "`moved` takes two origins without a path or a user, such as `https://new.example:8443`",
+                )
+            })?;
+            if next.insert(old.clone(), new.clone()).is_some_and(|other| other != new) {
+                return Err(invalid(format!("`moved` has two new addresses for {old}; keep one")));
+            }
+        }
+
+        // A service can have moved several times.
+        let mut origins = BTreeMap::new();
+        for old in next.keys() {
+            let mut addresses = std::iter::successors(Some(old), |&it| next.get(it)).take(next.len() + 1);
+            let current = addresses.find(|&it| !next.contains_key(it)).ok_or_else(|| {
+                invalid(format!(
+                    "`moved` leads from {old} into a cycle; leave out the address that is in use"
+                ))
+            })?;
+            origins.insert(old.clone(), current.clone());
+        }
+        Ok(Self { origins, state: Mutex::default() })
+    }
+
+    /// Fails for a request to an old address, which may have another owner by now.
+    pub(super) fn check_origin(&self, origin: &str) -> Result<(), JobError> {
+        let Some(new) = self.origins.get(origin) else { return Ok(()) };
+        Err(invalid(format!(
+            "a request to {origin} was not sent, because that service has moved; send it to {new}, also if its URL is \
+             from the result of an earlier step"
+        )))
+    }
+
+    /// Returns `None` unless the text is an address of a service that has moved.
+    fn translate(&self, text: &str) -> Option<String> {
+        if self.origins.is_empty() {
+            return None;
+        }
+        let Address { method, origin, path } = Address::parse(text)?;
+        Some(format!("{method}{}{path}", self.origins.get(&origin)?))
+    }
+
+    fn translate_entry(&self, entry: &mut HistoryEntry) {
+        let mut state = self.state();
+        state.old_targets.remove(&entry.key);
+
+        let Some(old) = entry.target.as_deref().filter(|_| entry.operation.is_none()) else { return };
+        let Some(new) = self.translate(old) else { return };
+        if !is_unwritten(entry) {
+            state.old_targets.insert(entry.key.clone(), old.to_owned());
+            state.written_steps.extend(entry.name.clone());
+        }
+        entry.target = Some(new);
+    }
+
+    pub(super) fn translate_job(&self, mut job: AssignedJob) -> AssignedJob {
+        job.history.iter_mut().for_each(|entry| self.translate_entry(entry));
+        job
+    }
+
+    pub(super) fn translate_update(&self, mut update: HistoryUpdate) -> HistoryUpdate {
+        if self.origins.is_empty() {
+            return update;
+        }
+        if let Some(entry) = &mut update.entry {
+            self.translate_entry(entry);
+        }
+        if let Some(stored) = update.read_positions.as_deref().and_then(|it| serde_json::from_str(it).ok()) {
+            update.read_positions = Some(self.translate_value(stored).to_string());
+        }
+        update
+    }
+
+    fn translate_value(&self, value: Value) -> Value {
+        match value {
+            Value::String(text) => self.translate(&text).unwrap_or(text).into(),
+            Value::Array(items) => items.into_iter().map(|item| self.translate_value(item)).collect(),
+            Value::Object(members) => {
+                let mut translated = Map::new();
+                for (name, member) in members {
+                    let name = self.translate(&name).unwrap_or(name);
+                    // A step that has read at both addresses keeps the positions of both.
+                    let member = match translated.get(&name).and_then(Value::as_str).zip(member.as_str()) {
+                        Some((first, second)) => format!("{first},{second}").into(),
+                        None => self.translate_value(member),
+                    };
+                    translated.insert(name, member);
+                }
+                translated.into()
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => value,
+        }
+    }
+
+    /// Returns the event that records a write. The cluster accepts no other target for one that may have taken effect.
+    pub(super) fn send_event(&self, announcement: &SendWrite, entry: &HistoryEntry) -> HistoryEvent {
+        let mut send = announcement.clone();
+        let old = self.state().old_targets.get(send.key.as_ref().unwrap_or(&entry.key)).cloned();
+        if let Some(old) = old.filter(|old| self.translate(old) == send.target) {
+            send.target = Some(old);
+        }
+        HistoryEvent::Send(send)
+    }
+
+    /// Returns the forms that the JSON of a step's arguments can have had, the likeliest first.
+    fn forms_of(&self, call: &StepCall) -> Vec<String> {
+        let mut forms = vec![call.arguments.as_str().to_owned()];
+        for (old, new) in &self.origins {
+            let replaced = forms.iter().map(|text| replace_origin(text, new, old));
+            let former: Vec<_> = replaced.filter(|text| !forms.contains(text)).collect();
+            forms.extend(former);
+        }
+        if self.state().written_steps.contains(&call.begin.step) {
+            forms.rotate_left(1);
+        }
+        forms
+    }
+
+    pub(super) fn set_unreachable(&self, origin: Option<String>) {
+        self.state().unreachable = origin;
+    }
+
+    /// Adds the declaration to the error for an unknown write, if a service has not responded to the lookups.
+    pub(super) fn with_advice(&self, mut error: Error) -> Error {
+        let unreachable = self.state().unreachable.clone();
+        if let (Error::Refused { problem, .. }, Some(origin)) = (&mut error, unreachable)
+            && problem.error == ErrorCode::OutcomeUnknown
+        {
+            problem.detail = format!("{}. {}", problem.detail, declaration_for(&origin));
+        }
+        error
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the ID of the database that has answered a lookup, or else that of its guard.
+fn identity_of(found: &Found) -> Option<&str> {
+    found.guard.as_ref().map(|guard| database_of(guard).unwrap_or(guard.as_str()))
+}
+
+impl StrictJob {
+    /// Begins a step. Its arguments can contain the service's URL, and the cluster has only their digest.
+    pub(super) async fn record_begin(&self, call: StepCall) -> Result<HistoryUpdate, JobError> {
+        if self.moves.origins.is_empty() {
+            return self.record_settled(HistoryEvent::Begin(call.begin)).await;
+        }
+
+        let mut forms = self.moves.forms_of(&call).into_iter();
+        loop {
+            let arguments = digest_of(&forms.next().unwrap_or_default())?;
+            let begin = BeginStep { arguments, ..call.begin.clone() };
+            match self.record_settled(HistoryEvent::Begin(begin)).await {
+                Err(JobError::Cluster(error))
+                    if error.code() == Some(ErrorCode::FingerprintConflict) && forms.len() > 0 => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Fails unless each service that has moved shows the database that it had at its old address. Another one would not
+    /// recognize a retry, and its lookups would report the job's writes as lost.
+    pub(super) async fn check_moves(&self) -> Result<(), JobError> {
+        if self.moves.origins.is_empty() {
+            return Ok(());
+        }
+        let mut services = BTreeMap::<String, Vec<HistoryEntry>>::new();
+        for mut entry in self.taken.client().job(self.id).await?.body.history {
+            if let Some(old) = origin_of(&entry).filter(|it| self.moves.origins.contains_key(it)) {
+                self.moves.translate_entry(&mut entry);
+                services.entry(old).or_default().push(entry);
+            }
+        }
+
+        for (old, entries) in &services {
+            let mut lookups = Vec::new();
+            for batch in lookup_batches(self, entries) {
+                let found = self.look_up(&batch, false).await?.map(|(found, _)| found);
+                lookups.push((batch, found));
+            }
+            if let Some((entry, problem)) = self.unproven(&lookups) {
+                let (new, step) = (&self.moves.origins[old], label_of(entry));
+                let command = self.resolve_command(&step, "--done|--again");
+                return Err(SendError::NotSent(format!(
+                    "the job `{}` has written nothing more: {new} {problem}, and the write `{step}` went to {old}; \
+                     correct `moved`, or check the data and run {command}",
+                    self.name()
+                ))
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a write whose database the lookups may not have reached, and the reason.
+    fn unproven<'a>(
+        &self,
+        lookups: &[(Vec<&'a HistoryEntry>, Option<Found>)],
+    ) -> Option<(&'a HistoryEntry, &'static str)> {
+        let mut writes = Vec::new();
+        for (batch, found) in lookups {
+            let found = found.as_ref();
+            writes.extend(batch.iter().map(|&it| (it, found, found.and_then(|found| self.shows(it, found)))));
+        }
+
+        for &(entry, found, is_same) in &writes {
+            if is_same == Some(false) {
+                return Some((entry, "has another database"));
+            }
+            // A write without an effect cannot be repeated.
+            if is_same == Some(true) || is_unwritten(entry) {
+                continue;
+            }
+            let Some(found) = found else {
+                return Some((entry, "does not answer lookups (add its credentials in `http`)"));
+            };
+
+            // A write without a response names no database, but another on its route can.
+            let has_witness = writes.iter().any(|&(other, its_lookup, is_same)| {
+                is_same == Some(true)
+                    && other.route == entry.route
+                    && its_lookup.and_then(identity_of).is_some_and(|it| Some(it) == identity_of(found))
+            });
+            if !has_witness {
+                return Some((entry, "cannot be shown to have the same database"));
+            }
+        }
+        None
+    }
+
+    /// Returns whether a lookup has reached the database of a write, or `None` if nothing shows that.
+    fn shows(&self, entry: &HistoryEntry, found: &Found) -> Option<bool> {
+        // A copy has the records too, so the IDs come first.
+        if let Some(database) = found.guard.as_ref().and_then(database_of) {
+            if let Some(recorded) = entry.guard.as_ref().and_then(database_of) {
+                return Some(recorded == database);
+            }
+            if entry.route.as_deref().is_some_and(|route| has_mark(route, DATABASE)) {
+                return Some(!self.is_other_database(entry, found));
+            }
+        }
+        (found.result.records.contains_key(&entry.key) || self.is_guard_of(entry, found)).then_some(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn read_positions_follow_each_move_of_a_service() {
+        let declared = [("http://A.test:80/", "http://b.test"), ("http://b.test", "https://c.test:8443")];
+        let stored = json!({
+            "reads": {"http://a.test": "1", "http://b.test": "2", "http://a.test:81": "3"},
+            "read_urls": ["http://a.test/orders/7", "http://a.test.example/orders/7"],
+        });
+        let expected = json!({
+            "reads": {"https://c.test:8443": "1,2", "http://a.test:81": "3"},
+            "read_urls": ["https://c.test:8443/orders/7", "http://a.test.example/orders/7"],
+        });
+        assert_eq!(Moves::new(&declared).unwrap().translate_value(stored), expected);
+    }
+
+    #[test]
+    fn a_longer_origin_in_the_arguments_stays() {
+        let text = r#"["http://b.test/1","http://b.test:81/1","http://b.test"]"#;
+        let former = r#"["http://a.test/1","http://b.test:81/1","http://a.test"]"#;
+        assert_eq!(replace_origin(text, "http://b.test", "http://a.test"), former);
+    }
+}
