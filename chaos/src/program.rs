@@ -28,7 +28,8 @@ pub(crate) fn find(named: Option<PathBuf>) -> Result<PathBuf> {
 
 fn build(mut cargo: Command, directory: &Path) -> Result<()> {
     // Use the workspace's unified features to reuse the artifacts built for the tests.
-    cargo.args(["build", "--quiet", "--workspace", "--exclude", "ringfence-bench", "--bin", "ringfence"]);
+    cargo.args(["build", "--quiet", "--workspace", "--bin", "ringfence"]);
+    cargo.args(["--exclude", "ringfence-bench", "--exclude", "example-refunds"]);
     match directory.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => {}
         Some(profile) => drop(cargo.args(["--profile", profile])),

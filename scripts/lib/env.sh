@@ -15,7 +15,7 @@ workspace=(--workspace --exclude ringfence-bench --all-features --locked)
 # which shortens the first build; set CARGO_INCREMENTAL=1 if you edit the code.
 # shellcheck disable=SC2034
 basic=(--profile dev --config build.incremental=false --workspace --exclude=ringfence-{bench,chaos,instructions}
-  --features ringfence-guard/sqlx --locked --target-dir target)
+  --exclude=example-refunds --features ringfence-guard/sqlx --locked --target-dir target)
 
 # Builds programs as the tests do, so that neither recompiles after the other.
 build_for_tests() { cargo build --profile test "${workspace[@]}" "$@"; }

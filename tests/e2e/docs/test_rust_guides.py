@@ -1,4 +1,4 @@
-"""The Rust guides, whose programs are in examples/guides/rust and examples/shop."""
+"""The Rust guides, whose programs are in examples/guides/rust and examples/refunds."""
 
 import re
 from contextlib import closing, suppress
@@ -15,7 +15,6 @@ from .guides.programs import shows
 from .pages import blocks
 
 CLIENT, GUARD, JOBS = "guides/client.md", "guides/guard.md", "guides/rust-jobs.md"
-APPROVALS = "guides/job-approvals.md"
 
 
 @pytest.mark.parametrize(("page", "file"), [(CLIENT, "hold.rs"), (GUARD, "service.rs")])
@@ -30,11 +29,13 @@ def test_the_guards_rustdoc_opens_with_the_program_of_its_guide():
     assert program in rustdoc.split("```")[1]
 
 
-def test_each_excerpt_is_part_of_the_shop():
-    source = " ".join(" ".join(file.read_text().split()) for file in REPOSITORY.glob("examples/shop/*.rs"))
-    assert [
-        excerpt for excerpt in blocks(JOBS, "rust,ignore") if " ".join(excerpt.split()) not in source
-    ] == []
+def test_the_guide_to_jobs_prints_its_whole_crate():
+    crate = REPOSITORY / "examples/refunds"
+    files = [(crate / f"src/{name}.rs").read_text() for name in ("main", "worker", "service")]
+    assert blocks(JOBS, "rust,ignore") == files
+
+    [dependencies] = blocks(JOBS, "toml")
+    assert (crate / "Cargo.toml").read_text().endswith(dependencies.replace("../ringfence/", "../../"))
 
 
 @pytest.fixture
@@ -51,9 +52,9 @@ def database(postgres, env):
 
 @pytest.fixture
 def assert_output(binaries, env, tmp_path, cleanup):
-    """Run a script in which 8080 stands for a free port, and compare its output with a page's and `more`."""
+    """Run a script in which 8080 stands for a free port, and compare its output with a page's."""
 
-    def run(page, script, more=""):
+    def run(page, script):
         port = str(reserve_port())
         path = f"PATH={binaries.ringfence.parent}:{binaries.example('shop').parent}:$PATH\n"
         command = ["bash", "-euc", path + script.replace("8080", port)]
@@ -63,7 +64,7 @@ def assert_output(binaries, env, tmp_path, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         # On a busy machine, sqlx logs the migration as slow.
         output = re.sub(r"(?m)^.* WARN sqlx::query: slow statement.*\n", "", shell.stdout)
-        assert shows("".join(blocks(page, "text")) + more, output), shell.stdout + shell.stderr
+        assert shows("".join(blocks(page, "text")), output), shell.stdout + shell.stderr
 
     return run
 
@@ -87,10 +88,11 @@ def test_a_write_from_before_an_edit_is_rejected(assert_output):
 
 
 @pytest.mark.usefixtures("database")
-def test_a_duplicate_a_takeover_an_edit_and_an_approval(assert_output):
-    script = "".join(blocks(JOBS, "sh")[1:] + blocks(APPROVALS, "sh")[2:]) + "kill %1"
-    script = script.replace("shop serve", "shop serve --listen 127.0.0.1:8080")
-    assert_output(JOBS, script, more=blocks(APPROVALS, "text")[-1])
+def test_a_refund_is_paid_once_despite_an_approval_a_lost_response_and_a_hung_worker(
+    assert_output, env, tmp_path
+):
+    env["TMPDIR"] = str(tmp_path)
+    assert_output(JOBS, "".join(blocks(JOBS, "sh")[1:]) + "kill %1")
 
 
 def test_the_agent_and_the_front_page_are_the_programs_that_run():
