@@ -77,7 +77,7 @@ export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   const table = new RouteTable<Request>(guard);
   const routes = new GuardedRoutes(app, table, "", app);
   table.positions = ReadPositions.of(app, (positions) => carryPositions(app, positions));
-  app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
+  app.get(DISCOVERY_PATH, async (req, res) => void res.json(await table.discoveryWithTables(req)));
   routeLookups(app);
   RefusedLookups.of(app).add(guard);
   checkUndeclared(app, guard.undeclared);

@@ -78,7 +78,7 @@ export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
   const table = new RouteTable<FastifyGuardedRequest>(guard);
   const routes = new FastifyRoutes(app, table);
   table.positions = ReadPositions.of(rootOf(app), (positions) => carryPositions(rootOf(app), positions));
-  app.get(DISCOVERY_PATH, () => table.discovery());
+  app.get(DISCOVERY_PATH, (request) => table.discoveryWithTables(request as FastifyGuardedRequest));
   RefusedLookups.of(rootOf(app)).add(guard);
   checkUndeclared(app, guard.undeclared);
   return routes;

@@ -63,7 +63,7 @@ export type AddHonoRoute<E extends Env> = (<Command, Path extends string>(
 export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRoutes<E> {
   const table = new RouteTable<Context<E>>(guard);
   const routes = new HonoRoutes(app, table, "", app);
-  app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
+  app.get(DISCOVERY_PATH, async (c) => c.json(await table.discoveryWithTables(c)));
   routeLookups(app, sendLookup);
   RefusedLookups.of(app).add(guard);
   checkUndeclared(app, guard.undeclared, sendRejection);

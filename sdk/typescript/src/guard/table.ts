@@ -4,6 +4,7 @@ import { isResourceId } from "../common/names.js";
 import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./write/attempt.js";
 import type { Claim } from "./write/claim.js";
 import { readCommand } from "./route/command.js";
+import { evaluate } from "./database/database.js";
 import { performEffect } from "./write/effect.js";
 import { checkNotInner } from "./write/inner-routes.js";
 import { beforeHeaders } from "./protection/caching.js";
@@ -97,6 +98,7 @@ export class RouteTable<Context = void> {
   readonly #approvals: SharedApprovals;
   readonly #endpoints = new Set<Endpoint<Context> | undefined>();
   #hasLookups = false;
+  #hasProtectedRoutes = false;
 
   constructor(guard: Guard) {
     if (!guard?.engine)
@@ -282,6 +284,27 @@ export class RouteTable<Context = void> {
     return { routes, reads: [...this.#reads] };
   }
 
+  /**
+   * Like {@link discovery}, and also lists the protected tables' resources, against which `policy check` compares rules.
+   * Serve this if a route is `protected`. `tables` is null if the caller is not an agent, or the database has failed.
+   */
+  async discoveryWithTables(
+    context: Context,
+  ): Promise<ReturnType<RouteTable["discovery"]> & { tables?: string[] | null }> {
+    const { accounts, engine } = this.guard;
+    if (!this.#hasProtectedRoutes) return this.discovery();
+    // The path needs no login, so other callers must not learn the names.
+    if (accounts.ofRead(context) === "") return { ...this.discovery(), tables: null };
+
+    const templates =
+      "ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number > 0 ORDER BY 1)";
+    const tables = await evaluate<string[]>(engine.pool, templates).catch((error: unknown) => {
+      engine.report("failed to list the protected tables", error);
+      return null;
+    });
+    return { ...this.discovery(), tables };
+  }
+
   /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
   openapi(): { paths: Record<string, Record<string, object>> } {
     const paths: Record<string, Record<string, object>> = {};
@@ -310,6 +333,7 @@ export class RouteTable<Context = void> {
       throw new TypeError(`${route.method} ${route.path}: the handler is missing; pass it after the options`);
     }
     const protection = isProtected(options) || undefined;
+    this.#hasProtectedRoutes ||= Boolean(protection);
     this.#published.push(route);
     this.#approvals.add(route);
     const hasShortForms = typeof options.command === "function" && !isSchema(options.command);

@@ -378,8 +378,13 @@ def _is_shared(request: HttpRequest, route: Route) -> bool | None:
 
 def _discovery_view(request: HttpRequest) -> HttpResponse:
     resolver = get_resolver(getattr(request, "urlconf", None))
-    writes = (each[:3] for each in endpoints(resolver, "/"))
-    return JsonResponse(discovery_document(writes, reads_of(resolver)))
+    found = list(endpoints(resolver, "/"))
+    callbacks = {endpoint: callback for _, _, endpoint, callback in found}
+
+    def identify(endpoint: Endpoint) -> str | None:
+        return endpoint.account_of(_view_request(request, callbacks[endpoint]))
+
+    return JsonResponse(discovery_document((each[:3] for each in found), reads_of(resolver), identify))
 
 
 discovery = path(DISCOVERY_PATH.removeprefix("/"), _discovery_view)

@@ -146,7 +146,7 @@ def install(app: flask.Flask) -> None:
 
     def discovery() -> Json:
         writes = ((method, _template(rule), endpoint) for method, rule, endpoint in _endpoints(app))
-        return discovery_document(writes, _reads(app))
+        return discovery_document(writes, _reads(app), lambda endpoint: endpoint.account_of(flask.request))
 
     app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))

@@ -19,6 +19,15 @@ export default function sharing() {
       assert.equal((await person({ ...newKey(), "if-match": '"1"' })).result, "200 plain");
     });
 
+    test(`${framework.name}: discovery lists the protected tables only to an agent`, async (t) => {
+      const { send } = await serveNotes(t, { framework });
+      const tablesFor = async (headers) =>
+        (await send("GET", "/.well-known/ringfence-guard", headers)).json.tables;
+      assert.ok((await tablesFor({ "x-user": "bot" })).includes("note/{}"));
+      assert.equal(await tablesFor({ "x-user": "ann" }), null);
+      assert.equal(await tablesFor({ "ringfence-read": "true" }), null);
+    });
+
     test(`${framework.name}: a key belongs to one account and one query`, async (t) => {
       const { etag, lease, path, send } = await serveNotes(t, { framework });
       const headers = { ...lease(), ...(await etag()) };

@@ -44,7 +44,7 @@ from .._route import siblings
 from .._route.headers import watching
 from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
 from .._route.sharing import READ_METHODS, account_from, is_read
-from .._web.discovery import ReadRoute, discovery_document
+from .._web.discovery import ReadRoute, describe_routes, discovery_document
 from .._web.screening import SCREENING, mark_on_arrival, one_per_guard
 from .._web.startup import Endpoint, checking, endpoint_of
 from .etags import tagging
@@ -196,7 +196,7 @@ def _guards_with_positions(routes: Any, flatten: Flatten) -> Iterator[Guard]:
 
 def describe(app: Starlette, flatten: Flatten) -> Json:
     writes = (each[:3] for each in endpoints(app.routes, flatten))
-    return discovery_document(writes, _reads(app.routes, flatten))
+    return describe_routes(writes, _reads(app.routes, flatten))
 
 
 def install(
@@ -206,8 +206,12 @@ def install(
     lookup_account: AccountOf = account_of,
     defer: Defer | None = None,
 ) -> None:
-    async def discovery(_: requests.Request) -> responses.Response:
-        return responses.JSONResponse(describe(app, flatten))
+    def discovery(request: requests.Request) -> responses.Response:
+        def identify(endpoint: Endpoint) -> str | None:
+            return from_thread.run(lookup_account, endpoint, request)
+
+        writes = (each[:3] for each in endpoints(app.routes, flatten))
+        return responses.JSONResponse(discovery_document(writes, _reads(app.routes, flatten), identify))
 
     async def reject(_: requests.Request, rejection: Any) -> responses.Response:
         return to_native(problem_response(rejection))

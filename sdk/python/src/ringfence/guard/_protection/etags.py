@@ -42,7 +42,7 @@ class TaggedRead:
     is_direct: bool | None
     """`None` if the view does not say."""
     is_declared: bool = True
-    """Whether the view has `etag`. A read of `guard_router` gets an ETag only if it is direct."""
+    """Whether the view has `etag`. A direct read of `guard_router` gets a position, but no ETag."""
 
     is_used: ClassVar[bool] = False
     """Whether any view has an ETag. Other applications are spared routing each request twice."""
