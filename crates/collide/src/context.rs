@@ -16,7 +16,8 @@ use bytes::Bytes;
 use http::Request;
 use ringfence_client::Error;
 use ringfence_protocol::{
-    Action, ErrorCode, Fence, LeaseId, Mode, REPLAYED_HEADER, ResourceId, RunId,
+    Action, ErrorCode, Fence, LeaseId, Mode, READ_POSITION_HEADER, REPLAYED_HEADER, ResourceId, RunId,
+    WANT_READ_POSITION_HEADER,
     api::{AcquireLease, Actions, Lease, WriteSetEntry},
     claims::GrantClaims,
 };
@@ -74,10 +75,19 @@ impl Grant {
 }
 
 /// The result of reading the resource.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ResourceSnapshot {
     pub(crate) version: Option<String>,
+    /// The read position, which a write sends if the read has no version.
+    pub(crate) position: Option<String>,
     pub(crate) body: Value,
+}
+
+/// Any transaction of the database advances the position, so it is not compared.
+impl PartialEq for ResourceSnapshot {
+    fn eq(&self, other: &Self) -> bool {
+        self.version == other.version && self.body == other.body
+    }
 }
 
 pub(crate) struct ScenarioContext<'a> {
@@ -170,7 +180,7 @@ impl<'a> ScenarioContext<'a> {
         let routes = &self.kit.routes;
         let (Some(source), [first, rest @ ..]) = (&routes.server_id, &*routes.create) else { return Ok(()) };
         let grant = self.grant_on(self.kit.a, source.resource.as_str(), Mode::Exclusive).await?;
-        let absent = ResourceSnapshot { version: None, body: Value::Null };
+        let absent = ResourceSnapshot::default();
         let created = self
             .create(&Draft::new(first, &self.id, self.kit.mark(), &grant, &absent).unconditional())
             .await?;
@@ -254,9 +264,9 @@ impl<'a> ScenarioContext<'a> {
     }
 
     fn read_request(&self) -> Result<Request<Bytes>, Abort> {
-        // A guard gives its ETags only to agents.
+        // A guard gives its ETags and read positions only to agents.
         Request::get(substitute_id(&self.kit.routes.read.path, &self.id))
-            .header("want-ringfence-read-position", "true")
+            .header(WANT_READ_POSITION_HEADER, "true")
             .body(Bytes::new())
             .map_err(unsendable)
     }
@@ -272,14 +282,15 @@ impl<'a> ScenarioContext<'a> {
         shown.answer = RecordedResponse::of(&response, false);
         self.record_exchange(shown);
         if matches!(response.status, 404 | 410) {
-            return Ok(ResourceSnapshot { version: None, body: Value::Null });
+            return Ok(ResourceSnapshot::default());
         }
         self.require(
             response.status == 200,
             &format!("failed to read the resource: {}", format_status(&response)),
         )?;
         let version = response.text_at(&read.version);
-        Ok(ResourceSnapshot { version, body: response.body })
+        let position = response.header(READ_POSITION_HEADER).map(str::to_owned);
+        Ok(ResourceSnapshot { version, position, body: response.body })
     }
 
     /// Builds a valid write.

@@ -61,7 +61,10 @@ impl Draft {
         };
         match (&write.expect, &seen.version) {
             (Expect::None, _) => {}
-            (Expect::Header(_), None) => draft.expect("If-None-Match", "*"),
+            (Expect::Header(_), None) => match &seen.position {
+                Some(position) => draft.expect("Ringfence-Read-Position", position),
+                None => draft.expect("If-None-Match", "*"),
+            },
             (Expect::Header(name), Some(version)) => draft.expect(name, &as_tag(name, version)),
             (Expect::Body(pointer), version) => draft.put_version(pointer, version.as_deref()),
         }

@@ -1,6 +1,6 @@
 //! Version scenarios. A client must not overwrite a version that it has not read.
 use crate::{
-    context::{Abort, Grant, ResourceSnapshot, ScenarioContext, format_status, format_version},
+    context::{Abort, Grant, ResourceSnapshot, ScenarioContext, format_status, format_version, has_code},
     draft::Draft,
     routes::{Expect, render_text},
 };
@@ -219,7 +219,16 @@ async fn check_wildcard_preconditions(
         let mut draft = draft.clone();
         draft.expect(header, "*");
         let response = context.send("A", &draft).await?;
-        context.expect_rejected(what, &response, code);
+
+        // A route with read positions needs no version, so it can call `If-Match: *` invalid instead.
+        let is_invalid = header == "If-Match"
+            && now.position.is_some()
+            && has_code(&response, ErrorCode::InvalidPrecondition);
+        context.expect_rejected(
+            what,
+            &response,
+            if is_invalid { ErrorCode::InvalidPrecondition } else { code },
+        );
         context.expect_unchanged(&now).await?;
     }
     Ok(())
