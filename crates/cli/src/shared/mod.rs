@@ -14,6 +14,7 @@ pub mod pid_file;
 pub mod profile;
 pub mod progress;
 pub(crate) mod prompt;
+pub(crate) mod published_routes;
 pub(crate) mod runs;
 pub mod show;
 pub mod signals;

@@ -72,6 +72,13 @@ impl PolicyFile {
         PolicyEvaluator(&self.policies).check_reachable(&Policies::default()).map_err(super::refused)
     }
 
+    /// Names a rule by its index, its scope and its line.
+    pub(super) fn name_of(&self, index: usize) -> String {
+        let field = format!("rules[{index}]");
+        let line = line_of(&self.text, &field).map(|line| format!(", line {line}")).unwrap_or_default();
+        format!("{field} ({}{line})", self.policies.rules[index].scope)
+    }
+
     fn warn(&self, known: &Upstreams) {
         for (index, rule) in self.policies.rules.iter().enumerate() {
             let name = rule.scope.resource().split('/').next().unwrap_or_default();
@@ -100,10 +107,7 @@ impl PolicyFile {
             let is_unstated = rule.when.is_some() && rule.approval.is_none() && !rule.holds_writes();
             let exemption = "it exempts these writes from later rules; add `deny: true` or `approval`";
             for warning in warnings.into_iter().chain(is_unstated.then(|| exemption.to_owned())) {
-                let line = line_of(&self.text, &format!("rules[{index}]"))
-                    .map(|line| format!(", line {line}"))
-                    .unwrap_or_default();
-                output::note(&format!("warning: rules[{index}] ({}{line}): {warning}", rule.scope));
+                output::note(&format!("warning: {}: {warning}", self.name_of(index)));
             }
         }
     }

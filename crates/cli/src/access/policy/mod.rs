@@ -1,5 +1,6 @@
 //! `ringfence policy`: shows, replaces and tests policies.
 pub(crate) mod file;
+mod services;
 
 use crate::{
     agents::op::value,
@@ -43,18 +44,19 @@ pub(crate) enum PolicyCommand {
         #[arg(long, value_name = "ETAG")]
         if_match: String,
     },
-    Check(CheckArgs),
+    Check(Box<CheckArgs>),
 }
 
-/// Validate a policy file, and optionally evaluate a request against it. Runs offline.
+/// Validate a policy file, compare it with the routes of services, or evaluate a request against it. Needs no cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence policy check policies.yaml
+  ringfence policy check policies.yaml --service http://127.0.0.1:8080 --token-file bot.token --except 'code/**'
   ringfence policy check policies.yaml --lease release/prod-eu=deploy --ttl 1m
   ringfence policy check policies.yaml --operation release/prod-eu deploy --command '{\"artifact\": \"main\"}'
   ringfence policy check policies.yaml --file deploy.yaml    # the body of POST /v1/operations
 
-Exit codes: 0 allowed; 1, 3 or 4 rejected, as the real request would be.")]
+Exit codes: 0 allowed; 1 a rule matches no write of the services; 1, 3 or 4 rejected, as the real request would be.")]
 pub(crate) struct CheckArgs {
     /// Policy file, in YAML or JSON; `-` for standard input.
     file: PathBuf,
@@ -88,6 +90,8 @@ pub(crate) struct CheckArgs {
     /// File with the operation to evaluate, as for `op create --file`.
     #[arg(long = "file", value_name = "FILE", conflicts_with_all = ["entries", "operation"])]
     request: Option<PathBuf>,
+    #[command(flatten)]
+    services: services::ServiceArgs,
 }
 
 pub(crate) async fn run(
@@ -110,7 +114,7 @@ pub(crate) async fn run(
             note_parents(general_scopes(&policies));
             show(how, &target.client(Role::Admin)?.api().put_policies(&policies, &quoted(&if_match)).await?)
         }
-        PolicyCommand::Check(args) => check(&args, how),
+        PolicyCommand::Check(args) => check(&args, how).await,
     }
 }
 
@@ -135,9 +139,10 @@ fn refused(refusal: Refusal) -> Failure {
     })
 }
 
-fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
+async fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&args.file)?;
     file.review(&file::Upstreams::new())?;
+    args.services.compare(&file).await?;
     let policies = file.policies;
     let question = PolicyEvaluator(&policies);
     let request = args.operation_request()?;

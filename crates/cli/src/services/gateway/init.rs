@@ -1,9 +1,9 @@
 //! `ringfence gateway init`
-use super::{discovery, tools::until_signal};
+use super::tools::until_signal;
 use crate::shared::{
     failure::Failure,
     input::{document::read_openapi, flags::duration_ms},
-    output,
+    output, published_routes,
 };
 use clap::Args;
 use ringfence_gateway::{DraftOptions, McpDraftOptions, Preset, draft_mcp};
@@ -99,7 +99,10 @@ pub(super) async fn run(args: &InitArgs) -> Result<String, Failure> {
         (Some(file), _) => (file.display().to_string(), read_openapi(file)?),
         (None, url) => {
             let url = url.expect("--guarded requires it");
-            (url.to_owned(), discovery::fetch(url, args.token_file.as_deref()).await?)
+            let token_file = args.token_file.as_deref();
+            let published = published_routes::fetch(url, token_file).await?;
+            let document = ringfence_gateway::from_discovery(&published, token_file);
+            (url.to_owned(), document.map_err(|error| Failure::local(url, error))?)
         }
     };
     let options = DraftOptions { name: name.unwrap_or("api"), url, paths: &args.path, tags: &args.tag };

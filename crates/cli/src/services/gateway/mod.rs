@@ -1,7 +1,6 @@
 //! `ringfence gateway`
 mod add;
 pub(crate) mod address;
-mod discovery;
 mod init;
 pub mod pinned;
 mod remove;

@@ -1,15 +1,16 @@
 //! Fetches the routes that the guard of a service publishes.
-use crate::shared::failure::Failure;
+use super::failure::Failure;
 use ringfence_connect::{Body, HttpClient};
 use serde_json::Value;
 use std::{error::Error, time::Duration};
 
+const PATH: &str = "/.well-known/ringfence-guard";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT_BYTES: usize = 8 << 20;
 
-/// Returns the routes as an OpenAPI document.
-pub(super) async fn fetch(base_url: &str, token_file: Option<&str>) -> Result<Value, Failure> {
-    let url = format!("{}/.well-known/ringfence-guard", base_url.trim_end_matches('/'));
+/// Returns the service's discovery document.
+pub(crate) async fn fetch(base_url: &str, token_file: Option<&str>) -> Result<Value, Failure> {
+    let url = format!("{}{PATH}", base_url.trim_end_matches('/').trim_end_matches(PATH));
     let mut request = http::Request::get(&url);
     if let Some(file) = token_file {
         let token = ringfence_input::file::read_config(file).map_err(|error| Failure::local(file, error))?;
@@ -18,12 +19,11 @@ pub(super) async fn fetch(base_url: &str, token_file: Option<&str>) -> Result<Va
 
     let document =
         tokio::time::timeout(TIMEOUT, read(request)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    let document = document.map_err(|error| {
+    document.map_err(|error| {
         Failure::Local(format!(
             "failed to read {url}: {error}; check that the service runs and has the guard installed, and pass --token-file if it needs a token"
         ))
-    })?;
-    ringfence_gateway::from_discovery(&document, token_file).map_err(|error| Failure::local(&url, error))
+    })
 }
 
 async fn read(request: http::request::Builder) -> Result<Value, Box<dyn Error + Send + Sync>> {
