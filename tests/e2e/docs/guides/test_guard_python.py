@@ -10,6 +10,7 @@ from harness import wait_until
 from harness.api import HTTP
 
 from . import runs
+from .tools import Tools, product
 
 BOT = {"Authorization": "Bearer bot-token"}
 POSITION = "Ringfence-Read-Position"
@@ -44,6 +45,29 @@ def test_existing_application(guide):
     assert guide.sql("TABLE products ORDER BY id") == "1|180\n2|2"
     guide.pytest("test_shop.py")
 
+    tools = Tools.of(guide)
+    tools.assert_safe(product(guide.database_url), gate=True)
+    tools.assert_checks_rules("shop/products", guide.sql)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [
+        pytest.param(name, command, marks=runs("create_tables.py", "shop.py", "shop_app.py", name), id=name)
+        for name, command in (
+            ("shop_app.py", "uvicorn shop_app:app --port 8080"),
+            ("flask_shop.py", "flask --app flask_shop run --port 8080"),
+        )
+    ],
+)
+def test_collide_finds_the_shop_safe(guide, name, command):
+    guide.run("create_tables.py", output="")
+    guide.serve(name, command)
+    wait_for_guard(guide, "/products/1")
+    Tools.of(guide).assert_safe(product(guide.database_url))
+    guide.unchecked -= {name}
+
 
 @pytest.mark.matrix
 @runs("env.py", "shop.py", "shop_app.py", "flask_shop.py", "discount.py")
@@ -53,6 +77,7 @@ def test_flask_on_a_table_that_alembic_protects(guide):
     guide.serve("flask_shop.py", "flask --app flask_shop run --port 8080")
     wait_for_guard(guide, "/products/1")
     guide.run("discount.py", output="90 cents: 412 …\n180 cents: 200 OK\n")
+    Tools.of(guide).assert_checks_rules("shop/products", guide.sql)
 
 
 @pytest.mark.matrix

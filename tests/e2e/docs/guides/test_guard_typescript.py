@@ -3,10 +3,14 @@
 import shutil
 from pathlib import Path
 
+import pytest
+
 from harness import wait_until
 from harness.api import HTTP
 
 from . import runs
+from .test_guard_python import wait_for_guard
+from .tools import Tools, note
 
 POSITION = "Ringfence-Read-Position"
 
@@ -27,6 +31,21 @@ def test_existing_handlers_on_a_protected_table(guide):
     guide.write("PUT", "/notes/2", "note/2", agent | {POSITION: position}, json={"text": "tea"})
     assert guide.sql("SELECT text FROM notes ORDER BY id") == "oat milk, tea\ntea"
     assert HTTP.delete(f"{guide.url()}/notes/1", headers=probe).status_code == 403
+
+    tools = Tools.of(guide)
+    tools.assert_safe(note(guide.database_url, "notes"), gate=True)
+    tools.assert_checks_rules("note", guide.sql)
+
+
+@pytest.mark.matrix
+@runs("migration.ts", "setup.ts", "handlers.ts", "app.ts")
+def test_collide_finds_the_service_safe(guide):
+    guide.run("migration.ts", output="")
+    guide.sql("INSERT INTO notes (text) VALUES ('milk')")
+    guide.serve("app.ts")
+    wait_for_guard(guide, "/notes/1")
+    Tools.of(guide).assert_safe(note(guide.database_url, "notes"))
+    guide.unchecked.clear()
 
 
 @runs("migration.ts", "setup.ts", "layered-app.ts")

@@ -7,6 +7,7 @@ import pytest
 from harness.api import HTTP
 
 from . import runs
+from .tools import Tools, versioned_note
 
 CREATE = {"If-None-Match": "*"}
 TABLE = "CREATE TABLE notes (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
@@ -25,6 +26,7 @@ def test_fastapi(guide):
     assert guide.get("/v1/notes/a").json()["error"] == "not_found"
     edit_twice(guide, "a")
     assert guide.get("/v1/notes/a").headers["etag"] == '"2"'
+    Tools.of(guide).assert_safe(versioned_note("/v1/notes/{id}"), gate=True)
 
 
 @pytest.mark.matrix
@@ -89,6 +91,7 @@ def test_express(guide):
     read = guide.get("/notes/a")
     assert read.headers["ringfence-resource"] == "note/a"
     assert (read.headers["etag"], read.json()) == ('"3"', {"text": "más"})
+    Tools.of(guide).assert_safe(versioned_note("/notes/{id}"), gate=True)
 
 
 @pytest.mark.matrix
@@ -108,3 +111,27 @@ def test_other_stacks(guide, name):
 @runs("db.ts", "notes.ts", "express-app.ts", "notes-test.ts")
 def test_recipe_for_testing_a_route(guide):
     guide.run("notes-test.ts", command="node --test --test-reporter=dot notes-test.js", output=".\n")
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=runs("db.ts", "notes.ts", name))
+        for name in ("express-app.ts", "fastify-app.ts", "hono-app.ts")
+    ],
+)
+def test_collide_finds_a_typescript_service_safe(guide, name):
+    guide.serve(name)
+    tools = Tools.of(guide)
+    tools.assert_safe(versioned_note("/notes/{id}"))
+    assert "the action `delete`" in tools.check_policy("{scope: note/*, actions: [edit, delete]}", status=1)
+    guide.unchecked.clear()
+
+
+@pytest.mark.matrix
+@runs("models.py", "fastapi_app.py")
+def test_collide_finds_the_fastapi_service_safe(guide):
+    guide.serve("fastapi_app.py", "uvicorn fastapi_app:app --port 8080")
+    Tools.of(guide).assert_safe(versioned_note("/v1/notes/{id}"))
+    guide.unchecked.clear()
