@@ -26,7 +26,7 @@ from ._transport.api import Api, AsyncApi, BlockingApi
 from ._transport.config import File, locate, token_directory, variable
 from ._transport.credential import Credential
 from ._transport.session import Nodes, Session
-from ._transport.tls import TlsFiles, tls_context
+from ._transport.tls import TlsFiles, tls_source
 
 R = TypeVar("R", bound=BaseRun[Any])
 T = TypeVar("T", bound=BaseTakenLease)
@@ -61,7 +61,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 "on",
             )
         files = TlsFiles(ca_file or variable("CA_FILE") or profile_ca, cert_file, key_file)
-        tls = functools.cache(lambda is_green: tls_context(urls, files))
+        tls = functools.cache(lambda is_green: tls_source(urls, files))
         self._nodes = Nodes(urls, tls, seconds("timeout", timeout), compact_grants)
         self._nodes.variables = files.variables()
         if profile := directory or variable("DIR"):
@@ -292,8 +292,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         self._nodes.closed = True
         for close in self._nodes.on_close.copy():
             close()
-        await self._nodes.blocking_io.close()
-        await self._root.io.close()
+        await self._nodes.disconnect(self._root.blocking)
 
 
 class Client(BaseClient[Run, TakenLease], BlockingApi):

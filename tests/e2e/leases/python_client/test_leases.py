@@ -9,6 +9,7 @@ import pytest
 import ringfence
 
 from harness import holds_for, wait_until
+from harness.gateway import DROP
 
 from .support import SCOPE, approve, waiter
 
@@ -118,8 +119,11 @@ def test_close_stops_the_threads(client):
     )
 
 
-def test_no_secret_in_repr_or_logs(client, tenant, caplog):
-    caplog.set_level(logging.DEBUG)
+def test_no_secret_in_repr_or_logs(connect, relay, tenant, caplog):
+    caplog.set_level(logging.DEBUG, "ringfence")
+    # Only a request that is retried is logged.
+    relay.after = lambda request: DROP if len(relay.to(request.path)) == 1 else None
+    client = connect(url=relay.url)
     with client.run() as run, run.lease(SCOPE) as lease:
         text = repr([(each, vars(each)) for each in (client, run, lease)]) + caplog.text
         assert "/v1/leases" in caplog.text

@@ -16,10 +16,11 @@ from dataclasses import dataclass, field, replace
 from weakref import WeakValueDictionary
 
 from .._common import fork
-from .._common.io import Abort, background, running_loop
+from .._common.io import background, running_loop
 from .._common.log import log
 from .._common.time import MAX_WAIT_S, now
 from .._common.types import Json
+from .._transport.pool import Abort
 from .._transport.session import POLL_TIMEOUT_S, UNTRUSTED, Call, Nodes, Session, backoff_s, is_transient
 from ..errors import Error, Unavailable
 

@@ -98,7 +98,7 @@ def _send(calls: list[tuple[Session, Call]], on_done: Callable[[], None] = lambd
             block(Session(nodes, session.credential, blocking=True).clean_up(call))
     on_done()
     for nodes in detached.values():
-        block(nodes.blocking_io.close())
+        block(nodes.disconnect(blocking=True))
 
 
 def _before_fork() -> None:

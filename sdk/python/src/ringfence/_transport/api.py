@@ -11,7 +11,7 @@ from .._common.time import Duration, millis, now, seconds
 from .._common.types import Approval, Ending, Json, Operation, Plan, WriteSet, entries, present, strings
 from ..errors import ApprovalDenied, ApprovalPending, InvalidRequest, Stale
 from .runs import extend_run
-from .session import Call, Session, new_key, route
+from .session import TOKEN, Call, Session, new_key, route
 from .stream import FENCES, AsyncStream, Batch, Stream
 from .tokens import create_token
 
@@ -72,6 +72,8 @@ class Api(ABC):
         """
         if not (path.startswith("/") and path.isprintable()):
             raise InvalidRequest(f"invalid path {path!r}; expected one such as /v1/cluster")
+        if not TOKEN.fullmatch(method):
+            raise InvalidRequest(f"invalid method {method!r}; expected one such as GET")
         call = Call(method.upper(), path, body, key, dict(headers or {}))
         if (call.method, path) == ("POST", "/v1/tokens"):
             return await create_token(self._session, call)

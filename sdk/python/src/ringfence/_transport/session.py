@@ -2,26 +2,27 @@
 
 import asyncio
 import json
+import os
 import random
 import re
 import ssl
-import uuid
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 from urllib.parse import quote, urlencode
 
-import httpx
-
 from .._common import fork
-from .._common.green import has_green_threads
-from .._common.io import Abort, AsyncIo, BlockingIo, Io, background
+from .._common.green import has_green_threads, require_consistent_patches
+from .._common.io import AsyncIo, BlockingIo, Io, background, running_loop
 from .._common.log import ThrottledWarnings, log
 from .._common.time import now
 from .._common.types import present
 from ..errors import ConfigurationError, Error, InvalidRequest, OutcomeUnknown, Unavailable, from_problem
 from .credential import Credential
+from .http import Origin, encode_request
+from .pool import Abort, NotSent, Pool, Request
+from .sockets import AsyncSocket, BlockingSocket
 
 # A healthy node responds within this time.
 ATTEMPT_TIMEOUT_S = 5.0
@@ -33,19 +34,25 @@ MAX_BACKOFF_S = 0.25
 UNTRUSTED = "untrusted_certificate"
 # In TLS 1.3, these alerts arrive after the request was written. The node has not read it.
 CERTIFICATE_REJECTED = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
-# httpx keeps only OpenSSL's text. An unexpected end is a lost connection, as when a node stops.
+# An unexpected end is a lost connection, as when a node stops.
 TLS_FAILURE = re.compile(r"\[SSL: (?!UNEXPECTED_EOF)")
-NETWORK_ERRORS = (httpx.RequestError, OSError)
-HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+TOKEN = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 HEADER_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
+KEY = re.compile("[ -~]{1,255}")
+# These would change how a body is delimited or encoded.
+FRAMING_HEADERS = ("content-length", "transfer-encoding", "accept-encoding")
+_ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
 
 
 def new_key() -> str:
-    return str(uuid.uuid4())
+    """Return a random UUID, in a quarter of the time that `uuid.uuid4` takes."""
+    digits = os.urandom(17).hex()
+    variant = "89ab"[int(digits[32], 16) % 4]
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:32]}"
 
 
 def key_header(key: str) -> dict[str, str]:
-    if not re.fullmatch("[ -~]{1,255}", key):
+    if not KEY.fullmatch(key):
         message = "an idempotency key must have 1 to 255 printable ASCII characters"
         raise InvalidRequest(message, code="idempotency_key_invalid")
     # For printable ASCII, JSON and RFC 9651 quote strings alike.
@@ -63,17 +70,16 @@ def route(template: str, /, *ids: str, **query: Any) -> str:
 
 def encode(value: Any) -> bytes:
     try:
-        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+        return _ENCODER.encode(value).encode()
     except (TypeError, ValueError) as error:
         raise InvalidRequest(f"the value cannot be sent as JSON: {error}") from None
 
 
-def response_error(response: httpx.Response) -> Error:
+def response_error(status: int, body: bytes) -> Error:
     try:
-        problem = response.json()
+        problem = json.loads(body)
     except ValueError:
         problem = None
-    status = response.status_code
     if isinstance(problem, dict) and "error" in problem and "category" in problem:
         error = from_problem(problem)
         error.in_doubt |= status >= 500 and problem.get("applied") != "no"
@@ -98,13 +104,20 @@ def backoff_s(failures: int, error: Error) -> float:
 class Nodes:
     """The addresses and connection pools that a client shares with its runs.
 
-    `tls` returns the context for green or for native threads.
+    `tls` returns the source of TLS contexts for green or for native threads.
     """
 
+    blocking_io, async_io = BlockingIo(), AsyncIo()
+
     def __init__(
-        self, urls: list[str], tls: Callable[[bool], ssl.SSLContext], timeout_s: float, compact_grants: bool
+        self,
+        urls: list[str],
+        tls: Callable[[bool], Callable[[], ssl.SSLContext]],
+        timeout_s: float,
+        compact_grants: bool,
     ) -> None:
         self.urls = urls
+        self.origins = [Origin.parse(url) for url in urls]
         self.timeout_s = timeout_s
         self.compact_grants = compact_grants
         self.directory: Path | None = None
@@ -114,21 +127,41 @@ class Nodes:
         self.closed = False
         self.warnings = ThrottledWarnings()
         self._tls = tls
+        # This rejects unusable files at once.
+        tls(has_green_threads())
         self.after_fork()
         fork.register(self)
 
     def after_fork(self) -> None:
-        is_green = has_green_threads()
-        self._blocking_io = {is_green: BlockingIo(self._tls(is_green))}
-        self.async_io = AsyncIo(self._tls(is_green))
+        self._blocking_pools: dict[bool, Pool] = {}
+        self._async_pools: dict[asyncio.AbstractEventLoop, Pool] = {}
         self.on_close: set[Callable[[], None]] = set()
 
-    @property
-    def blocking_io(self) -> BlockingIo:
-        # Sockets and TLS contexts from before a monkey patch would block all green threads.
-        if (is_green := has_green_threads()) not in self._blocking_io:
-            self._blocking_io.setdefault(is_green, BlockingIo(self._tls(is_green)))
-        return self._blocking_io[is_green]
+    def pool(self, blocking: bool) -> Pool:
+        if blocking:
+            require_consistent_patches()
+            # Sockets and TLS contexts from before a monkey patch would block all green threads.
+            if (is_green := has_green_threads()) not in self._blocking_pools:
+                pool = Pool(BlockingSocket, self.origins, self._tls(is_green))
+                self._blocking_pools.setdefault(is_green, pool)
+            return self._blocking_pools[is_green]
+
+        # A connection belongs to the event loop that opened it.
+        if (loop := running_loop()) not in self._async_pools:
+            for other in list(self._async_pools):
+                if other.is_closed():
+                    self._async_pools.pop(other, None)
+            self._async_pools[loop] = Pool(AsyncSocket, self.origins, self._tls(has_green_threads()))
+        return self._async_pools[loop]
+
+    async def disconnect(self, blocking: bool) -> None:
+        """Close the connections of threads, and unless `blocking`, those of this event loop."""
+        for pool in list(self._blocking_pools.values()):
+            pool.close()
+        if not blocking and (own := self._async_pools.pop(running_loop(), None)):
+            own.close()
+            # The loop closes the sockets in its next turn.
+            await asyncio.sleep(0)
 
     def detached(self) -> "Nodes":
         """Return a copy with its own connections, which works even if this one is closed or in use."""
@@ -162,10 +195,18 @@ class Call:
     """If set, the call blocks."""
 
     def __post_init__(self) -> None:
-        self.content = None if self.body is None else encode(self.body)
+        self._content: bytes | None = None
         for name, value in self.headers.items():
-            if not (HEADER_NAME.fullmatch(name) and isinstance(value, str) and HEADER_VALUE.fullmatch(value)):
+            if not (TOKEN.fullmatch(name) and isinstance(value, str) and HEADER_VALUE.fullmatch(value)):
                 raise InvalidRequest(f"invalid header {name!r}; use printable ASCII without outer spaces")
+            if name.lower() in FRAMING_HEADERS:
+                raise InvalidRequest(f"the client chooses the header {name} itself; omit it")
+
+    def content(self) -> bytes:
+        """Encode the body once, and only now, because the calls for an exit are rarely sent."""
+        if self._content is None:
+            self._content = b"" if self.body is None else encode(self.body)
+        return self._content
 
 
 class Reply(NamedTuple):
@@ -214,42 +255,40 @@ class Session:
     def io(self) -> Io:
         return self.nodes.blocking_io if self.blocking else self.nodes.async_io
 
-    def build(self, call: Call, node: int, timeout_s: float) -> httpx.Request:
-        if self.nodes.closed:
+    def build(self, call: Call, node: int, timeout_s: float) -> Request:
+        nodes, token = self.nodes, self.credential.token
+        if nodes.closed:
             raise Error("the client is closed; create a new one", code="client_closed")
-        headers = httpx.Headers(call.headers)
-        if self.token:
-            _set_own(headers, "token", {"Authorization": f"Bearer {self.token}"})
+
+        fields = _fields_of(call.headers) if call.headers else {}
+        if token:
+            _set_own(fields, "token", "Authorization", f"Bearer {token}")
         elif call.path.startswith("/v1/"):
             raise ConfigurationError("no credential; pass token, or set RINGFENCE_TOKEN or RINGFENCE_DIR")
         if call.key is not None:
-            _set_own(headers, "key", key_header(call.key))
-        if call.content:
-            headers.setdefault("Content-Type", "application/json")
-        if self.nodes.compact_grants:
-            headers["Prefer"] = ", ".join(filter(None, [headers.get("Prefer"), "compact-grant"]))
-        limits = {"connect": timeout_s, "write": timeout_s, "read": timeout_s + call.poll_s}
-        url = self.nodes.urls[node] + call.path
-        return httpx.Request(
-            call.method, url, headers=headers, content=call.content, extensions={"timeout": limits}
-        )
+            _set_own(fields, "key", "Idempotency-Key", key_header(call.key)["Idempotency-Key"])
+        if content := call.content():
+            fields.setdefault("content-type", "application/json")
+        if nodes.compact_grants:
+            fields["prefer"] = ", ".join(filter(None, [fields.get("prefer"), "compact-grant"]))
+
+        data = encode_request(nodes.origins[node], call.method, call.path, fields, content)
+        return Request(node, call.method, data, timeout_s, timeout_s + call.poll_s)
 
     async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
         """Send a call once."""
         request, sent = self.build(call, node, timeout_s), now()
         try:
-            if call.abort:
-                response = self.nodes.blocking_io.send_abortable(request, call.abort)
-            else:
-                response = await self.io.send(request)
-        except NETWORK_ERRORS as cause:
+            pool = self.nodes.pool(self.blocking or call.abort is not None)
+            status, body = await pool.exchange(request, call.abort)
+        except OSError as cause:
             raise self.network_error(node, cause) from None
-        if response.is_success:
+        if 200 <= status < 300:
             try:
-                return Reply(response.json() if response.content else None, sent)
+                return Reply(json.loads(body.decode()) if body else None, sent)
             except ValueError:
                 pass
-        raise response_error(response)
+        raise response_error(status, body)
 
     def network_error(self, node: int, cause: Exception) -> Error:
         message = f"{self.nodes.urls[node]}: {str(cause) or type(cause).__name__}"
@@ -261,7 +300,7 @@ class Session:
             error = Unavailable(f"{message}; the node rejected the client certificate, so {advice}")
         else:
             error = Unavailable(message)
-            error.in_doubt = not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
+            error.in_doubt = not isinstance(cause, NotSent)
         if _is_tls_failure(error):
             # Renewals and streams retry silently.
             self.nodes.warnings.warn(f"TLS failed with {error}")
@@ -327,16 +366,24 @@ class Session:
             raise
 
 
-def _set_own(headers: httpx.Headers, argument: str, own: dict[str, str]) -> None:
-    for name, value in own.items():
-        if headers.setdefault(name, value) != value:
-            raise InvalidRequest(f"the client sets the header {name} itself; pass `{argument}` instead")
+def _fields_of(headers: dict[str, str]) -> dict[str, str]:
+    """Return the headers with their names in lower case. Those that then share a name become a list."""
+    fields: dict[str, str] = {}
+    for name, value in headers.items():
+        lower = name.lower()
+        fields[lower] = f"{fields[lower]}, {value}" if lower in fields else value
+    return fields
+
+
+def _set_own(fields: dict[str, str], argument: str, name: str, value: str) -> None:
+    if fields.setdefault(name.lower(), value) != value:
+        raise InvalidRequest(f"the client sets the header {name} itself; pass `{argument}` instead")
 
 
 async def _send_detached(session: Session, call: Call) -> None:
     nodes = session.nodes.detached()
     await replace(session, nodes=nodes, blocking=True).clean_up(call)
-    await nodes.blocking_io.close()
+    await nodes.disconnect(blocking=True)
 
 
 def _is_tls_failure(error: Error) -> bool:

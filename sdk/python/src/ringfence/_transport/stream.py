@@ -3,29 +3,20 @@
 import json
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-import httpx
 from typing_extensions import Self
 
 from .._common import fork
 from .._common.dual import block
-from .._common.io import shut_down
 from .._common.log import log
 from .._common.time import now
 from .._common.types import Json
 from ..errors import Error
-from .session import (
-    ATTEMPT_TIMEOUT_S,
-    NETWORK_ERRORS,
-    Call,
-    Session,
-    backoff_s,
-    is_transient,
-    response_error,
-)
+from .http import Response
+from .session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s, is_transient, response_error
 
 T = TypeVar("T")
 
@@ -61,8 +52,7 @@ class Subscription:
         self._session, self._path, self._after = session, path, after
         self._on_connect = on_connect
         self._node = session.nodes.preferred
-        self._response: httpx.Response | None = None
-        self._chunks: AsyncIterator[bytes]
+        self._response: Response | None = None
         self._buffer = bytearray()
         self.closed = False
         fork.register(self)
@@ -74,13 +64,14 @@ class Subscription:
         """Make `read` return. Only a shutdown interrupts a read in another thread."""
         self.closed = True
         self._session.nodes.on_close.discard(self.close)
-        if (response := self._response) and not response.is_closed:
-            shut_down(response.extensions.get("network_stream"))
+        if response := self._response:
+            response.socket.shut_down()
 
-    async def disconnect(self) -> None:
+    def disconnect(self) -> None:
+        """Only the reader may call this: a reader whose socket is closed may not wake up."""
         response, self._response = self._response, None
         if response:
-            await self._session.io.discard(response)
+            response.socket.close()
 
     async def read(self, deadline: float = math.inf) -> Batch | None:
         """Return the next batch, or `None` once closed."""
@@ -107,44 +98,42 @@ class Subscription:
             log.debug("reconnecting %s: %s", self._path, error)
             self._node = (self._node + 1) % count
             await self._session.io.sleep(backoff_s(failures, error))
-        await self.disconnect()
+        self.disconnect()
         return None
 
     async def _read_batch(self) -> Batch:
         try:
-            if not self._response:
-                await self._connect()
+            response = self._response or await self._connect()
             events: list[Json] = []
             while True:
-                data, revision = await self._read_message()
+                data, revision = await self._read_message(response)
                 events += data
                 if revision or self._path == REVOCATIONS:
                     self._after = revision
                     return Batch(events, revision)
         except BaseException as cause:
-            await self.disconnect()
-            if isinstance(cause, NETWORK_ERRORS):
+            self.disconnect()
+            if isinstance(cause, OSError):
                 raise self._session.network_error(self._node, cause) from None
             raise
 
-    async def _connect(self) -> None:
+    async def _connect(self) -> Response:
         session = self._session
         session.nodes.on_close.add(self.close)
         position = {"Last-Event-ID": self._after} if self._after else {}
         call = Call("GET", self._path, headers={"Ringfence-Heartbeats": "1", **position})
         request = session.build(call, self._node, min(session.nodes.timeout_s, ATTEMPT_TIMEOUT_S))
-        response = await session.io.send(request, stream=True)
-        if response.is_closed:
-            raise response_error(response)
-        # httpcore reads this again when the body starts.
-        request.extensions["timeout"]["read"] = _idle_timeout_s(response)
-        self._response, self._chunks, self._buffer = response, session.io.chunks(response), bytearray()
-        self._on_connect()
+        self._response = response = await session.nodes.pool(session.blocking).open_stream(request)
+        if not response.header("content-type").startswith("text/event-stream"):
+            raise response_error(response.status, await response.read_body())
 
-    async def _read_message(self) -> tuple[list[Json], str | None]:
-        # Not `iter_lines`, which also splits at the Unicode line separators that JSON strings can contain.
+        response.timeout_s, self._buffer = _idle_timeout_s(response), bytearray()
+        self._on_connect()
+        return response
+
+    async def _read_message(self, response: Response) -> tuple[list[Json], str | None]:
         while (end := self._buffer.find(b"\n\n")) < 0:
-            if self.closed or (chunk := await anext(self._chunks, None)) is None:
+            if self.closed or not (chunk := await response.read_part()):
                 raise ConnectionError("the stream ended")
             self._buffer += chunk
         fields = dict(line.partition(b":")[::2] for line in bytes(self._buffer[:end]).splitlines())
@@ -155,9 +144,9 @@ class Subscription:
             raise Error(f"invalid message in {self._path}: {cause}", code="invalid_response") from None
 
 
-def _idle_timeout_s(response: httpx.Response) -> float:
+def _idle_timeout_s(response: Response) -> float:
     """Return the silence after which to leave a node. Only one that sends heartbeats states it."""
-    stated_ms = response.headers.get("Ringfence-Idle-Timeout-Ms", "")
+    stated_ms = response.header("ringfence-idle-timeout-ms")
     return int(stated_ms) / 1000 if stated_ms.isdecimal() and int(stated_ms) else SILENCE_S
 
 
@@ -202,12 +191,12 @@ class _Stream(Generic[T]):
             if self._pending:
                 return self._pending.popleft()
             await self._fill()
-        await self._finish()
+        self._finish()
         raise StopAsyncIteration
 
-    async def _finish(self) -> None:
+    def _finish(self) -> None:
         self.close()
-        await self._subscription.disconnect()
+        self._subscription.disconnect()
 
 
 class Stream(_Stream[T]):
@@ -221,7 +210,7 @@ class Stream(_Stream[T]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        block(self._finish())
+        self._finish()
 
     def __iter__(self) -> Self:
         return self
@@ -241,7 +230,7 @@ class AsyncStream(_Stream[T]):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._finish()
+        self._finish()
 
     def __aiter__(self) -> Self:
         return self

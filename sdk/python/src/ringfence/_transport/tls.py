@@ -2,7 +2,7 @@
 
 import re
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timezone
 from pathlib import Path
@@ -46,17 +46,9 @@ class TlsFiles:
         return context
 
 
-def tls_context(urls: list[str], files: TlsFiles) -> ssl.SSLContext:
-    """Return a context that hands each connection to the current one, since httpx keeps its first."""
-    context = _new_context()
-    if any(url.startswith("https:") for url in urls):
-        current = _Reloader(files).current
-        # A subclass would miss the patches of gevent, and anyio would call it in a worker thread.
-        vars(context).update(
-            wrap_socket=lambda *args, **options: current().wrap_socket(*args, **options),
-            wrap_bio=lambda *args, **options: current().wrap_bio(*args, **options),
-        )
-    return context
+def tls_source(urls: list[str], files: TlsFiles) -> Callable[[], ssl.SSLContext]:
+    """Return a function that gives the context for a new connection. Plain HTTP reads no file."""
+    return _Reloader(files).current if any(url.startswith("https:") for url in urls) else files.load
 
 
 class _Reloader:
