@@ -6,6 +6,7 @@ from typing import Annotated
 
 from fastapi import Depends, FastAPI, HTTPException
 from psycopg import Connection
+from psycopg_pool import ConnectionPool
 from pydantic import BaseModel
 from ringfence.guard import Guard, migrate
 from ringfence.guard.fastapi import etag, guarded, install
@@ -20,9 +21,12 @@ with Connection.connect(DSN) as setup:
     setup.execute("CREATE TABLE offers (id text, price int, number serial PRIMARY KEY)")
     setup.execute("SELECT ringfence.protect('offers', 'offer/{id}', show => '{price}')")
 
+# A new session would compile the guard's functions again, which costs more than the request.
+pool = ConnectionPool(DSN, min_size=1, max_size=40, open=True)
+
 
 def connect() -> Iterator[Connection]:
-    with Connection.connect(DSN) as db:
+    with pool.connection() as db:
         yield db
 
 

@@ -9,6 +9,7 @@ from urllib.parse import quote
 from fastapi import Depends, FastAPI, HTTPException, Response
 from fastapi.responses import PlainTextResponse, RedirectResponse
 from psycopg import Connection
+from psycopg_pool import ConnectionPool
 from pydantic import BaseModel
 from ringfence.guard import Guard, migrate
 from ringfence.guard.fastapi import etag, guarded, install
@@ -28,14 +29,17 @@ with Connection.connect(DSN) as setup:
     # Each row makes a customer buy its product while a handler runs.
     setup.execute("CREATE TABLE races (id text, number serial)")
 
+# A new session would compile the guard's functions again, which costs more than the request.
+pool = ConnectionPool(DSN, min_size=1, max_size=40, open=True)
+
 
 def connect() -> Iterator[Connection]:
-    with Connection.connect(DSN) as db:
+    with pool.connection() as db:
         yield db
 
 
 def buy_if_racing(id: str) -> None:
-    with Connection.connect(DSN) as customer:
+    with pool.connection() as customer:
         take_race = "DELETE FROM races WHERE number = (SELECT min(number) FROM races WHERE id = %s)"
         if customer.execute(take_race, [id]).rowcount:
             customer.execute("UPDATE products SET stock = stock - 1 WHERE id = %s", [id])
