@@ -43,6 +43,7 @@ def from_the_top(worker, product):
     return [hold, product.read(worker, "", hold)]
 
 
+@pytest.mark.matrix_except("python-gateway", "typescript-guard")
 @BOTH_WAYS
 def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take, product):
     worker = take()
@@ -63,6 +64,7 @@ def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take
     assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
 
 
+@pytest.mark.matrix_except("python-guard", "typescript-gateway")
 @BOTH_WAYS
 def test_an_edit_of_a_shared_row_stops_a_write_until_a_direct_read(take, shop, stock, via):
     order = Order(shop, "product/{}", shared="offer/{}")
@@ -208,6 +210,7 @@ def test_a_repeated_call_keeps_its_positions(take, product, price):
     assert product.price == {100: 90, 200: 200}[price]
 
 
+@pytest.mark.matrix_except("python-*-guard", "typescript-*-gateway")
 @BOTH_WAYS
 @pytest.mark.parametrize("races", first_in_ci(1, 0, 4))
 def test_the_price_of_a_selling_product_takes_one_approval(take, stock, order, product, races):

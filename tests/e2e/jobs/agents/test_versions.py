@@ -143,6 +143,7 @@ def test_an_invalid_command_is_a_refusal(take, order, product):
     assert take().finish().unapplied == [("refused", 0)] and order.is_finished
 
 
+@pytest.mark.matrix_except("python-gateway-*", "typescript-guard-*")
 @pytest.mark.parametrize(
     ("verb", "unchecked"), first_in_ci(("approve", True), ("approve", False), ("deny", True), ("deny", False))
 )

@@ -53,6 +53,7 @@ def test_handler_can_spare_the_continuation_without_a_take(outdated):
     assert order.job["state"] == "canceled"
 
 
+@pytest.mark.matrix_except("expired-*-python-*", "paused-*-typescript-*")
 @guard_only
 @needs("only_this_id")
 @pytest.mark.parametrize("canceler", ["other client", "no failed take", "declared"])

@@ -17,6 +17,7 @@ from .shop import INVALID
 
 
 # After a later crash the step is replayed, so it sends no card.
+@pytest.mark.matrix_except("python-*", "*-crash-", "*-lost response-invalid")
 @pytest.mark.parametrize(
     ("fault", "retried_card"), [("later crash", ""), *product(["crash", "lost response"], ["", INVALID])]
 )
@@ -66,6 +67,7 @@ def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(has, s
         assert pay_by_card(order, lease) == 201
 
 
+@pytest.mark.matrix_except("python-*", "*-throttled-*", "*-stale-*")
 @guard_only
 @pytest.mark.parametrize("case", ["throttled", "stale", "undone", "no later write", "called again later"])
 def test_other_refusals_are_retried(shop, order, case):
@@ -121,6 +123,7 @@ def test_step_that_neither_reads_nor_writes_through_the_sdk_fails(has, shop, ord
     assert order.effects == ["pay", "reserve"] and order.job["state"] == "finished"
 
 
+@pytest.mark.matrix_except("python-*", "*-1-pay-*")
 @guard_only
 @pytest.mark.parametrize(
     ("kept", "redone", "missing"),

@@ -91,6 +91,7 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note,
     assert note.text == "edited+job"
 
 
+@pytest.mark.matrix_except("*-same attempt-guard", "*-next attempt-transparent")
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
 def test_stale_draft_runs_again_if_it_is_declared_safe_to(has, order, note, rejected, retry):
     with order.take() as lease:

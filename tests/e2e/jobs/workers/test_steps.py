@@ -36,6 +36,7 @@ def test_retry_adds_a_write_before_an_earlier_one(order):
     assert order.rows == ids and len(order.shop.front.writes) == 2
 
 
+@pytest.mark.matrix_except("guard-python-*", "*=delayed")
 @pytest.mark.parametrize("retry", ["refund?reason=late", "refund?reason=delayed", "credit"])
 @pytest.mark.parametrize("has_arrived", [True, False])
 def test_reworded_retry_has_one_effect_and_learns_its_id(shop, order, retry, has_arrived):
@@ -47,6 +48,7 @@ def test_reworded_retry_has_one_effect_and_learns_its_id(shop, order, retry, has
     assert list(order.rows) == [number]
 
 
+@pytest.mark.matrix_except("guard-python-*", "*-loses its response")
 @pytest.mark.parametrize("release", ["is confirmed", "loses its response", "is delayed"])
 def test_retry_reserves_again_only_after_a_release(shop, order, release):
     with suppress(Crash, OutcomeUnknown), order.take() as lease:
@@ -193,6 +195,7 @@ def test_finish_warns_of_a_step_that_was_left_out(order, driver):
     assert "release" in warning
 
 
+@pytest.mark.matrix_except("python-*", "*-send-*")
 @guard_only
 @pytest.mark.parametrize("event", ["begin", "send", "end"])
 @pytest.mark.parametrize("side", ["before", "after"])

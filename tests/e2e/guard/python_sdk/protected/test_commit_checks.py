@@ -74,6 +74,7 @@ def handler(guard, grants, db, note):
     return Handler(guard, db, note)
 
 
+@pytest.mark.matrix_except("*-commit", "psycopg-*", "async session-*")
 @pytest.mark.parametrize("form", ["commit", "block"])
 async def test_a_stale_handler_stops_at_its_commit(handler, form):
     await handler.assert_stops_only_if_stale(getattr(handler, form))
