@@ -17,12 +17,16 @@ ROOT = "tests/e2e/"
 SERVER_GROUPS = ["kubernetes", "s3"]
 # A group that starts late and runs long would leave the other workers idle. The rest follow by name.
 LONGEST_FIRST = [
+    "jobs/workers",
     "approvals/console",
+    "jobs/agents",
     "gateway/presets",
     "guard/conformance",
     "s3",
     "kubernetes",
-    "jobs/workers",
+    "guard/protected_tables",
+    "guard/python_sdk/protected",
+    "compat",
     "leases/python_client",
     "operating/deploy",
     "operating/replication",
@@ -42,6 +46,7 @@ LONGEST_FIRST = [
     "gateway/tools/real",
     "gateway/collisions",
     "gateway/terminal",
+    "gateway/first_use",
     "approvals/webhooks",
     "docs",
     "operating/capacity",
