@@ -179,7 +179,7 @@ pub(crate) async fn run(
             // Reading it first keeps the ID of an ordinary run from ending that run.
             let found = latest(&client, &job).await?;
             let (id, reason) = (found.id, Reason::shortened("canceled"));
-            if found.state == JobState::Expired {
+            if matches!(found.state, JobState::Expired | JobState::Paused) {
                 client.api().revoke_run(id, reason, None).await?;
             } else if found.state != JobState::Canceled {
                 client.api().end_run(id, reason, None).await?;
@@ -355,7 +355,7 @@ fn awaited(job: &AssignedJob) -> Option<String> {
             "The job has paused for {approvals}, and is ready. Run `ringfence job continue`, and send the ID to a worker."
         ));
     }
-    (job.state == JobState::Expired && !approvals.is_empty())
+    (matches!(job.state, JobState::Expired | JobState::Paused) && !approvals.is_empty())
         .then(|| format!("The job waits for {approvals}."))
 }
 
