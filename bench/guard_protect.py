@@ -9,12 +9,12 @@ from contextlib import ExitStack, closing
 
 import psycopg
 
-from guard.protected_tables.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
+from guard.protected_tables.support import CONCLUDE, SCHEMA_0_1_5, admit, begin, request, version
 from guard.sql.grants import COMPLETE
 from guard.sql.support import migrations, value
 from harness import Postgres
 
-from .sdk_guard import TABLES, Cost, cpu_ms, mean, measure, report, serve
+from .sdk_guard import TABLES, Cost, cpu_ms, mean, print_row, report
 
 ROWS = 100
 TURNS_PER_ROUND = 24
@@ -22,7 +22,6 @@ WRITES_PER_TURN = 32
 PROTECT = "SELECT ringfence.protect('items', 'item/{id}')"
 INDEPENDENT = "SELECT ringfence.protect('items', 'item/{{id}}', independent => '{{{column}}}')"
 UPDATE = "UPDATE items SET version = version + 1 WHERE id = %s"
-LOCKS = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
 
 UNPROTECTED = migrations("000*") + migrations("001[01]*")
 PROTECTED = migrations() + PROTECT
@@ -91,14 +90,6 @@ def compare_sql(
     return [means[1:] for means in costs.values()]
 
 
-def compare_routes(postgres: Postgres, rounds: int) -> list[list[Cost]]:
-    """Compare a route that checks its own version column with a route on a protected table."""
-    with serve(postgres, "fastapi", 1) as plain, serve(postgres, "fastapi", 1) as protected:
-        protected.database.execute(PROTECT)
-        protected.writers[0].version = version(protected.database, "item/1")
-        return measure([(plain, "guarded"), (protected, "protected")], rounds)
-
-
 def report_positions(postgres: Postgres, rounds: int) -> None:
     """Compare a person's update before and after the migration that added read positions."""
     print("| Update | Per write | Migration 19 | Current | Ratio (range of rounds) |")
@@ -110,17 +101,34 @@ def report_positions(postgres: Postgres, rounds: int) -> None:
         report(name, before, costs)
 
 
-def update_all(postgres: Postgres, setup: str, rows: int) -> str:
-    with Table(postgres, setup, rows).database as database, database.transaction():
-        backend = [database.info.backend_pid]
-        before_ms = cpu_ms(backend)
-        database.execute("UPDATE items SET title = 'new'")
-        return f"{(cpu_ms(backend) - before_ms) * 1000 / rows:.1f} µs, {value(database, LOCKS)} locks"
+def update_all(table: Table, compacts: bool) -> float:
+    """Return PostgreSQL's CPU time in milliseconds, and restore the table."""
+    database, backend = table.database, [table.database.info.backend_pid]
+    begin(database, "READ COMMITTED", compacts)
+    before_ms = cpu_ms(backend)
+    database.execute("UPDATE items SET title = 'new'")
+    used_ms = cpu_ms(backend) - before_ms
+    database.execute("ROLLBACK")
+    database.execute("VACUUM")
+    return used_ms
+
+
+def report_bulk(postgres: Postgres, rows: int, rounds: int) -> None:
+    """One transaction in 16 also compacts the change records, so that case has its own row."""
+    plain, protected = (Table(postgres, each, rows) for each in (UNPROTECTED, PROTECTED))
+    with plain.database, protected.database:
+        cases = (plain, False), (protected, False), (protected, True)
+        times = [[update_all(*case) * 1000 / rows for case in cases] for _ in range(rounds)]
+
+    baseline, *others = zip(*times, strict=True)
+    for name, costs in zip(("Bulk update", "Bulk update that compacts"), others, strict=True):
+        print_row(name, "CPU time of PostgreSQL per row", baseline, costs, "µs")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9, help="Rounds per comparison. Default: 9.")
+    parser.add_argument("--rows", type=int, default=100_000, help="Rows per bulk update. Default: 100000.")
     parser.add_argument("--people", action="store_true", help="Measure only a person's transaction.")
     parser.add_argument("--positions", action="store_true", help="Compare only that with migration 19.")
     arguments = parser.parse_args()
@@ -141,11 +149,7 @@ def main() -> None:
             return
         report("Person, autocommit", *compare_sql(postgres, Table.write_in_autocommit, rounds, *setups))
         report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds, *setups))
-        report("Agent, FastAPI", *compare_routes(postgres, rounds))
-
-        print("\n| Updated rows | CPU time per row, unprotected | Protected |\n| --- | --- | --- |")
-        for rows in (10_000, 100_000, 1_000_000):
-            print(f"| {rows:,} |", *(f"{update_all(postgres, each, rows)} |" for each in setups))
+        report_bulk(postgres, arguments.rows, rounds)
 
 
 if __name__ == "__main__":

@@ -1,81 +1,84 @@
-"""The FastAPI service of sdk_guard.py: one update, with the guard and with an idempotency record."""
+"""The FastAPI service of sdk_guard.py: that of docs/guides/guard-python.md, with and without its guard."""
 
-import hashlib
-import json
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from typing import Annotated
 
-from fastapi import Depends, FastAPI, Header, HTTPException, Response
-from psycopg import AsyncConnection
-from psycopg_pool import AsyncConnectionPool
+from fastapi import Depends, FastAPI, Header
 from pydantic import BaseModel
-from ringfence.guard import Guard, Write
-from ringfence.guard.fastapi import guarded, install
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-UPDATE = "UPDATE items SET version = version + 1, title = %s WHERE id = %s RETURNING version - 1"
-INSERT_RECORD = "INSERT INTO records VALUES ('orchestrator:planner', %s, %s, 200, '[]', %s)"
-
-pool = AsyncConnectionPool(os.environ["DATABASE_URL"], min_size=int(os.environ["CONNECTIONS"]), open=False)
-guard = Guard(os.environ["DATABASE_URL"], jwks=json.loads(os.environ["JWKS"]))
-
-
-class Item(BaseModel):
-    title: str
+DATABASE_URL = os.environ["DATABASE_URL"].replace("postgresql:", "postgresql+psycopg:")
+INSERT_RECORD = text("INSERT INTO records VALUES ('bot', :key, :fingerprint, 200, '[]', :body)")
+engine = create_engine(DATABASE_URL, pool_size=int(os.environ["CONNECTIONS"]), max_overflow=0)
+app = FastAPI()
 
 
-async def connect() -> AsyncIterator[AsyncConnection]:
-    async with pool.connection() as connection:
-        yield connection
+class Base(DeclarativeBase):
+    pass
 
 
-@asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    async with pool, guard.lifespan():
-        await pool.wait()
-        yield
+class Product(Base):
+    __tablename__ = "products"
+
+    id: Mapped[int] = mapped_column(primary_key=True)
+    cents: Mapped[int]
 
 
-Connection = Annotated[AsyncConnection, Depends(connect)]
-app = FastAPI(lifespan=lifespan)
-install(app)
+class Price(BaseModel):
+    cents: int
 
 
-async def update(db: AsyncConnection, id: int, item: Item) -> int:
-    """Return the version that the update replaced."""
-    [(version,)] = await (await db.execute(UPDATE, [item.title, id])).fetchall()
-    return int(version)
+def open_session() -> Iterator[Session]:
+    with Session(engine) as session:
+        yield session
 
 
-@app.put("/baseline/{id}")
-async def with_record(
-    id: int,
-    item: Item,
-    db: Connection,
-    response: Response,
-    idempotency_key: Annotated[str, Header()],
-    if_match: Annotated[str, Header()],
-) -> Item:
-    body = item.model_dump_json().encode()
-    async with db.transaction():
-        await db.execute(INSERT_RECORD, [idempotency_key, hashlib.sha256(body).hexdigest(), body])
-        version = await update(db, id, item)
-        if if_match != f'"{version}"':
-            raise HTTPException(412)
-    response.headers["etag"] = f'"{version + 1}"'
-    return item
+def current_user(authorization: Annotated[str, Header()]) -> str:
+    return authorization.removeprefix("Bearer ")
 
 
-@app.put("/guarded/{id}")
-@guarded(guard, "item/{id}", "update")
-async def with_guard(id: int, item: Item, db: Connection, write: Write) -> Item:
-    write.next_version(await update(db, id, item))
-    return item
+Db = Annotated[Session, Depends(open_session)]
+User = Annotated[str, Depends(current_user)]
 
 
-@app.put("/protected/{id}")
-@guarded(guard, "item/{id}", "update", protected=True)
-async def with_protected_table(id: int, item: Item, db: Connection) -> Item:
-    await update(db, id, item)
-    return item
+def read(id: int, db: Db) -> Price:
+    return Price(cents=db.get_one(Product, id).cents)
+
+
+def edit(id: int, price: Price, db: Db, user: User) -> Price:
+    db.get_one(Product, id).cents = price.cents
+    db.commit()
+    return price
+
+
+def edit_with_record(
+    id: int, price: Price, db: Db, user: User, idempotency_key: Annotated[str, Header()]
+) -> Price:
+    body = price.model_dump_json()
+    db.execute(INSERT_RECORD, {"key": idempotency_key, "fingerprint": body, "body": body.encode()})
+    return edit(id, price, db, user)
+
+
+def agent(user: User) -> str | None:
+    return user
+
+
+if "RINGFENCE_URL" in os.environ:
+    # The baseline must not import the guard, which patches the driver.
+    from ringfence.guard import Guard
+    from ringfence.guard.fastapi import guard_router
+    from ringfence.guard.sqlalchemy import protect_models
+
+    app.get("/products/{id}")(read)
+    app.put("/products/{id}")(edit)
+    guard_router(
+        Guard(DATABASE_URL, agent=agent),
+        app,
+        models=protect_models(Base, prefix="shop"),
+        database=open_session,
+        direct={"/products/{id}": "shop/products/{id}"},
+    )
+else:
+    app.put("/products/{id}")(edit_with_record)

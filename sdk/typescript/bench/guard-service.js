@@ -1,48 +1,51 @@
-// The Express service of bench/sdk_guard.py: one update, with the guard and with an idempotency record.
-import { createHash } from "node:crypto";
+// The Express service of bench/sdk_guard.py: that of docs/guides/guard-typescript.md, with and without its guard.
 import express from "express";
 import pg from "pg";
-import { Guard, guardRoutes, migrate } from "ringfence/express";
 
-const READ = "SELECT version FROM items WHERE id = $1";
-const UPDATE = `UPDATE items SET version = version + 1, title = $2
-  WHERE id = $1 AND version = ANY ($3) RETURNING version`;
-const INSERT_RECORD = "INSERT INTO records VALUES ('orchestrator:planner', $1, $2, 200, '[]', $3)";
+const READ = "SELECT cents FROM products WHERE id = $1";
+const UPDATE = "UPDATE products SET cents = $2 WHERE id = $1 RETURNING cents";
+const INSERT_RECORD = "INSERT INTO records VALUES ('bot', $1, $2, 200, '[]', $3)";
 
-const { CONNECTIONS, DATABASE_URL, JWKS, PORT } = process.env;
+const { CONNECTIONS, DATABASE_URL, PORT, RINGFENCE_URL } = process.env;
 const pool = new pg.Pool({ connectionString: DATABASE_URL, max: Number(CONNECTIONS), idleTimeoutMillis: 0 });
-await migrate(pool);
+const app = express().use(express.json());
 
-const app = express();
-const routes = guardRoutes(
-  app,
-  await Guard.connect({ pool, jwks: JSON.parse(JWKS), unguarded: ["PUT /baseline/{id}"] }),
-);
+async function update(db, req) {
+  const { rows } = await db.query(UPDATE, [req.params.id, req.body.cents]);
+  return rows[0];
+}
 
-app.put("/baseline/:id", express.json(), async (req, res) => {
-  const { title } = req.body;
-  const body = JSON.stringify({ title });
-  const fingerprint = createHash("sha256").update(body).digest("hex");
+async function editWithRecord(req, res) {
+  const body = JSON.stringify(req.body);
   const db = await pool.connect();
   try {
     await db.query("BEGIN");
-    await db.query(INSERT_RECORD, [req.get("idempotency-key"), fingerprint, Buffer.from(body)]);
-    const { rows } = await db.query(UPDATE, [req.params.id, title, [JSON.parse(req.get("if-match"))]]);
-    await db.query(rows[0] ? "COMMIT" : "ROLLBACK");
-    if (rows[0]) res.set("etag", `"${rows[0].version}"`).json({ title });
-    else res.sendStatus(412);
+    await db.query(INSERT_RECORD, [req.get("idempotency-key"), body, Buffer.from(body)]);
+    const price = await update(db, req);
+    await db.query("COMMIT");
+    res.json(price);
   } finally {
     db.release();
   }
-});
+}
 
-routes.put(
-  "/guarded/:id",
-  { resource: "item/{id}", action: "update" },
-  async (write, { title }, { params: { id } }) => {
-    const { version } = await write.fencedUpdate([UPDATE, [id, title, write.versions]], [READ, [id]]);
-    return { body: { title }, version };
-  },
-);
+if (RINGFENCE_URL) {
+  // The baseline must not import the guard, which patches the driver.
+  const { Guard, guardRoutes } = await import("ringfence/express");
+  const guard = await Guard.connect({ pool, agent: (req) => (req.get("authorization") ? "bot" : undefined) });
+  const routes = guardRoutes(app, guard);
+
+  app.get("/products/:id", async (req, res) => res.json((await pool.query(READ, [req.params.id])).rows[0]));
+  routes.etag("/products/:id", "shop/products/{id}", { direct: true });
+  routes.put(
+    "/products/:id",
+    { resource: "shop/products/{id}", action: "edit", protected: true },
+    async (req, res) => {
+      res.json(await update(guard.db(req, pool), req));
+    },
+  );
+} else {
+  app.put("/products/:id", editWithRecord);
+}
 
 app.listen(Number(PORT), "127.0.0.1");
