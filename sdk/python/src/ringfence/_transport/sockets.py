@@ -125,7 +125,10 @@ class AsyncSocket(asyncio.BufferedProtocol):
             self._timeout_s, self._was_late = timeout_s, False
             self._start_timeout()
             self._waiter = self._loop.create_future()
-            await self._waiter
+            try:
+                await self._waiter
+            finally:
+                self._waiter = None
 
         data, self._received = self._received, b""
         if self._error and not data:
@@ -204,7 +207,7 @@ class AsyncSocket(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._received += self._space[:nbytes]
         # A stream that nobody reads must not fill the memory.
-        if len(self._received) > BUFFER_BYTES and not self._is_paused:
+        if len(self._received) > BUFFER_BYTES and not (self._waiter or self._is_paused):
             self._is_paused = True
             self._transport.pause_reading()
         self._wake()
