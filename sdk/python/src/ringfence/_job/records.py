@@ -180,6 +180,8 @@ def _parse(kind: type[T], body: Json, **parsed: object) -> T:
 
 def to_json(value: Any) -> Any:
     """Leave out the fields that are not set."""
+    if isinstance(value, (str, int)):
+        return value
     if isinstance(value, list):
         return [to_json(each) for each in value]
     if not is_dataclass(value):

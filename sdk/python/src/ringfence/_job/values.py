@@ -1,7 +1,6 @@
 """The digest of a step's arguments, and the stored form of its result."""
 
 import hashlib
-import inspect
 import json
 from collections.abc import Callable
 from typing import Any
@@ -12,7 +11,7 @@ from .._common.types import Json
 from .._lease.view import LeaseView
 from .._values.encoding import Unencodable
 from .._values.results import Unreadable, result_of, value_of
-from .._values.signature import Signature
+from .._values.signature import Signature, signature_of
 from ..errors import InvalidRequest, StepError
 
 
@@ -59,7 +58,7 @@ class StepValues:
 
 def takes_keyword(function: Callable[..., Any], name: str) -> bool:
     try:
-        inspect.signature(function).bind_partial(**{name: None})
+        signature_of(function).bind_partial(**{name: None})
     except (TypeError, ValueError):
         return False
     return True

@@ -30,11 +30,19 @@ class Hold:
         self.progress = 0 if reports_progress else None
         self.deadline = self.renew_at = self.interval_s = math.inf
         self.listeners: set[Callable[[], None]] = set()
-        self.lost = LostEvent(self)
         self.sent = -math.inf
         self.limits: Limits | None = None
         self._reason: str | None = None
+        self._lost: LostEvent | None = None
         self._lock = threading.RLock()
+
+    @property
+    def lost(self) -> "LostEvent":
+        """Few holders use the event, so it is created on demand."""
+        with self._lock:
+            if self._lost is None:
+                self._lost = LostEvent(self)
+            return self._lost
 
     @property
     def reason(self) -> str | None:
@@ -63,7 +71,8 @@ class Hold:
             if self._reason:
                 return
             self._reason = reason
-        self.lost.set()
+        if self._lost is not None:
+            self._lost.set()
         for listener in self.listeners.copy():
             listener()
 
@@ -75,8 +84,9 @@ class Hold:
     def after_fork(self) -> None:
         # Threads of the parent may have held the locks.
         self._lock, self._reason = threading.RLock(), "forked"
-        super(LostEvent, self.lost).__init__()
-        self.lost.set()
+        if self._lost is not None:
+            super(LostEvent, self._lost).__init__()
+            self._lost.set()
 
 
 class LostEvent(threading.Event):

@@ -11,12 +11,11 @@ class Limits:
 
     def __init__(self, request: Json, sent: float) -> None:
         """`sent` is the time of a request that found the lease held."""
-        self._ttl_s, max_hold_s, self._stall_s = (
-            request.get(name, math.inf) / 1000 for name in ("ttl_ms", "max_hold_ms", "stall_ms")
-        )
+        self._ttl_s = request.get("ttl_ms", math.inf) / 1000
+        self._stall_s = request.get("stall_ms", math.inf) / 1000
         # A lease that was granted earlier would have expired.
         granted_at = sent - self._ttl_s
-        self._held_until = granted_at + max_hold_s
+        self._held_until = granted_at + request.get("max_hold_ms", math.inf) / 1000
         self._progressed_at = self._renewed_at = granted_at
         self._progress: int | None = 0
         self.ends_with_run = False

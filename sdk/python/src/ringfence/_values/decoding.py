@@ -18,6 +18,7 @@ from typing_extensions import is_typeddict
 from .._common.types import Json
 from .encoding import COLLECTIONS, SCALARS, TAG, Encoder, name_of, scalar_of
 from .hints import (
+    PRIMITIVES,
     class_of,
     entry_hints,
     field_hints,
@@ -37,6 +38,8 @@ _ABSTRACT = (object, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iter
 
 def decode(form: Any, hint: Any) -> Any:
     """Return the value that `form` stands for. Raises any exception if it does not fit the annotation."""
+    if type(form) in PRIMITIVES and (hint is type(form) or hint is Any):
+        return form
     if isinstance(form, dict) and TAG in form:
         return _build(form["value"], _tagged_hint(form[TAG], hint))
     if form is None and (sole(hint) is not hint or not _is_built(class_of(hint))):
@@ -167,6 +170,8 @@ def _require(kind: Any, names: list[str], fields: Json) -> None:
 
 def undecodable(hint: Any, seen: tuple[Any, ...] = ()) -> type | None:
     """Return a class in an annotation of which no value can be rebuilt."""
+    if hint in PRIMITIVES:
+        return None
     for member in members(hint):
         kind = class_of(member)
         if member in seen or get_origin(member) is ClassVar:

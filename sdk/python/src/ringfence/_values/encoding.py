@@ -24,6 +24,7 @@ from uuid import UUID
 
 from .._common.types import Json
 from .hints import (
+    PRIMITIVES,
     class_of,
     entry_hints,
     field_hints,
@@ -153,7 +154,7 @@ class Encoder:
 
     def _primitive(self, value: str | float | None, path: str) -> Any:
         # This also reduces an instance of a subclass, such as a `StrEnum`, to its value.
-        plain = json.loads(json.dumps(value))
+        plain: Any = value if type(value) in PRIMITIVES else json.loads(json.dumps(value))
         if isinstance(value, str):
             try:
                 value.encode()

@@ -3,7 +3,7 @@
 import re
 from typing import Annotated, Any, get_args, get_origin
 
-from .hints import class_of, lineage, members
+from .hints import PRIMITIVES, class_of, lineage, members
 
 # Each describes one delivery of a call, and differs in the next delivery of the same call.
 _CONTEXTS = {
@@ -31,14 +31,14 @@ _PLAIN_CONTEXTS = re.compile(r"\b(RunnableConfig|StreamWriter|Injected(State|Sto
 
 def is_context(value: Any) -> bool:
     """Return whether a value is a framework's context."""
-    return not _CONTEXTS.isdisjoint(lineage(value.__class__))
+    return type(value) not in PRIMITIVES and not _CONTEXTS.isdisjoint(lineage(value.__class__))
 
 
 def declares_context(annotation: Any, hint: Any) -> bool:
     """Return whether a parameter receives a framework's context. `hint` is the evaluated `annotation`."""
     if isinstance(annotation, str) and _PLAIN_CONTEXTS.search(annotation):
         return True
-    return not _CONTEXTS.isdisjoint(_declared(hint))
+    return hint not in PRIMITIVES and not _CONTEXTS.isdisjoint(_declared(hint))
 
 
 def is_injected(hint: Any) -> bool:

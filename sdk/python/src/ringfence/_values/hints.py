@@ -10,6 +10,8 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin
 
 from typing_extensions import NotRequired, Required, get_type_hints, is_typeddict
 
+PRIMITIVES = (str, int, float, bool, type(None))
+"""The types that are their own JSON form. Most values have one, so checks of other types start with these."""
 _WRAPPERS = (Annotated, Required, NotRequired, typing.Final)
 _SEQUENCES = (Sequence, MutableSequence, Collection, Iterable)
 

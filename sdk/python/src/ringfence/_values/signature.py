@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import GenericAlias
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from .._common.io import plain_result
 from .._common.types import Json
@@ -16,6 +17,15 @@ from .frameworks import declares_context, is_context, is_injected
 from .hints import resolve
 
 _ADVICE = "pass `command=` with a function that returns the values that define the effect"
+_signatures: WeakKeyDictionary[Callable[..., Any], inspect.Signature] = WeakKeyDictionary()
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like `inspect.signature`, which is too slow for each call of a step."""
+    # Other callables can be unhashable, and a default or an attribute could keep its function in the cache.
+    if not inspect.isfunction(function) or function.__defaults__ or function.__kwdefaults__ or vars(function):
+        return inspect.signature(function)
+    return _signatures.get(function) or _signatures.setdefault(function, inspect.signature(function))
 
 
 class Receiver(NamedTuple):
@@ -31,7 +41,7 @@ class Signature:
     """`scope` has the local names that the function's annotations can use."""
 
     def __init__(self, function: Callable[..., Any], scope: Json) -> None:
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
         self._scope = scope
         # Arguments that are bound already do not appear in the signature, but they affect the call.
         self._bound: tuple[Any, ...] = ()
