@@ -1,73 +1,16 @@
-"""Compare the Python SDK's lease cycle with bare httpx, and keep many leases alive from one process."""
+"""Keep many leases alive from one Python process."""
 
 import argparse
-import asyncio
 import base64
 import json
-import statistics
 import tempfile
 import time
-import uuid
-from collections.abc import Awaitable, Callable
 from contextlib import closing
 from pathlib import Path
 
-import httpx
 import ringfence
 
 from harness import Binaries, Cluster
-
-CYCLES_PER_ROUND = 20
-SCOPE = "bench/cycle"
-BODY = {"write_set": [{"scope": SCOPE, "mode": "exclusive"}], "ttl_ms": 10_000}
-Cycle = Callable[[], Awaitable[None]]
-
-
-async def compare(name: str, bare: Cycle, sdk: Cycle, rounds: int) -> None:
-    """Alternate between the two, so that both see the same machine load."""
-    times_ms: dict[Cycle, list[float]] = {bare: [], sdk: []}
-    for number in range(rounds + 1):
-        for cycle in (bare, sdk) if number % 2 else (sdk, bare):
-            started = time.perf_counter()
-            for _ in range(CYCLES_PER_ROUND):
-                await cycle()
-            if number:  # The first round is a warm-up.
-                times_ms[cycle].append((time.perf_counter() - started) * 1000 / CYCLES_PER_ROUND)
-    ratio = statistics.median(a / b for a, b in zip(times_ms[sdk], times_ms[bare], strict=True))
-    bare_ms, sdk_ms = map(statistics.median, times_ms.values())
-    print(f"{name} cycle: httpx {bare_ms:.2f} ms, SDK {sdk_ms:.2f} ms, ratio {ratio:.2f}")
-
-
-async def blocking_cycles(url: str, token: str, rounds: int) -> None:
-    http = httpx.Client(headers={"Authorization": f"Bearer {token}"}, trust_env=False, timeout=30)
-
-    async def bare() -> None:
-        response = http.post(f"{url}/v1/leases", json=BODY, headers={"Idempotency-Key": str(uuid.uuid4())})
-        http.delete(f"{url}/v1/leases/{response.json()['id']}").raise_for_status()
-
-    async def sdk() -> None:
-        with run.lease(SCOPE) as lease:
-            lease.headers()
-
-    with http, ringfence.Client(url, token) as client, client.run() as run:
-        await compare("sync", bare, sdk, rounds)
-
-
-async def async_cycles(url: str, token: str, rounds: int) -> None:
-    http = httpx.AsyncClient(headers={"Authorization": f"Bearer {token}"}, trust_env=False, timeout=30)
-
-    async def bare() -> None:
-        response = await http.post(
-            f"{url}/v1/leases", json=BODY, headers={"Idempotency-Key": str(uuid.uuid4())}
-        )
-        (await http.delete(f"{url}/v1/leases/{response.json()['id']}")).raise_for_status()
-
-    async def sdk() -> None:
-        async with run.lease(SCOPE) as lease:
-            lease.headers()
-
-    async with http, ringfence.AsyncClient(url, token) as client, client.run() as run:
-        await compare("asyncio", bare, sdk, rounds)
 
 
 def renewal_requests(cluster: Cluster) -> int:
@@ -115,7 +58,6 @@ def many_leases(cluster: Cluster, count: int, ttl_s: float) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=30, help="Rounds per comparison. Default: 30.")
     parser.add_argument("--leases", type=int, default=10_000, help="Leases to hold. Default: 10,000.")
     parser.add_argument("--ttl", type=float, default=10, help="Their TTL, in seconds. Default: 10.")
     args = parser.parse_args()
@@ -123,10 +65,7 @@ def main() -> None:
         tempfile.TemporaryDirectory() as directory,
         closing(Cluster(Path(directory), Binaries.from_environment())) as cluster,
     ):
-        url, token = cluster.start().leader().url, cluster.run().token
-        for cycles in (blocking_cycles, async_cycles):
-            asyncio.run(cycles(url, token, args.rounds))
-        many_leases(cluster, args.leases, args.ttl)
+        many_leases(cluster.start(), args.leases, args.ttl)
 
 
 if __name__ == "__main__":

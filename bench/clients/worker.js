@@ -1,0 +1,93 @@
+// The counterpart of bench/sdk_worker.py, for the TypeScript SDK and for etcd3.
+import { randomUUID } from "node:crypto";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const STEPS = ["reserve", "charge", "pack", "ship", "notify"];
+const TTL_S = 10;
+
+const [kind, url] = process.argv.slice(2);
+
+async function connect() {
+  const { Client } = await import("../../sdk/typescript/dist/index.js");
+  return new Client({ url });
+}
+
+/** Acquires the lease of each task at another time within the interval of renewals. */
+function holding(acquire) {
+  const leases = [];
+  return async (task, atOnce) => {
+    if (leases[task]) {
+      await sleep((TTL_S * 1000) / 3);
+      leases[task].headers();
+    } else {
+      await sleep((task / atOnce) * ((TTL_S * 1000) / 3));
+      leases[task] = await acquire(`bench/${randomUUID()}`);
+    }
+  };
+}
+
+const startRun = (client) => new Promise((resolve) => client.run("bench", (run) => new Promise(() => resolve(run))));
+
+const kinds = {
+  async cycles() {
+    const run = await startRun(await connect());
+    return (task) => run.lease(`bench/${task}`, { ttlMs: TTL_S * 1000 }, (lease) => lease.headers());
+  },
+
+  async etcd3() {
+    const { Etcd3 } = await import("etcd3");
+    const client = new Etcd3({ hosts: url });
+    return (task) =>
+      client
+        .lock(`bench/${task}`)
+        .ttl(TTL_S)
+        .do(() => {});
+  },
+
+  async steps() {
+    const client = await connect();
+    return async () => {
+      const id = randomUUID();
+      await client.take(await client.assignJob(id, `order/${id}`), async (job) => {
+        for (const step of STEPS) await job.step(step, id, () => id, { rerunnable: true });
+      });
+    };
+  },
+
+  async once() {
+    const options = { resource: ({ id }) => `invoice/${id}`, action: "pay", slot: ({ id }) => id };
+    const pay = (await connect()).once(options, async ({ cents }) => cents);
+    return () => pay({ id: randomUUID(), cents: 500 });
+  },
+
+  async renewals() {
+    const client = await connect();
+    return holding(async (scope) => (await startRun(client)).lease(scope, { ttlMs: TTL_S * 1000 }));
+  },
+
+  async batch() {
+    const run = await startRun(await connect());
+    return holding((scope) => run.lease(scope, { ttlMs: TTL_S * 1000 }));
+  },
+};
+
+async function runRound(work, atOnce, seconds) {
+  let count = 0;
+  const [startMs, startCpu] = [performance.now(), process.cpuUsage()];
+  async function loop(_, task) {
+    do {
+      await work(task, atOnce);
+      count++;
+    } while (performance.now() < startMs + seconds * 1000);
+  }
+  await Promise.all(Array.from({ length: atOnce }, loop));
+
+  const { user, system } = process.cpuUsage(startCpu);
+  return [count, (performance.now() - startMs) / 1000, (user + system) / 1e6];
+}
+
+const work = await kinds[kind]();
+for await (const line of createInterface(process.stdin))
+  console.log(JSON.stringify(await runRound(work, ...JSON.parse(line))));
+process.exit();
