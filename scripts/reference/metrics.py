@@ -13,11 +13,14 @@ INTRODUCTION = """\
 # Metrics
 
 Every node and gateway serves `/metrics` in the Prometheus text format. Most counters appear only after their
-first increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md)."""
+first increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md).
+The Rust guard reports to
+[its application's recorder](../guides/guard-production.md#metrics-of-a-rust-service)."""
 
 SOURCES = {
     "Node": ["src/**/*.rs", "crates/process/src/*.rs"],
     "Gateway": ["crates/gateway/src/**/*.rs", "crates/process/src/*.rs"],
+    "Rust guard": ["crates/guard/src/telemetry.rs"],
 }
 
 
