@@ -163,14 +163,15 @@ async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
     }
     let config = path(&cluster.config(1));
     let mut incarnations = Vec::new();
-    let mut clock_read = std::time::Instant::now();
     for more in [&[][..], &["--keep-tokens"]] {
-        // The initial fence has one-second resolution, so the restores must read the clock in different seconds.
-        tokio::time::sleep(std::time::Duration::from_millis(1100).saturating_sub(clock_read.elapsed())).await;
+        // The fences move to the clock in the restore, and again when the sole node starts to lead. So the
+        // pause counts from the previous grant, which follows both.
+        if !incarnations.is_empty() {
+            tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
+        }
         fs::rename(cluster.data_dir(1), cluster.root().join(format!("aside-{}", incarnations.len())))
             .unwrap();
         let restored = restore(&cluster, &[&[file.as_str(), "--config", &config], more].concat()).await;
-        clock_read = std::time::Instant::now();
         assert!(restored.status.success(), "{}", text(&restored));
         cluster.spawn(1, false);
         let incarnation = status(&cluster, 1).await.incarnation;
