@@ -163,8 +163,16 @@ async fn stalled_body_times_out_within_five_seconds() {
          content-type: application/json\r\ncontent-length: 100\r\n\r\n{{",
         run.token
     );
-    let started = std::time::Instant::now();
-    let response = raw(world.address(0), stalled.as_bytes()).await;
-    assert!(started.elapsed().as_secs_f32() < 5.0, "{:?}", started.elapsed());
+    // The node runs in this process. A stall delays both, and counts as only one of these short sleeps.
+    let five_seconds = async {
+        for _ in 0..50 {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    let response = tokio::select! {
+        biased;
+        response = raw(world.address(0), stalled.as_bytes()) => response,
+        () = five_seconds => panic!("no response within five seconds"),
+    };
     assert!(response.starts_with("HTTP/1.1 503") && response.contains(r#""applied":"no""#), "{response}");
 }

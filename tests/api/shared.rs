@@ -48,7 +48,8 @@ async fn waiting_calls_do_not_block_others_on_the_connection() {
     let (_api, client) = with_one_connection().await;
     let (holder, waiter) = (run(&client).await, run(&client).await);
     let spec = |scope: &str| {
-        from_value(json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "wait_ms": 20_000})).unwrap()
+        let write_set = json!([{"scope": scope, "mode": "exclusive"}]);
+        from_value(json!({"write_set": write_set, "ttl_ms": 600_000, "wait_ms": 120_000})).unwrap()
     };
     let held = holder.api().acquire(&spec("svc/queues/**"), None).await.unwrap().body;
     let waits = (0..WAITS).map(|number| {

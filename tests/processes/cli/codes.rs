@@ -39,7 +39,7 @@ fn conflict_exits_3_and_lists_holders() {
         let run = run["id"].as_str().unwrap();
         let arguments =
             ["lease", "acquire", "--run", run, "--scope", "release/prod-eu", "--purpose", purpose];
-        local.command(&arguments).args(["--output", "json"]).output().unwrap()
+        local.command(&arguments).args(["--ttl", "10m", "--output", "json"]).output().unwrap()
     };
     let held = acquire(&run, "roll out a1b2c3");
     let held: serde_json::Value = serde_json::from_slice(&held.stdout).unwrap();

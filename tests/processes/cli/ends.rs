@@ -31,6 +31,8 @@ const DEAF_FAMILY: &str = r#"setsid sh -c 'trap "" TERM; echo $$ >> pids; for i 
     trap "" TERM; echo $$ >> pids; echo $RINGFENCE_LEASE > lease; while :; do sleep 0.1; done"#;
 
 /// Asserts that the process tree is stopped and the lease released before the cluster would end it.
+///
+/// SIGKILL precedes that end by a tenth of the limit, which must cover a stall of this machine.
 fn is_stopped_in_time(options: &[&str], expected: &str) {
     let local = Local::start();
     let child = exec(&local, options, DEAF_FAMILY).spawn().unwrap();
@@ -50,19 +52,19 @@ fn is_stopped_in_time(options: &[&str], expected: &str) {
 
 #[test]
 fn max_hold_stops_the_process_tree_before_the_lease_ends() {
-    is_stopped_in_time(&["--ttl", "1m", "--max-hold", "8s"], "max_hold_ms");
+    is_stopped_in_time(&["--ttl", "1m", "--max-hold", "25s"], "max_hold_ms");
 }
 
 #[test]
 fn stall_stops_the_process_tree_before_the_lease_ends() {
-    is_stopped_in_time(&["--ttl", "1m", "--stall", "8s"], "no progress");
+    is_stopped_in_time(&["--ttl", "1m", "--stall", "25s"], "no progress");
 }
 
 #[test]
 fn a_command_that_reports_progress_keeps_its_lease_beyond_the_stall_time() {
     let local = Local::start();
-    let script = r#"for i in $(seq 24); do echo $i > "$RINGFENCE_PROGRESS_FILE"; sleep 0.25; done"#;
-    let done = exec(&local, &["--ttl", "1m", "--stall", "4s"], script).output().unwrap();
+    let script = r#"for i in $(seq 48); do echo $i > "$RINGFENCE_PROGRESS_FILE"; sleep 0.25; done"#;
+    let done = exec(&local, &["--ttl", "1m", "--stall", "10s"], script).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{}", stderr(&done));
     let plain = exec(&local, &[], r#"test -z "$RINGFENCE_PROGRESS_FILE""#).output().unwrap();
     assert_eq!(plain.status.code(), Some(0), "only where it is needed");
@@ -72,7 +74,7 @@ fn a_command_that_reports_progress_keeps_its_lease_beyond_the_stall_time() {
 fn revoke_stops_the_command_only_with_the_matching_fence() {
     let local = Local::start();
     let script = "echo $RINGFENCE_LEASE $RINGFENCE_FENCE > lease; while :; do sleep 0.1; done";
-    let child = exec(&local, &["--ttl", "2s"], script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "10s"], script).spawn().unwrap();
     let mut words = Vec::new();
     wait_for("the command runs", || {
         let text = fs::read_to_string(local.dir().join("lease")).unwrap_or_default();

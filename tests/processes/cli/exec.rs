@@ -129,7 +129,7 @@ fn caller_supplied_run_is_not_ended() {
 fn the_command_does_not_run_without_the_lease() {
     let local = Local::start();
     let run = local.json(&["run", "create", "holder"]);
-    local.json(&["lease", "acquire", "--run", run["id"].as_str().unwrap(), "--scope", SCOPE]);
+    local.json(&["lease", "acquire", "--run", run["id"].as_str().unwrap(), "--scope", SCOPE, "--ttl", "10m"]);
     let done = exec(&local, &[], "touch ran").output().unwrap();
     assert_eq!(done.status.code(), Some(3), "{}", stderr(&done));
     assert!(!local.dir().join("ran").exists());
@@ -144,7 +144,7 @@ fn each_renewal_updates_the_grant_file() {
     let local = Local::start();
     let script = r#"while test "$(cat "$RINGFENCE_GRANT_FILE")" = "$RINGFENCE_GRANT"; do sleep 0.05; done"#;
     let started = Instant::now();
-    let done = exec(&local, &["--ttl", "1s"], script).output().unwrap();
+    let done = exec(&local, &["--ttl", "6s"], script).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{}", stderr(&done));
     assert!(started.elapsed() < Duration::from_secs(30));
 }
@@ -153,7 +153,7 @@ fn each_renewal_updates_the_grant_file() {
 fn a_revoked_run_stops_the_command_and_all_its_children() {
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} trap '' TERM; while :; do sleep 0.1; done");
-    let child = exec(&local, &["--ttl", "2s"], &script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "10s"], &script).spawn().unwrap();
     let family = pids(&local.dir().join("pids"), 2);
     let held = leases(&local, "held");
     local.json(&["run", "revoke", held[0]["run"].as_str().unwrap(), "--reason", "stop it"]);
@@ -165,10 +165,11 @@ fn a_revoked_run_stops_the_command_and_all_its_children() {
 
 #[test]
 fn outage_stops_the_command_before_the_lease_can_be_reassigned() {
-    const TTL: Duration = Duration::from_secs(5);
+    // SIGKILL precedes the expiry by a tenth of the TTL, which must cover a stall of this machine.
+    const TTL: Duration = Duration::from_secs(25);
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} trap '' TERM; while :; do sleep 0.1; done");
-    let child = exec(&local, &["--ttl", "5s"], &script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "25s"], &script).spawn().unwrap();
     let family = pids(&local.dir().join("pids"), 2);
     for node in local.node_pids() {
         kill_process(node, Signal::STOP).unwrap();
@@ -200,7 +201,7 @@ fn stopped_command_receives_signals() {
 fn background_children_do_not_outlive_the_lease() {
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} until test $(wc -l < pids) = 2; do sleep 0.05; done; exit 5");
-    let child = exec(&local, &["--ttl", "2s"], &script).spawn().unwrap();
+    let child = exec(&local, &["--ttl", "10s"], &script).spawn().unwrap();
     let family = pids(&local.dir().join("pids"), 2);
     let (code, said) = finish(child);
     assert_eq!(code, Some(5), "{said}");

@@ -122,8 +122,8 @@ fn operation_is_claimed_approved_and_completed() {
     local.json(&["policy", "put", &policies(), "--if-match", "0"]);
     let run = local.json(&["run", "create", "roll out"]);
     let run = run["id"].as_str().unwrap();
-    let lease =
-        local.json(&["lease", "acquire", "--run", run, "--scope", "release/prod-eu", "--max-hold", "1m"]);
+    let acquire = ["lease", "acquire", "--run", run, "--scope", "release/prod-eu"];
+    let lease = local.json(&[&acquire[..], &["--max-hold", "1m", "--ttl", "1m"]].concat());
     let lease = lease["id"].as_str().unwrap();
     let command = command(DIGEST);
     let create = [
@@ -192,7 +192,8 @@ fn receipt_is_matched_by_lease_when_fingerprints_are_equal() {
     let begin = |key: &str| {
         let run = local.json(&["run", "create", key]);
         let scope = "shops/a:optimistic";
-        let lease = local.json(&["lease", "acquire", "--run", run["id"].as_str().unwrap(), "--scope", scope]);
+        let run = run["id"].as_str().unwrap();
+        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl", "10m"]);
         let (lease, command) = (lease["id"].as_str().unwrap().to_owned(), r#"{"amount": 100}"#);
         let create =
             ["op", "create", "shops/a", "pay", "--key", key, "--command", command, "--lease", &lease];
@@ -238,7 +239,7 @@ fn operation_can_be_canceled_denied_preapproved_or_resolved() {
     let run = run["id"].as_str().unwrap();
     let create = |resource: &str, key: &str| {
         let scope = format!("{resource}:optimistic");
-        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", &scope]);
+        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", &scope, "--ttl", "10m"]);
         let (lease, of) =
             (lease["id"].as_str().unwrap().to_owned(), ["--expected-version", "41", "--command", "1"]);
         let create =

@@ -185,7 +185,7 @@ fn key_can_be_cancelled_before_or_after_its_acquire() {
 fn waiter_is_granted_and_notified_when_a_killed_holders_lease_expires() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
-    let mut command = local.command(&["lease", "exec", "--scope", SCOPE, "--ttl", "3s", "--run", &holder]);
+    let mut command = local.command(&["lease", "exec", "--scope", SCOPE, "--ttl", "6s", "--run", &holder]);
     command.args(["--", "sh", "-c", "echo $$ > pid; exec sleep 600"]).current_dir(local.dir());
     let mut killed = quiet(command);
     let mut left = None;

@@ -47,7 +47,7 @@ fn watch_prints_one_line_per_event_and_resumes_from_a_revision() {
     let run = local.json(&["run", "create", "a run"]);
     let run = run["id"].as_str().unwrap();
     for scope in ["elsewhere/a", "release/prod-eu"] {
-        local.json(&["lease", "acquire", "--run", run, "--scope", scope]);
+        local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl", "10m"]);
     }
     local.json(&["run", "end", run, "--reason", "done"]);
 

@@ -156,7 +156,7 @@ async fn acknowledged_writes_survive_sigkill_of_one_or_all_nodes_under_load() {
 
 #[tokio::test]
 async fn graceful_shutdown_transfers_leadership_and_the_node_rejoins() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with_stable_leader().await;
     let (_, client) = cluster.run().await;
     let held = acquire(&client, "release/prod", 60_000).await;
     for _ in 0..2 {

@@ -150,7 +150,7 @@ async fn dead_node_is_replaced_under_load_and_its_id_is_never_reused() {
 
 #[tokio::test]
 async fn leadership_transfer_can_be_requested_through_any_node() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with_stable_leader().await;
     let (_, client) = cluster.run().await;
     let held = acquire(&client, "svc/orders", 60_000).await;
     for _ in 0..rounds(1) {
@@ -222,7 +222,7 @@ async fn removed_leader_transfers_leadership_and_stops_participating() {
 
 #[tokio::test]
 async fn removal_that_would_lose_quorum_is_rejected() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with_stable_leader().await;
     let leader = cluster.leader().await;
     let (dead, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(dead);

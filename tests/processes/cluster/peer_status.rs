@@ -5,7 +5,7 @@ use crate::harness::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ringfence::storage::snapshot::SnapshotStore;
-use ringfence_protocol::api::{CreateRun, CreateToken, Verify};
+use ringfence_protocol::api::{CreateRun, Verify};
 use std::{collections::BTreeSet, fs};
 
 /// Changes one letter in a record of the newest snapshot, keeping the checksums valid.
@@ -31,6 +31,7 @@ async fn diverged_node_stops_and_cannot_restart_while_others_keep_serving() {
         acquire(&client, &format!("svc/{at}"), 600_000).await;
     }
     let victim = cluster.leader().await % 3 + 1;
+    until(async || cluster.log(victim).contains("wrote a snapshot").then_some(())).await;
     cluster.kill(victim);
     edit_snapshot(&cluster, victim, b"the-right-name", b"the-wrong-name");
     cluster.spawn(victim, false);
@@ -57,11 +58,7 @@ fn kid(token: &str) -> String {
 
 /// Checks that every node accepts a grant signed by every node, and returns the signing key IDs.
 async fn all_accept(cluster: &Cluster, round: usize) -> BTreeSet<String> {
-    let body = serde_json::json!({"name": format!("target-{round}"), "role": "target", "tenant": "default"});
-    let body: CreateToken = serde_json::from_value(body).unwrap();
-    let operator = cluster.client(&cluster.operator);
-    let target =
-        until(async || operator.api().create_token(&body, None).await.ok()).await.body.secret.unwrap();
+    let target = cluster.token(&cluster.operator, "target").await;
     let mut kids = BTreeSet::new();
     for signer in 1..=3 {
         let (run, _) = cluster.run().await;

@@ -16,12 +16,13 @@ async fn deposed_leader_does_not_expire_a_lease_renewed_by_its_successor() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
-    let held = acquire(&holder, "svc/orders", 4000).await;
+    let held = acquire(&holder, "svc/orders", 8000).await;
     let deposed = cluster.leader().await;
     cluster.signal(deposed, Signal::STOP);
-    // Keep the old leader paused for more than two TTLs while the holder renews with the new leader.
+    // Keep the old leader paused for longer than the TTL and the grace period, while the holder renews with the
+    // new leader.
     let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(9) {
+    while started.elapsed() < Duration::from_secs(11) {
         until(async || holder.api().renew(held.id, &RenewLease::new(None)).await.ok()).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

@@ -38,6 +38,11 @@ fn presented(stream: &TlsStream<TcpStream>) -> CertificateDer<'static> {
     stream.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned()
 }
 
+fn reload_failures(metrics: &str, listener: &str) -> u64 {
+    let name = format!("ringfence_tls_reload_failures_total{{listener=\"{listener}\"}} ");
+    metrics.lines().find_map(|line| line.strip_prefix(&name)).unwrap().parse().unwrap()
+}
+
 /// Sends a request and reads until the node closes the connection.
 async fn get(mut stream: TlsStream<TcpStream>, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
@@ -113,11 +118,14 @@ async fn renewed_certificate_applies_to_new_connections_unless_invalid() {
     assert!(get(kept, "/healthz").await.contains("200 OK"), "what was open stays open");
     until(async || cluster.log(1).contains("listener=\"peer\"").then_some(())).await;
 
+    // A reload can already have failed while the files were being replaced.
+    let read_metrics = async || get(connect(&api, &directory).await, "/metrics").await;
+    let earlier = read_metrics().await;
     fs::write(directory.join("node-1.pem"), "nonsense").unwrap();
     let metrics = until(async || {
-        let metrics = get(connect(&api, &directory).await, "/metrics").await;
-        let failed = |listener| format!("ringfence_tls_reload_failures_total{{listener=\"{listener}\"}} 1");
-        (metrics.contains(&failed("api")) && metrics.contains(&failed("peer"))).then_some(metrics)
+        let metrics = read_metrics().await;
+        let has_failed = |listener| reload_failures(&metrics, listener) > reload_failures(&earlier, listener);
+        (has_failed("api") && has_failed("peer")).then_some(metrics)
     })
     .await;
     assert!(metrics.contains("ringfence_tls_certificate_expiry_seconds{listener=\"peer\"}"), "{metrics}");

@@ -67,6 +67,11 @@ impl Cluster {
         Self::start_with("raft.snapshot_every = 200\n").await
     }
 
+    /// Starts a cluster whose leader can stall for over a second without losing its leadership.
+    pub(crate) async fn start_with_stable_leader() -> Self {
+        Self::start_with("raft.election_ms = 1500\n").await
+    }
+
     /// Starts a cluster with extra lines in each node's configuration.
     pub(crate) async fn start_with(more: &str) -> Self {
         Self::prepare(3, more).begin().await
@@ -339,8 +344,8 @@ impl Cluster {
             serde_json::from_value(serde_json::json!({"name": "test", "role": role, "tenant": "default"}))
                 .unwrap();
         let client = self.client(by);
-        let made = until(async || client.api().create_token(&body, None).await.ok()).await;
-        made.body.secret.unwrap()
+        // If the first response is lost in an election, its replay has no secret.
+        until(async || client.api().create_token(&body, None).await.ok()?.body.secret).await
     }
 
     /// Waits until the running nodes agree on a leader that is one of them.

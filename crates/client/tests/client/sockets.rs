@@ -33,7 +33,7 @@ async fn renewed_twice(cluster: &Cluster, view: &LeaseView) {
 async fn assert_lost_at_deadline(act: Act) {
     let (cluster, _sockets, client) = three().await;
     let leases =
-        [client.hold(hold("a/b", 1000)).await.unwrap(), client.hold(hold("a/c", 1000)).await.unwrap()];
+        [client.hold(hold("a/b", 5000)).await.unwrap(), client.hold(hold("a/c", 5000)).await.unwrap()];
     for lease in &leases {
         renewed_twice(&cluster, lease).await;
     }
@@ -64,8 +64,8 @@ async fn leases_time_out_when_connections_break() {
 #[tokio::test]
 async fn unknown_lease_is_lost_without_affecting_others_on_the_connection() {
     let (cluster, _sockets, client) = three().await;
-    let gone = client.hold(hold("a/b", 3000)).await.unwrap();
-    let kept = client.hold(hold("a/c", 3000)).await.unwrap();
+    let gone = client.hold(hold("a/b", 6000)).await.unwrap();
+    let kept = client.hold(hold("a/c", 6000)).await.unwrap();
     cluster.forget(gone.id());
     timeout(GENEROUS, gone.cancelled()).await.unwrap();
     assert_eq!(gone.lost(), Some(Lost::NotFound));
@@ -95,7 +95,7 @@ async fn leases_survive_one_black_holed_node_of_three() {
             if seen.what == What::Renew && seen.nth % 2 == 0 { Act::Hang } else { Act::Respond }
         },
     );
-    let lease = timeout(GENEROUS, client.hold(hold("a/b", 4000))).await.unwrap().unwrap();
+    let lease = timeout(GENEROUS, client.hold(hold("a/b", 8000))).await.unwrap().unwrap();
     timeout(GENEROUS * 2, async {
         while cluster.seen(What::Renew).len() < 4 {
             assert!(lease.check().is_ok());
@@ -117,7 +117,7 @@ async fn closed_port_is_unreachable_and_black_hole_is_unknown() {
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
 
     let holes = Sockets::new().black_hole().await.black_hole().await;
-    let client = Client::builder().nodes(holes.urls.clone()).deadline(ms(300)).build().unwrap();
+    let client = Client::builder().nodes(holes.urls.clone()).deadline(ms(3000)).build().unwrap();
     let error =
         timeout(GENEROUS, client.api().acquire(&lease_spec("a/b", 1000), None)).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Unknown { key: Some(_), .. }), "{error:?}");

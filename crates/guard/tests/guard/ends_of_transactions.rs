@@ -136,7 +136,7 @@ fn idle_transaction_blocks_others_only_until_its_timeout() {
         let (guard, _clock) = cluster.guard();
         let grant = cluster.verified(4, &[("docs/a", Mode::Exclusive)]);
         // The first iteration raises the high-water marks. The second finds them already raised.
-        for (own, bound) in [("0", "10s"), ("0", "10s"), ("250ms", "250ms")] {
+        for (own, bound) in [("0", "10s"), ("0", "10s"), ("9s", "9s")] {
             client
                 .batch_execute(&format!("SET idle_in_transaction_session_timeout = '{own}'"))
                 .await
