@@ -4,7 +4,7 @@ mod cluster;
 mod memory;
 pub(crate) mod polled;
 mod queue;
-mod serving;
+pub(crate) mod serving;
 mod table;
 pub(crate) mod tcp;
 

@@ -162,7 +162,7 @@ impl Cluster {
     }
 }
 
-pub(super) fn json(body: &impl serde::Serialize) -> Vec<u8> {
+pub(crate) fn json(body: &impl serde::Serialize) -> Vec<u8> {
     serde_json::to_vec(body).unwrap()
 }
 
@@ -170,7 +170,7 @@ pub(super) fn refusal(problem: &Problem) -> Response<Bytes> {
     response(problem.status, json(problem), false)
 }
 
-pub(super) fn response(status: u16, body: Vec<u8>, replayed: bool) -> Response<Bytes> {
+pub(crate) fn response(status: u16, body: Vec<u8>, replayed: bool) -> Response<Bytes> {
     let mut response =
         Response::builder().status(status).header(REVISION_HEADER, "rev-7").header("x-request-id", "req-1");
     if replayed {

@@ -57,7 +57,7 @@ impl Job {
         self.ask(Actor::Run(self.worker), AssignmentRequest::PauseFor(self.id, approvals.to_vec())).unwrap();
     }
 
-    fn continue_as(&mut self, actor: Actor, assignment: RunId) -> Result<RunId, Refusal> {
+    pub(super) fn continue_as(&mut self, actor: Actor, assignment: RunId) -> Result<RunId, Refusal> {
         let (id, reservation) = (RunId::from_bits(self.world.id()), LeaseId::from_bits(self.world.id()));
         let request = AssignmentRequest::Continue(Continuation { assignment, id, reservation, wait_ms: 0 });
         let Reply::Run(run) = self.ask_loaded(actor, None, RequestKind::Assignment(Box::new(request)))?
