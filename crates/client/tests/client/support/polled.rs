@@ -129,7 +129,8 @@ impl PolledCluster {
     fn lease(&self, number: usize, state: LeaseState) -> Lease {
         let mut lease = Lease::new(lease_id(number), RUN, state, Timestamp::default());
         if state == LeaseState::Held {
-            let request = self.state().waiters[number].request.clone();
+            // A worker's lease has never waited.
+            let request = self.state().waiters.get(number).map(|it| it.request.clone()).unwrap_or_default();
             lease.chosen = request["pool"][1]["scope"].as_str().map(|scope| scope.parse().unwrap());
             (lease.fence, lease.grant) = (Fence::new(7), Some("grant".to_owned()));
             (lease.ttl_ms, lease.expires_in_ms) = (1000, 1000);
