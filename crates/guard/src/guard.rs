@@ -86,6 +86,9 @@ impl Guard {
         #[cfg(feature = "planted")]
         ringfence_protocol::planted::plant_from_environment()
             .expect("the environment must name a known injected bug");
+        #[cfg(any(feature = "axum", feature = "cluster-no-provider"))]
+        crate::telemetry::describe();
+
         Self {
             verifier: Arc::new(verifier),
             unstored: Arc::default(),

@@ -193,7 +193,7 @@
 //!   the lease. A stream outage delays this, but never causes a rejection.
 //! - Only writes made through [`Guard::write`] are guarded. Direct writes to the tables are not.
 //! - External effects, such as emails and API calls, are not rolled back with the transaction: see
-//!   [`ExternalEffect`].
+//!   `GuardedRouter::effect`, or [`ExternalEffect`] on another store.
 //!
 //! # Features
 //!
@@ -223,6 +223,8 @@ mod precondition;
 mod protection;
 mod refusal;
 pub mod store;
+#[cfg(any(feature = "axum", feature = "cluster-no-provider"))]
+mod telemetry;
 pub mod testing;
 mod upgrade;
 pub mod verify;
@@ -268,7 +270,9 @@ pub use write::Write;
     feature = "sqlx"
 ))]
 #[doc = include_str!("../../../docs/guides/guard.md")]
-#[doc = include_str!("../../../docs/guides/guard-versions.md")]
-#[doc = include_str!("../../../docs/reference/guard-frameworks.md")]
+#[doc = include_str!("../../../docs/guides/guard-production.md")]
 #[doc = include_str!("../../../docs/guides/external-effects.md")]
+#[doc = include_str!("../../../docs/guides/rules.md")]
+#[doc = include_str!("../../../docs/guides/summaries.md")]
+#[doc = include_str!("../../../docs/reference/guard-layers.md")]
 struct Guide;

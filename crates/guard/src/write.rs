@@ -321,6 +321,22 @@ impl<S: Transaction> Write<S> {
     }
 }
 
+#[cfg(all(feature = "axum", feature = "cluster-no-provider", feature = "sqlx"))]
+impl<S> Write<S> {
+    pub(crate) const fn guard(&self) -> &Guard {
+        &self.guard
+    }
+
+    pub(crate) fn stable_key(&self) -> String {
+        self.record.stable_key()
+    }
+
+    /// Ends a write whose record the store has turned into a claim. The caller commits the transaction.
+    pub(crate) fn into_claim(self) -> (S, Guard, crate::Claim) {
+        (self.transaction, self.guard, crate::Claim { record: self.record, attempt: self.attempt })
+    }
+}
+
 impl<S: crate::store::InProcess> Write<S> {
     /// Returns the version that follows `current`, and that no restore can have lost. Returns `None` on overflow.
     ///

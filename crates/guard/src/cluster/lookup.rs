@@ -142,6 +142,18 @@ impl Guard {
         tables.get()?.clone()
     }
 
+    /// Lists the templates of the protected tables in the store of the lookups. Returns `None` if the store has failed.
+    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+    pub(crate) async fn protected_resources(&self) -> Option<serde_json::Value> {
+        let templates = Arc::new(OnceLock::new());
+        let task = StoreTask { guard: self.clone(), work: Work::ReadTemplates(Arc::clone(&templates)) };
+        let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
+        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(%error, "failed to list the protected tables");
+        }
+        templates.get()?.clone()
+    }
+
     pub(crate) async fn look_up_as(
         &self,
         account: Option<String>,

@@ -3,6 +3,7 @@ use super::lookup::PendingLookup;
 use crate::{
     Guard, Transaction, UndecidedCluster, Version,
     effects::outbox::{PendingMessage, RECEIPTS},
+    telemetry::receipts,
 };
 use ringfence_protocol::{ResourceId, api::TargetEvent};
 use std::error::Error;
@@ -43,6 +44,8 @@ pub(super) enum Work {
     ReadPosition(Option<ResourceId>, Arc<OnceLock<Option<String>>>),
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
     ReadTables(Option<ResourceId>, Arc<OnceLock<Option<serde_json::Value>>>),
+    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+    ReadTemplates(Arc<OnceLock<Option<serde_json::Value>>>),
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
@@ -85,12 +88,22 @@ impl StoreTask {
                 tables.set(transaction.resource_tables(resource.as_ref()).await?).ok();
                 transaction.commit().await?;
             }
+            #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
+            Work::ReadTemplates(templates) => {
+                templates.set(transaction.protected_resources().await?).ok();
+                transaction.commit().await?;
+            }
             Work::ReadVersion(resource, version) => {
                 version.set(transaction.version_of(resource).await?).ok();
                 transaction.commit().await?;
             }
             Work::ReadReceipts(instance) => {
                 instance.set(transaction.instance().await?).ok();
+
+                // The batch would omit the receipts that another process has claimed.
+                let realm = self.guard.realm();
+                let count = transaction.count_waiting(realm, RECEIPTS, receipts::MAX_COUNT).await?;
+                receipts::set_undelivered(&realm.tenant, count);
                 return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?);
             }
             Work::Acknowledge(number) => self.guard.sent(transaction, &[*number]).await?,
@@ -147,5 +160,40 @@ impl SharedStore for Arc<tokio::sync::Mutex<tokio_postgres::Client>> {
 impl SharedStore for sqlx::PgPool {
     async fn run(&self, task: StoreTask) -> TaskResult {
         task.run(self.begin().await?).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{MemoryStore, effects::outbox::OutboxMessage, store::poll_once, testing::TestGrants};
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    #[test]
+    fn a_receipt_counts_as_undelivered_until_it_is_acknowledged() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let _installed = metrics::set_default_local_recorder(&recorder);
+        let (guard, mut store) = (TestGrants::default().guard(), MemoryStore::<()>::default());
+
+        let mut transaction = store.begin();
+        for (key, topic) in [("a", RECEIPTS), ("b", RECEIPTS), ("c", "mail")] {
+            let message =
+                OutboxMessage { key: key.into(), topic: topic.into(), body: String::new(), sender: None };
+            poll_once(transaction.post(guard.realm(), &message)).unwrap();
+        }
+        poll_once(transaction.commit()).unwrap();
+
+        let mut run = |work| poll_once(StoreTask { guard: guard.clone(), work }.run(store.begin())).unwrap();
+        for count in [2, 1, 0] {
+            let pending = run(Work::ReadReceipts(Arc::default()));
+            let metrics = recorder.handle().render();
+            assert!(
+                metrics.contains(&format!("undelivered_receipts{{tenant=\"default\"}} {count}\n")),
+                "{metrics}"
+            );
+            if let Some(first) = pending.first() {
+                run(Work::Acknowledge(first.number));
+            }
+        }
     }
 }

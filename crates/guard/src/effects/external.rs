@@ -1,5 +1,7 @@
 //! External effects, such as payments, emails and deployments.
 //!
+//! On PostgreSQL with sqlx, use `GuardedRouter::effect`. This module is for the other stores.
+//!
 //! An external effect cannot commit atomically with its operation record, so it takes three steps:
 //!
 //! 1. [`Guard::claim`] runs the admission checks and durably records the holder and deadline.
@@ -10,7 +12,7 @@
 //! operation becomes `unknown` at its deadline and is never re-executed automatically. Either the service
 //! looks up the outcome ([`ExternalEffect::with_lookup`]) or a person resolves it ([`Guard::resolve`]). Other writes
 //! to the resource are rejected in the meantime, because the call may still be in flight.
-use super::receipt::{Receipt, Stage};
+use super::receipt::{Receipt, Stage, Written};
 use crate::{
     admission::{Effect, Verdict},
     error::GuardError,
@@ -65,8 +67,8 @@ pub enum Claimed {
 /// A durably claimed operation that must be settled.
 #[derive(Debug, Clone)]
 pub struct Claim {
-    record: Record,
-    attempt: Attempt,
+    pub(crate) record: Record,
+    pub(crate) attempt: Attempt,
 }
 
 /// The outcome of an external effect.
@@ -136,8 +138,8 @@ impl Guard {
             )
             .into());
         }
-        if attempt.is_protected {
-            let detail = "an external effect cannot be a protected attempt; change the protected rows in a write of their own";
+        if attempt.is_protected && !attempt.is_resumed {
+            let detail = "an external effect cannot be a protected attempt; use `GuardedRouter::effect`, or change the protected rows in a write of their own";
             return Err(Problem::new(ErrorCode::Internal, detail).into());
         }
         let effect = Effect::Outside { deadline_ms, lookup };
@@ -248,7 +250,6 @@ impl Guard {
         ended: EffectOutcome,
         attempt: Option<&Attempt>,
     ) -> Result<Done, GuardError<S::Error>> {
-        let limit = self.retention().max_answer_bytes;
         let before = Some(record.state_at(self.now_unix_ms()));
         let (state, response) = match ended {
             EffectOutcome::Done(response) => (OperationState::Succeeded, response),
@@ -272,7 +273,21 @@ impl Guard {
                 return Err(Refusal::from(Reason::OutcomeUnknown).into());
             }
         };
-        record.ended(state, &response, limit, self.now_unix_ms());
+        self.store_outcome(transaction, record, attempt, state, response, None).await
+    }
+
+    /// Stores a definite outcome and commits. `written` has the effect's changes to protected tables.
+    pub(crate) async fn store_outcome<S: Transaction>(
+        &self,
+        mut transaction: S,
+        mut record: Record,
+        attempt: Option<&Attempt>,
+        state: OperationState,
+        response: WriteResponse,
+        written: Option<&Written>,
+    ) -> Result<Done, GuardError<S::Error>> {
+        let before = Some(record.state_at(self.now_unix_ms()));
+        record.ended(state, &response, self.retention().max_answer_bytes, self.now_unix_ms());
         if let Some(attempt) = attempt {
             crate::idempotency::route::store(&mut record, attempt);
         }
@@ -280,10 +295,11 @@ impl Guard {
             return Err(Refusal::from(Reason::Superseded).into());
         }
         let done = Done { outcome: Outcome::Created, state, answer: response };
-        let receipt = self
+        let mut receipt = self
             .receipt(&record, attempt, Stage::Completed)
             .with_result(&done)
             .with_transition(before, state);
+        receipt.written = written;
         self.commit(transaction, &receipt.with_changes(&[], record.reference.as_deref())).await?;
         Ok(done)
     }

@@ -123,11 +123,16 @@ impl Declarations {
     }
 }
 
-/// Returns the value of a placeholder, which must not be able to widen its scope.
-fn segment(name: &str, parameters: &BTreeMap<&str, String>, input: &Value) -> Result<String, Problem> {
+/// Returns a parameter of the path, or else a top-level field of the input that is a string or an integer.
+pub(super) fn named_input(name: &str, parameters: &BTreeMap<&str, String>, input: &Value) -> Option<String> {
     let field = &input[name];
     let from_input = || field.as_str().map(str::to_owned).or_else(|| Some(field.as_i64()?.to_string()));
-    let value = parameters.get(name).cloned().or_else(from_input);
+    parameters.get(name).cloned().or_else(from_input)
+}
+
+/// Returns the value of a placeholder, which must not be able to widen its scope.
+fn segment(name: &str, parameters: &BTreeMap<&str, String>, input: &Value) -> Result<String, Problem> {
+    let value = named_input(name, parameters, input);
     value.filter(|value| !value.is_empty() && !value.contains(['/', '*'])).ok_or_else(|| {
         let detail = format!(
             "`{name}` names a resource of the write; send an integer, or a string without `/` or `*`"

@@ -9,6 +9,7 @@ use crate::{
     guard::Guard,
     idempotency::{command::Command, response::VERSION_HEADER},
     refusal::{MissingPrecondition, Reason, Refusal},
+    telemetry::requests::{count_rejection, record_write},
     verify::VerifiedGrant,
 };
 use axum_core::{
@@ -27,6 +28,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Instant,
 };
 use tower_layer::Layer;
 use tower_service::Service;
@@ -112,9 +114,10 @@ where
             if request.method() == http::Method::GET && request.headers().contains_key(Lookup::HEADER) {
                 let (head, _) = request.into_parts();
                 let answer = super::lookup::answer(&layer.guard, &layer.routes, layer.previews, &head).await;
-                return Ok(layer.with_guard_id(answer.into_response()).await);
+                return Ok(count_rejection(layer.with_guard_id(answer.into_response()).await));
             }
 
+            let started = (!request.method().is_safe()).then(Instant::now);
             let route = layer.routes.find(request.method(), request.uri().path());
             let resolver = route.map_or_else(|| Conflicts::default().resolver(), Route::resolver);
             let retry = route.filter(|_| !request.method().is_safe()).map(Route::retry);
@@ -142,7 +145,11 @@ where
             }
             #[cfg(feature = "cluster-no-provider")]
             let response = layer.with_guard_id(response).await;
-            Ok(response)
+
+            if let Some(started) = started {
+                record_write(route.map(|route| (&route.method, route.path)), &response, started.elapsed());
+            }
+            Ok(count_rejection(response))
         })
     }
 }

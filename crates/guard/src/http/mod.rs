@@ -48,7 +48,9 @@ pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
 #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
-pub use router::{GuardedRouter, Input, ProtectedRouter, Tx, TxHandler};
+pub use router::{
+    Effect, EffectClaim, GuardedRouter, Input, Perform, ProtectedRouter, Tx, TxHandler, deliver,
+};
 pub use secret::secret_digest;
 pub use task::{run_detached, run_to_end};
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]

@@ -7,7 +7,10 @@ use super::{
     response::name_resource,
     writer::{Agent, Caller},
 };
-use crate::{Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER, postgres::agent_mark};
+use crate::{
+    Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER, postgres::agent_mark,
+    telemetry::requests::count_rejection,
+};
 use axum::extract::MatchedPath;
 use axum_core::{
     extract::Request,
@@ -153,7 +156,7 @@ impl ProtectLayer {
         if request.method() == Method::GET && request.headers().contains_key(Lookup::HEADER) {
             self.look_up(request, inner).await
         } else if request.method() == Method::GET && request.uri().path() == DISCOVERY_PATH {
-            Ok(self.routes.clone().into_response())
+            Ok(self.discovery(request.into_parts().0).await)
         } else {
             let (head, body) = request.into_parts();
             let position = self.position_for(&head).await?;
@@ -176,6 +179,18 @@ impl ProtectLayer {
             }
             Ok(response)
         }
+    }
+
+    /// A rule can name a table that has no route, so the document also lists the resources of the tables. Only an agent
+    /// gets them, because the path needs no login.
+    async fn discovery(&self, head: Parts) -> Response {
+        let is_agent = matches!((self.agent)(head).await, Ok(Some(_)));
+        let guard = if is_agent { self.guard.after_first_attempt().await } else { None };
+        let tables = if let Some(guard) = guard { guard.protected_resources().await } else { None };
+
+        let mut document = self.routes.discovery();
+        document["tables"] = tables.unwrap_or_default();
+        axum::Json(document).into_response()
     }
 
     /// Returns whether a read is an agent's, whose handler must then change no protected row.
@@ -432,6 +447,8 @@ where
         // Call the instance that was polled ready, and leave the clone in its place.
         let (layer, fresh) = (self.layer.clone(), self.inner.clone());
         let ready = mem::replace(&mut self.inner, fresh);
-        Box::pin(async move { Ok(layer.handle(request, ready).await.unwrap_or_else(|rejection| rejection)) })
+        Box::pin(async move {
+            Ok(count_rejection(layer.handle(request, ready).await.unwrap_or_else(|rejection| rejection)))
+        })
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     },
     precondition::etag::Version,
     refusal::Refusal,
+    telemetry::requests::UncountedRejection,
 };
 use axum_core::response::{IntoResponse, Response};
 use http::{
@@ -71,6 +72,8 @@ impl IntoResponse for Rejection {
         if let Some((name, value)) = extra_header(&problem) {
             headers.insert(name, value);
         }
+
+        response.extensions_mut().insert(UncountedRejection(problem.error));
         if problem.error == ErrorCode::ApprovalRequired {
             response.extensions_mut().insert(MissingApproval(problem));
         } else if is_conflict(problem.error) {

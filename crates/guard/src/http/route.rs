@@ -67,6 +67,8 @@ pub struct Route {
     pub(super) declarations: Declarations,
     pub(super) positions: PositionOptions,
     pub(super) has_summary: bool,
+    /// The names of the parameters and fields that make up the business key.
+    pub(super) business_key: Vec<&'static str>,
 }
 
 impl Route {
@@ -91,6 +93,7 @@ impl Route {
             declarations: Declarations::NONE,
             positions: PositionOptions::NONE,
             has_summary: false,
+            business_key: Vec::new(),
         }
     }
 
@@ -123,6 +126,24 @@ impl Route {
     #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
     pub(super) const fn escaped(mut self) -> Self {
         self.declarations.escapes_names = true;
+        self
+    }
+
+    /// Names the inputs that identify the operation in the business, such as `ticket` for one refund per ticket.
+    ///
+    /// A name is a parameter of the path, or else a top-level field of the handler's validated input. If an agent's write
+    /// with the same resource, action and values has succeeded, a later one gets its response and changes nothing, even
+    /// under a new idempotency key. People's writes leave no record, so they neither take nor get a business key.
+    ///
+    /// # Panics
+    /// If `names` is empty.
+    #[must_use]
+    pub fn business_key(mut self, names: &[&'static str]) -> Self {
+        assert!(
+            !names.is_empty(),
+            "the business key is empty; name a parameter of the path or a field of the body"
+        );
+        self.business_key = names.to_vec();
         self
     }
 
@@ -168,7 +189,11 @@ impl Route {
 
     /// Fills in the resource's template. Returns `None` if that names anything but a parameter of the path.
     pub(super) fn resource_at(&self, path: &str) -> Option<String> {
-        let (parameters, mut parts) = (self.parameters(path), self.resource.split('{'));
+        self.resource_with(&self.parameters(path))
+    }
+
+    pub(super) fn resource_with(&self, parameters: &BTreeMap<&str, String>) -> Option<String> {
+        let mut parts = self.resource.split('{');
         let start = parts.next()?.to_owned();
         let name = parts.try_fold(start, |resource, part| {
             let (name, literal) = part.split_once('}')?;
@@ -279,7 +304,7 @@ impl Route {
         self
     }
 
-    /// Gives the approver of a write a summary of the rows that it changes. Only `ProtectLayer` supports this.
+    /// Gives the approver of a write a summary of the rows that it changes. `GuardLayer` does not support this.
     ///
     /// The guard runs the handler before the approval, and rolls it back. **Declare this only if that rollback undoes
     /// everything that the handler does.** The approval then covers the changed resources without [`Self::covers`].
@@ -406,6 +431,10 @@ impl Routes {
         assert!(
             !routes.iter().any(|route| route.has_summary),
             "only `ProtectLayer` makes summaries; pass it the routes"
+        );
+        assert!(
+            routes.iter().all(|route| route.business_key.is_empty()),
+            "`GuardLayer` does not add a route's business key; call `Command::identified_by` in the handler"
         );
         let too_long =
             |route: &&Route| route.retry_for_ms.is_some_and(|horizon_ms| horizon_ms > retention_ms);

@@ -1,5 +1,7 @@
 //! The extractor through which a handler writes, whether a person or an agent calls it.
-use super::{GuardedAction, Rejection, Route, protected::UnknownCaller, response::internal};
+use super::{
+    GuardedAction, Rejection, Route, declarations::named_input, protected::UnknownCaller, response::internal,
+};
 use crate::{
     Admitted, Attempt, Command, Guard, GuardError, Write, WriteResponse,
     protection::Positions,
@@ -150,22 +152,36 @@ impl Writer {
     }
 
     /// The error is the response to a request whose statements must not run.
-    pub(super) async fn begin<S: Session<Error: Error + 'static>>(
+    async fn begin<S: Session<Error: Error + 'static>>(
         self,
-        mut transaction: S,
+        transaction: S,
         command: impl Serialize,
     ) -> Result<Open<S>, Response> {
-        transaction.send(vec![WATCH]).await.map_err(reject)?;
-        let Some(mut write) = self.0 else { return Ok(Open::Unchecked(transaction)) };
-        let attempt = write.attempt(command).map_err(reject)?;
-        match write.agent.guard.admit(transaction, &attempt).await.map_err(reject)? {
-            Admitted::Done(done) => Err(done.into_response()),
-            Admitted::Write(write) => Ok(Open::Admitted(write)),
-        }
+        let agent = self.into_attempt(command).map_err(reject)?;
+        Open::begin(transaction, agent).await
+    }
+
+    /// Returns `None` unless the caller is an agent.
+    pub(super) fn into_attempt(self, command: impl Serialize) -> Result<Option<(Guard, Attempt)>, Rejection> {
+        let Some(mut write) = self.0 else { return Ok(None) };
+        let attempt = write.attempt(command)?;
+        Ok(Some((write.agent.guard, attempt)))
     }
 }
 
-fn reject(error: impl Into<Rejection>) -> Response {
+/// Returns the parts of a route's business key in one request.
+fn business_key(route: &Route, path: &str, input: &Value) -> Result<Vec<String>, Problem> {
+    let part = |name: &&str| {
+        named_input(name, &route.parameters(path), input).filter(|value| !value.is_empty()).ok_or_else(|| {
+            let detail =
+                format!("`{name}` identifies the operation; send an integer, or a string that is not empty");
+            Problem::invalid_field(*name, detail)
+        })
+    };
+    route.business_key.iter().map(part).collect()
+}
+
+pub(super) fn reject(error: impl Into<Rejection>) -> Response {
     error.into().into_response()
 }
 
@@ -175,6 +191,7 @@ impl AgentWrite {
         let (resource, action) =
             (route.resource_at(path).unwrap_or_default(), route.action.unwrap_or_default());
         let mut command = Command::new(&resource, action, &command)?;
+        let business_key = business_key(route, path, command.form())?;
         let positions = positions.clone().map(|header| Positions {
             header,
             is_checked: route.positions.is_checked,
@@ -213,6 +230,10 @@ impl AgentWrite {
         } else {
             self.request.attempt(command)?
         };
+        if !business_key.is_empty() {
+            let parts: Vec<_> = business_key.iter().map(String::as_str).collect();
+            attempt.command = attempt.command.identified_by(&parts)?;
+        }
         (attempt.account, attempt.positions) = (Some(account.clone()), positions);
         attempt.has_summary = self.agent.route.has_summary;
         attempt.denied.clone_from(&self.agent.denied);
@@ -227,6 +248,16 @@ pub(super) enum Open<S: Session> {
 }
 
 impl<S: Session<Error: Error + 'static>> Open<S> {
+    /// The error is the response to a request whose statements must not run.
+    pub(super) async fn begin(mut transaction: S, agent: Option<(Guard, Attempt)>) -> Result<Self, Response> {
+        transaction.send(vec![WATCH]).await.map_err(reject)?;
+        let Some((guard, attempt)) = agent else { return Ok(Self::Unchecked(transaction)) };
+        match guard.admit(transaction, &attempt).await.map_err(reject)? {
+            Admitted::Done(done) => Err(done.into_response()),
+            Admitted::Write(write) => Ok(Self::Admitted(write)),
+        }
+    }
+
     pub(super) fn connection(&mut self) -> &mut S::Target {
         match self {
             Self::Unchecked(transaction) => transaction.target_mut(),
@@ -276,7 +307,10 @@ async fn note_writes<S: Session>(write: &mut Write<S>) -> Result<(), GuardError<
     Ok(())
 }
 
-async fn buffer(head: &http::response::Parts, body: axum::body::Body) -> Result<WriteResponse, Problem> {
+pub(super) async fn buffer(
+    head: &http::response::Parts,
+    body: axum::body::Body,
+) -> Result<WriteResponse, Problem> {
     let body = axum::body::to_bytes(body, MAX_RESPONSE_BYTES).await.map_err(|error| {
         Problem::new(ErrorCode::Internal, format!("failed to read the handler's response: {error}"))
     })?;

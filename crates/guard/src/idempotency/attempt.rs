@@ -26,6 +26,8 @@ pub struct Attempt {
     pub(crate) preview: bool,
     pub(crate) alone: bool,
     pub(crate) is_protected: bool,
+    /// Whether it continues the claim of an effect route, whose handler has passed the checks and has committed.
+    pub(crate) is_resumed: bool,
     /// Whether the handler runs before an approval, so that the request for it can have a summary.
     pub(crate) has_summary: bool,
     /// The error from online verification or from the route's declarations. It rejects the write, but not a replay.
@@ -72,6 +74,7 @@ impl Attempt {
             #[cfg(any(feature = "postgres", feature = "sqlx"))]
             positions: None,
             is_protected: false,
+            is_resumed: false,
             has_summary: false,
         }
     }

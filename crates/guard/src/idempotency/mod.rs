@@ -132,6 +132,12 @@ impl Record {
         }
     }
 
+    /// Returns the idempotency key that an external effect has sent to its provider.
+    #[must_use]
+    pub fn stable_key(&self) -> String {
+        crate::effects::external::stable_key(&self.id)
+    }
+
     /// Returns the effective state. An external effect still running at its deadline is `unknown`.
     #[must_use]
     pub fn state_at(&self, now_unix_ms: u64) -> OperationState {

@@ -108,6 +108,14 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
+    /// Returns the templates of the protected tables' resources, as a JSON array.
+    #[doc(hidden)]
+    fn protected_resources(
+        &mut self,
+    ) -> impl Future<Output = Result<Option<serde_json::Value>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
+    }
+
     /// Returns a value that changes when another server or a restored copy takes the store's place.
     #[doc(hidden)]
     fn instance(&mut self) -> impl Future<Output = Result<String, GuardError<Self::Error>>> + Send {
@@ -309,6 +317,17 @@ pub trait Transaction: Sized + Send {
         topic: &str,
         limit: u32,
     ) -> impl Future<Output = Result<Vec<PendingMessage>, GuardError<Self::Error>>> + Send;
+
+    /// Counts a topic's pending outbox messages, up to `limit`.
+    #[doc(hidden)]
+    fn count_waiting(
+        &mut self,
+        realm: &Realm,
+        topic: &str,
+        limit: u32,
+    ) -> impl Future<Output = Result<u32, GuardError<Self::Error>>> + Send {
+        async move { Ok(self.waiting(realm, topic, limit).await?.len().try_into().unwrap_or(limit)) }
+    }
 
     /// Claims an outbox message. Returns false if it is gone, or if another claimant's claim has not expired.
     fn claim_message(

@@ -1,13 +1,19 @@
 //! The source of the handlers' transactions.
 use super::{
+    claim::{self, EffectRoute},
+    effect::StoredPlan,
+    execution::Steps,
+    outbox,
     paths::segments,
     tx::{Loan, Tx},
 };
 use crate::{
     GuardError,
-    http::{Rejection, Writer},
+    http::{Rejection, Route, Writer, response::internal, writer::Open},
 };
+use axum::extract::{FromRequestParts, MatchedPath, RawPathParams};
 use axum_core::response::{IntoResponse, Response};
+use http::request::Parts;
 use ringfence_protocol::{ErrorCode, Problem};
 use serde_json::Value;
 use sqlx::PgPool;
@@ -17,20 +23,40 @@ use std::sync::{
 };
 
 /// A request extension with the pool. Other crates cannot name it, and so cannot implement `TxHandler`.
-#[derive(Debug, Clone)]
-pub struct Database(Arc<Shared>);
+#[derive(Clone)]
+pub struct Database {
+    shared: Arc<Shared>,
+    effect: Option<EffectRoute>,
+}
 
-#[derive(Debug)]
 struct Shared {
     pool: PgPool,
+    routes: Vec<Route>,
     /// The resources of the direct reads.
     resources: Vec<String>,
     is_protected: AtomicBool,
 }
 
 impl Database {
-    pub(super) fn new(pool: PgPool, resources: Vec<String>) -> Self {
-        Self(Arc::new(Shared { pool, resources, is_protected: AtomicBool::new(false) }))
+    pub(super) fn new(pool: PgPool, routes: Vec<Route>, resources: Vec<String>) -> Self {
+        let shared = Arc::new(Shared { pool, routes, resources, is_protected: AtomicBool::new(false) });
+        Self { shared, effect: None }
+    }
+
+    pub(super) async fn with_effect(self, steps: Arc<dyn Steps>, head: &mut Parts) -> Result<Self, Response> {
+        // A nested router shows only a part of the path, but all of its parameters.
+        let parameters =
+            RawPathParams::from_request_parts(head, &()).await.map_err(IntoResponse::into_response)?;
+        let parameters = parameters.iter().map(|(name, value)| (name, value.to_owned())).collect();
+
+        let path = head.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
+        let route =
+            self.shared.routes.iter().find(|route| route.method == head.method && Some(route.path) == path);
+        let resource = route.and_then(|route| route.resource_with(&parameters)).ok_or_else(|| {
+            internal("an effect's route is not declared; serve the result of `protect` itself")
+                .into_response()
+        })?;
+        Ok(Self { effect: Some(EffectRoute { steps, pool: self.shared.pool.clone(), resource }), ..self })
     }
 
     /// The error is the response to a request whose handler must not run.
@@ -38,21 +64,69 @@ impl Database {
         if writer.is_agent() {
             self.require_protected().await.map_err(IntoResponse::into_response)?;
         }
-        let transaction = self.0.pool.begin().await.map_err(|error| failure(error).into_response())?;
-        Ok(Loan::new(writer.begin(transaction, command).await?))
+        let mut agent = writer.into_attempt(command).map_err(IntoResponse::into_response)?;
+        let mut transaction = self.shared.pool.begin().await.map_err(claim::failure)?;
+
+        match (&self.effect, &mut agent) {
+            (None, _) => {}
+            (Some(effect), None) => effect.admit_person(&mut transaction).await?,
+            (Some(effect), Some((guard, attempt))) => {
+                if !attempt.preview
+                    && let Some(continuation) = EffectRoute::find_claim(&mut transaction, attempt).await?
+                {
+                    return Err(effect
+                        .clone()
+                        .resume(transaction, guard.clone(), attempt.clone(), continuation)
+                        .await);
+                }
+                // A concurrent write to the resource would not see the claim before its commit.
+                attempt.alone = true;
+            }
+        }
+        Ok(Loan::new(Open::begin(transaction, agent).await?))
+    }
+
+    /// Commits or rolls back, depending on the handler's result.
+    pub(super) async fn finish(
+        self,
+        loan: Loan,
+        mut result: Result<Response, Response>,
+    ) -> Result<Response, Response> {
+        let Some((mut open, messages)) = loan.end() else {
+            let cause = "a handler has returned while its `Tx` is still in use, so nothing was written; \
+                         await the task that has it";
+            return Err(internal(cause).into_response());
+        };
+
+        let commits =
+            |it: &Response| it.status().as_u16() < 400 || it.extensions().get::<StoredPlan>().is_some();
+        if !messages.is_empty() && result.as_ref().is_ok_and(commits) {
+            let key_prefix = match &open {
+                Open::Admitted(write) => write.stable_key(),
+                Open::Unchecked(_) => ringfence_client::fresh_key().as_str().to_owned(),
+            };
+            if let Err(error) = outbox::insert(open.connection(), &key_prefix, messages).await {
+                result = Err(claim::failure(error));
+            }
+        }
+
+        match self.effect {
+            Some(effect) => effect.finish(open, result).await,
+            None => open.finish(result).await,
+        }
     }
 
     /// Without triggers, nothing would check an agent's rows. This is not done at startup, so that the service can start
     /// before its database, and serves people in any case.
     async fn require_protected(&self) -> Result<(), Rejection> {
-        if self.0.is_protected.load(Ordering::Relaxed) {
+        if self.shared.is_protected.load(Ordering::Relaxed) {
             return Ok(());
         }
 
         let is_marked = sqlx::query_scalar::<_, bool>(
             "SELECT starts_with(current_setting('application_name'), 'ringfence:agent')",
         );
-        if !is_marked.fetch_one(&self.0.pool).await.map_err(failure)? {
+        if !is_marked.fetch_one(&self.shared.pool).await.map_err(failure)? {
             let cause = "the pool would let a handler write for an agent without any check, so agents cannot write; \
                 the service's owner must create it with `ringfence_guard::postgres::sqlx::pool_options()`";
             tracing::error!("{cause}");
@@ -60,12 +134,12 @@ impl Database {
         }
 
         let select = sqlx::query_scalar("SELECT template FROM ringfence.protected_tables ORDER BY 1");
-        let templates: Vec<String> = select.fetch_all(&self.0.pool).await.map_err(failure)?;
-        if let Some(cause) = missing_protection(&self.0.resources, &templates) {
+        let templates: Vec<String> = select.fetch_all(&self.shared.pool).await.map_err(failure)?;
+        if let Some(cause) = missing_protection(&self.shared.resources, &templates) {
             tracing::error!(?templates, "{cause}");
             return Err(Problem::new(ErrorCode::Internal, cause).into());
         }
-        self.0.is_protected.store(true, Ordering::Relaxed);
+        self.shared.is_protected.store(true, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -30,6 +30,9 @@ use serde_json::{Map, Value};
     note = "to keep the route closed to agents, add it with `GuardedRouter::route`"
 )]
 pub trait TxHandler<T, S>: Clone + Send + Sync + 'static {
+    /// The type in the handler's `Ok`.
+    type Success;
+
     /// Runs the extractors, and only then begins the transaction. Both variants are sent to the caller.
     #[doc(hidden)]
     fn call(
@@ -54,6 +57,8 @@ macro_rules! handler {
             $($part: FromRequestParts<S> + Send,)*
             $($body: FromRequest<S> + Input + Send,)?
         {
+            type Success = R;
+
             #[allow(clippy::allow_attributes, reason = "the lints below depend on the number of extractors")]
             #[allow(non_snake_case, unused, reason = "each value has the name of its type, and some may be absent")]
             async fn call(self, request: Request, state: S, database: Database) -> Result<Response, Response> {
@@ -78,7 +83,7 @@ macro_rules! handler {
                 let writer = writer.with_sent(Sent { body: as_sent, headers });
                 let (loan, tx) = database.begin(writer, input).await?;
                 let result = keep_variant(self(tx, $($part,)* $($body)?).await);
-                loan.finish(result).await
+                database.finish(loan, result).await
             }
         }
     };

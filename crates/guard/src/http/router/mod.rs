@@ -1,16 +1,22 @@
 //! A router whose handlers take the guard's transaction. It declares its routes to `ProtectLayer`, and writes through
 //! `Writer`.
+mod claim;
 mod database;
+mod effect;
+mod execution;
 mod handler;
 mod input;
+mod outbox;
 mod paths;
 mod protected;
 mod sent;
 mod table;
 mod tx;
 
+pub use effect::{Effect, EffectClaim, Perform};
 pub use handler::TxHandler;
 pub use input::Input;
+pub use outbox::deliver;
 pub use protected::ProtectedRouter;
 pub use tx::Tx;
 
@@ -26,10 +32,13 @@ use axum_core::{extract::Request, response::IntoResponse};
 use database::Database;
 use http::{Method, request::Parts};
 use sqlx::PgPool;
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc, time::Duration};
 use table::RouteTable;
 use tower_layer::Layer;
 use tower_service::Service;
+
+const MIN_DEADLINE: Duration = Duration::from_millis(1);
+const MAX_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// An axum router that opens a write route to agents only if its handler takes a [`Tx`].
 ///
@@ -164,6 +173,71 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
         added
     }
 
+    /// Adds a write that also calls a provider, which no rollback can undo. People and agents can use it.
+    ///
+    /// `handler` validates the request, saves its intent, such as the refunded amount of an order, and returns the plan
+    /// of the call. It is checked like any other write, and the route's resource must not have changed since the agent's
+    /// read. Its rows then commit together with a claim, and only then does `effect` run. Until that has an outcome, the
+    /// resource accepts no other write of an agent, and no effect of a person.
+    ///
+    /// ```
+    /// # use axum::{BoxError, Json, extract::Path, http::{Method, StatusCode}, response::{IntoResponse, Response}};
+    /// # use ringfence_guard::http::{Effect, EffectClaim, GuardedRouter, Perform, Tx};
+    /// # async fn book_courier(key: &str, order: i32) -> std::io::Result<String> { Ok(String::new()) }
+    /// async fn ship(mut tx: Tx, Path(id): Path<i32>) -> Result<Perform<i32>, StatusCode> {
+    ///     let update = sqlx::query("UPDATE orders SET state = 'shipped' WHERE id = $1 AND state = 'paid' RETURNING id");
+    ///     let found = update.bind(id).fetch_optional(&mut *tx).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+    ///     found.map(|_| Perform(id)).ok_or(StatusCode::CONFLICT)
+    /// }
+    ///
+    /// struct Courier;
+    ///
+    /// impl Effect for Courier {
+    ///     type Plan = i32;
+    ///     type Outcome = String;
+    ///
+    ///     async fn perform(&self, claim: &mut EffectClaim, order: &i32) -> Result<String, BoxError> {
+    ///         Ok(book_courier(claim.stable_key(), *order).await?)
+    ///     }
+    ///
+    ///     async fn record(&self, mut tx: Tx, order: i32, parcel: String) -> Result<Response, BoxError> {
+    ///         let update = sqlx::query("UPDATE orders SET parcel = $2 WHERE id = $1").bind(order).bind(&parcel);
+    ///         update.execute(&mut *tx).await?;
+    ///         Ok(Json(parcel).into_response())
+    ///     }
+    /// }
+    ///
+    /// let app: GuardedRouter = GuardedRouter::new().effect(Method::POST, "/orders/{id}/shipment", ship, Courier);
+    /// ```
+    ///
+    /// # Panics
+    /// If the effect's deadline is below a millisecond or above a day.
+    #[track_caller]
+    pub fn effect<T: 'static, E: Effect>(
+        self,
+        method: Method,
+        path: &str,
+        handler: impl TxHandler<T, S, Success = Perform<E::Plan>>,
+        effect: E,
+    ) -> Self {
+        let deadline = effect.deadline();
+        assert!(
+            (MIN_DEADLINE..=MAX_DEADLINE).contains(&deadline),
+            "the effect of {method} {path} has a deadline of {deadline:?}; choose one from a millisecond to a day"
+        );
+
+        let steps: Arc<dyn execution::Steps> = Arc::new(effect);
+        let call = move |state: State<S>, database: Extension<Database>, request: Request| async move {
+            let (State(state), Extension(database), (mut head, body)) =
+                (state, database, request.into_parts());
+            let database = database.with_effect(steps, &mut head).await?;
+            handler.call(Request::from_parts(head, body), state, database).await
+        };
+        let mut added = self.route(path, routing::on(filter_for(&method), call));
+        added.table.add_write(method, path);
+        added
+    }
+
     /// Changes the options of the write that was added last.
     ///
     /// ```
@@ -185,7 +259,7 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
     /// ```
     ///
     /// # Panics
-    /// If it does not directly follow `post`, `put`, `patch`, `delete` or another `with`.
+    /// If it does not directly follow `post`, `put`, `patch`, `delete`, `effect` or another `with`.
     #[track_caller]
     pub fn with(mut self, options: impl FnOnce(Route) -> Route) -> Self {
         self.table.change_last_write(options);
@@ -287,13 +361,13 @@ impl GuardedRouter {
     {
         let routes = self.table.routes(prefix);
 
-        let mut layer = ProtectLayer::new(guard, routes, agent);
+        let mut layer = ProtectLayer::new(guard, routes.clone(), agent);
         for (method, path) in self.table.unguarded() {
             layer = layer.unguarded(method, path);
         }
 
         // The layer takes an extension that is added beneath it for a late login, and would call `agent` again.
-        let database = Extension(Database::new(pool, self.table.row_resources()));
+        let database = Extension(Database::new(pool, routes, self.table.row_resources()));
         ProtectedRouter::new(self.router.layer(layer).layer(database))
     }
 }

@@ -48,7 +48,7 @@ impl RouteTable {
     pub(super) fn change_last_write(&mut self, change: impl FnOnce(Route) -> Route) {
         assert!(
             self.ends_with_write,
-            "`with` does not follow a write; call it directly after `post`, `put`, `patch` or `delete`"
+            "`with` does not follow a write; call it directly after `post`, `put`, `patch`, `delete` or `effect`"
         );
         let write = self.writes.last_mut().expect("a write has been added");
         write.options = change(write.options.clone());

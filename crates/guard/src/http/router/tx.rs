@@ -1,6 +1,6 @@
 //! A write handler's transaction.
-use crate::http::{response::internal, writer::Open};
-use axum_core::response::{IntoResponse, Response};
+use super::outbox::Posted;
+use crate::http::writer::Open;
 use sqlx::{PgConnection, Postgres, Transaction};
 use std::{
     fmt,
@@ -9,7 +9,13 @@ use std::{
 };
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-pub(super) type OpenTransaction = Open<Transaction<'static, Postgres>>;
+pub(super) type PgTransaction = Transaction<'static, Postgres>;
+pub(super) type OpenTransaction = Open<PgTransaction>;
+
+struct Lent {
+    open: OpenTransaction,
+    messages: Vec<Posted>,
+}
 
 /// A request's transaction, which the guard checks if the caller is an agent. It is the first parameter of a handler of
 /// [`GuardedRouter`](super::GuardedRouter), and dereferences to a [`PgConnection`].
@@ -46,13 +52,22 @@ pub(super) type OpenTransaction = Open<Transaction<'static, Postgres>>;
 ///
 /// If the handler is dropped or panics, the transaction rolls back. A task may use the `Tx` if the handler awaits it.
 /// If the `Tx` outlives its handler, the caller gets 500, and nothing is saved.
-pub struct Tx(OwnedMutexGuard<OpenTransaction>);
+pub struct Tx(OwnedMutexGuard<Lent>);
+
+impl Tx {
+    /// Adds a message to the outbox, from which [`deliver`](super::deliver) sends it if this transaction commits.
+    ///
+    /// A retry, a preview or the dry run of a summary sends nothing.
+    pub fn post(&mut self, topic: &str, body: impl Into<String>) {
+        self.0.messages.push(Posted { topic: topic.to_owned(), body: body.into() });
+    }
+}
 
 impl Deref for Tx {
     type Target = PgConnection;
 
     fn deref(&self) -> &PgConnection {
-        match &*self.0 {
+        match &self.0.open {
             Open::Unchecked(transaction) => transaction,
             Open::Admitted(write) => write,
         }
@@ -61,7 +76,7 @@ impl Deref for Tx {
 
 impl DerefMut for Tx {
     fn deref_mut(&mut self) -> &mut PgConnection {
-        self.0.connection()
+        self.0.open.connection()
     }
 }
 
@@ -72,23 +87,18 @@ impl fmt::Debug for Tx {
 }
 
 /// The router's share of a transaction that a handler has. With a borrow instead, `Tx` would need a lifetime.
-pub(super) struct Loan(Arc<Mutex<OpenTransaction>>);
+pub(super) struct Loan(Arc<Mutex<Lent>>);
 
 impl Loan {
     pub(super) fn new(open: OpenTransaction) -> (Self, Tx) {
-        let shared = Arc::new(Mutex::new(open));
+        let shared = Arc::new(Mutex::new(Lent { open, messages: Vec::new() }));
         let tx = Tx(Arc::clone(&shared).try_lock_owned().expect("a new mutex is unlocked"));
         (Self(shared), tx)
     }
 
-    /// Commits or rolls back, depending on the handler's result.
-    pub(super) async fn finish(self, result: Result<Response, Response>) -> Result<Response, Response> {
-        // The transaction then rolls back when its holder drops it.
-        let Some(open) = Arc::into_inner(self.0).map(Mutex::into_inner) else {
-            let cause = "a handler has returned while its `Tx` is still in use, so nothing was written; \
-                         await the task that has it";
-            return Err(internal(cause).into_response());
-        };
-        open.finish(result).await
+    /// Returns `None` if the `Tx` is still in use. The transaction then rolls back when its holder drops it.
+    pub(super) fn end(self) -> Option<(OpenTransaction, Vec<Posted>)> {
+        let Lent { open, messages } = Arc::into_inner(self.0)?.into_inner();
+        Some((open, messages))
     }
 }

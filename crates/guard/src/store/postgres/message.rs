@@ -62,6 +62,9 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "check_tables": attempt.is_protected,
         "account": attempt.account,
     });
+    if attempt.is_resumed {
+        return without_first_checks(encoded);
+    }
     command.extent.add_to(&mut encoded);
     if attempt.has_summary {
         encoded["summary"] = true.into();
@@ -73,6 +76,22 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         encoded["check_positions"] =
             if positions.needs_direct_read { "direct".into() } else { positions.is_checked.into() };
         encoded["disregards_independent"] = positions.disregards_independent.into();
+    }
+    encoded
+}
+
+/// Leaves only the checks of the key and the lease. The handler's own commit has outdated the reads of a resumed
+/// effect, and the approval may have expired since it was used.
+fn without_first_checks(mut encoded: Json) -> Json {
+    for name in ["expected_versions", "approval"] {
+        encoded[name] = Json::Null;
+    }
+    for name in ["compare", "check_tables"] {
+        encoded[name] = false.into();
+    }
+    let entries = encoded["grant"]["scopes"].as_array_mut().into_iter().flatten();
+    for entry in entries.filter_map(Json::as_object_mut) {
+        entry.remove("apr");
     }
     encoded
 }

@@ -80,7 +80,7 @@ mod message;
 mod migrate;
 #[cfg(feature = "postgres")]
 mod prepared;
-mod protection;
+pub(crate) mod protection;
 mod rows;
 pub(crate) mod session;
 #[cfg(feature = "sqlx")]

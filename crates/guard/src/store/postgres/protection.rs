@@ -48,7 +48,7 @@ pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
 }
 
 /// Decodes the result of `ringfence.settle`.
-pub(super) fn checked_rows(result: &Json) -> CheckedRows {
+pub(crate) fn checked_rows(result: &Json) -> CheckedRows {
     let is_own_change = result["unchanged"] != true && result["created"].is_null();
     CheckedRows {
         version: FinalVersion { version: version(result), is_own_change },

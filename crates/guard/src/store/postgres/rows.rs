@@ -39,6 +39,8 @@ const POST: &str = "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, b
 const WAITING: &str =
     "SELECT jsonb_agg(jsonb_build_array(number, topic, key, body, principal, operation) ORDER BY number)
     FROM (SELECT * FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3 ORDER BY number LIMIT $4) AS letters";
+const COUNT_WAITING: &str = "SELECT to_jsonb(count(*))
+    FROM (SELECT FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3 ORDER BY number LIMIT $4) AS letters";
 const CLAIM_MESSAGE: &str = "UPDATE ringfence.outbox SET claimant = $2, claimed_until_unix_ms = $4
     WHERE number = $1 AND (claimant IS NULL OR claimant = $2 OR claimed_until_unix_ms <= $3) RETURNING to_jsonb(true)";
 pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence.outbox WHERE number = $1";
@@ -99,6 +101,11 @@ pub(super) fn post(realm: &Realm, messages: &[OutboxMessage]) -> Statement {
 pub(super) fn waiting(realm: &Realm, topic: &str, limit: u32) -> Statement {
     let [cluster, tenant] = realm_parameters(realm);
     Statement::new(WAITING, [cluster, tenant, Value::text(topic), Value::number(limit.into())])
+}
+
+pub(super) fn count_waiting(realm: &Realm, topic: &str, limit: u32) -> Statement {
+    let [cluster, tenant] = realm_parameters(realm);
+    Statement::new(COUNT_WAITING, [cluster, tenant, Value::text(topic), Value::number(limit.into())])
 }
 
 pub(super) fn claim_message(number: u64, claim: &MessageClaim) -> Statement {

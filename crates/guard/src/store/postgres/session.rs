@@ -170,6 +170,11 @@ impl<S: Session> Transaction for S {
         send_one(self, Statement::new("SELECT ringfence.resource_tables($1)", [resource])).await
     }
 
+    async fn protected_resources(&mut self) -> Result<Option<serde_json::Value>, GuardError<S::Error>> {
+        let sql = "SELECT to_jsonb(ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number > 0 ORDER BY 1))";
+        send_one(self, Statement::new(sql, [])).await
+    }
+
     async fn instance(&mut self) -> Result<String, GuardError<S::Error>> {
         let sql = "SELECT jsonb_build_array(extract(epoch FROM pg_postmaster_start_time()), 'ringfence.marks'::regclass::oid)";
         Ok(send_one(self, Statement::new(sql, [])).await?.unwrap_or_default().to_string())
@@ -354,6 +359,16 @@ impl<S: Session> Transaction for S {
     ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
         let found = send_one(self, rows::waiting(realm, topic, limit)).await?.unwrap_or_default();
         rows::decode_messages(found).map_err(|error| unreadable(&error))
+    }
+
+    async fn count_waiting(
+        &mut self,
+        realm: &Realm,
+        topic: &str,
+        limit: u32,
+    ) -> Result<u32, GuardError<S::Error>> {
+        let count = send_one(self, rows::count_waiting(realm, topic, limit)).await?.unwrap_or_default();
+        serde_json::from_value(count).map_err(|error| unreadable(&error))
     }
 
     async fn claim_message(

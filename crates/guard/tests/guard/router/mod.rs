@@ -1,7 +1,10 @@
 //! `GuardedRouter` and `Tx` on PostgreSQL.
 mod commands;
 mod direct_reads;
+mod effects;
 mod marks;
+mod outbox;
 mod routes;
 mod shop;
+mod telemetry;
 mod transactions;

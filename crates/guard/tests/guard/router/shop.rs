@@ -10,18 +10,24 @@ use axum::{
     http::{HeaderMap, StatusCode, request::Parts},
 };
 use ringfence_guard::{
+    Guard,
+    clock::ManualClock,
     http::{GuardedRouter, ProtectedRouter, Tx},
     postgres,
     protocol::{
         Fingerprint, Mode, OperationId,
         api::ChangeSummary,
         claims::{APPROVAL_TYPE, GRANT_TYPE},
+        jws::Signer25519,
     },
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sqlx::{PgConnection, PgPool, query, query_scalar, raw_sql};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering},
+};
 use tower_service::Service as _;
 
 const TABLES: &str = "
@@ -79,9 +85,12 @@ pub(super) struct Reply {
 pub(super) struct Shop {
     pub(super) app: ProtectedRouter,
     pub(super) pool: PgPool,
+    pub(super) clock: Arc<ManualClock>,
     cluster: Cluster,
     /// The actions that need approval.
     held: Vec<&'static str>,
+    /// The rules on changed rows.
+    rules: Option<Value>,
     next_key: AtomicU32,
 }
 
@@ -97,14 +106,32 @@ impl Shop {
     }
 
     pub(super) async fn on(options: sqlx::postgres::PgPoolOptions, routes: GuardedRouter<PgPool>) -> Self {
-        let pool = options.max_connections(CONNECTIONS).connect_with(empty_database().await).await.unwrap();
+        Self::build(options, empty_database().await, routes, |guard| guard).await
+    }
+
+    /// Like `without_protection`. The receipts stay in the outbox, and an agent outwaits the locks of a slow machine.
+    pub(super) async fn with_receipts(routes: GuardedRouter<PgPool>) -> Self {
+        let sign = |guard: Guard| guard.with_receipts(Signer25519::from_seed(&[9; 32]));
+        let database =
+            empty_database().await.options([("deadlock_timeout", "5min"), ("lock_timeout", "1min")]);
+        Self::build(postgres::sqlx::pool_options(), database, routes, sign).await
+    }
+
+    async fn build(
+        options: sqlx::postgres::PgPoolOptions,
+        database: sqlx::postgres::PgConnectOptions,
+        routes: GuardedRouter<PgPool>,
+        configure: fn(Guard) -> Guard,
+    ) -> Self {
+        let pool = options.max_connections(CONNECTIONS).connect_with(database).await.unwrap();
         postgres::sqlx::migrate(pool.begin().await.unwrap()).await.unwrap();
         raw_sql(TABLES).execute(&pool).await.unwrap();
 
         let cluster = Cluster::new();
-        let guard = cluster.guard().0.with_lookups(pool.clone());
+        let (guard, clock) = cluster.guard();
+        let guard = configure(guard).with_lookups(pool.clone());
         let app = routes.with_state(pool.clone()).protect(guard, pool.clone(), "shop", agent);
-        Self { app, pool, cluster, held: Vec::new(), next_key: AtomicU32::new(0) }
+        Self { app, pool, clock, cluster, held: Vec::new(), rules: None, next_key: AtomicU32::new(0) }
     }
 
     pub(super) async fn protect(&self) {
@@ -113,6 +140,10 @@ impl Shop {
 
     pub(super) fn with_approval_of(self, action: &'static str) -> Self {
         Self { held: vec![action], ..self }
+    }
+
+    pub(super) fn with_rules(self, rules: Value) -> Self {
+        Self { rules: Some(rules), ..self }
     }
 
     pub(super) async fn send(&self, line: &str, headers: &Headers, body: &str) -> Reply {
@@ -127,7 +158,11 @@ impl Shop {
     pub(super) fn holder_of(&self, scope: &str, fence: u64) -> Headers {
         let mut grant = json!(self.cluster.claims(fence, &[(scope, Mode::Exclusive)]));
         grant["denials"] = true.into();
+        grant["exp"] = (NOW_S + 1_000_000).into();
         grant["scopes"][0]["apr"] = json!(self.held);
+        if let Some(rules) = &self.rules {
+            (grant["rules"], grant["judges_rows"]) = (rules.clone(), true.into());
+        }
 
         let key = format!("the-key-of-write-number-{}", self.next_key.fetch_add(1, Ordering::Relaxed));
         let grant = self.cluster.signer.sign(GRANT_TYPE, &grant).unwrap();
