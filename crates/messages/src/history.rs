@@ -45,8 +45,8 @@ pub(crate) fn text(refusal: &HistoryRefusal) -> String {
         ),
         HistoryRefusal::Lost(step) => format!(
             "has lost the write `{step}` in a restore of the service's database; compare `ringfence job show` with the \
-             service's data, and then assign the job with `redo`; if a credential selects the database, list it in the \
-             option `routing` of `take`"
+             service's data, and then assign the job with `redo`, or resolve the step if the service has the write; if a \
+             credential selects the database, list it in the worker's option `routing`"
         ),
         HistoryRefusal::Unfinished(step) => format!(
             "has not finished the step `{step}`; call that step again, or check the target and mark it with \

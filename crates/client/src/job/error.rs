@@ -9,8 +9,6 @@ use http::Response;
 use ringfence_protocol::{ErrorCode, Problem, api::FindingKind};
 use serde::Deserialize;
 
-const MAX_LISTED_CHANGES: usize = 3;
-
 /// An error of a job.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -109,8 +107,8 @@ fn code_of(response: &Response<Bytes>) -> Option<String> {
 /// Returns the kind of a response that does not confirm its write, and the next step.
 fn diagnose(response: &Response<Bytes>) -> (ErrorKind, &'static str) {
     use ErrorCode::{
-        ActionNotPermitted, ApprovalDenied, ApprovalPending, ApprovalRequired, GrantExpired, LeaseEnded,
-        OutOfScope, RunEnded, StaleFence, StaleVersion, WriteSetConflict,
+        ActionNotPermitted, ApprovalDenied, ApprovalPending, ApprovalRequired, Busy, GrantExpired,
+        LeaseEnded, OutOfScope, RunEnded, StaleFence, StaleVersion, WriteSetConflict,
     };
 
     let code = code_of(response).and_then(|code| code.parse::<ErrorCode>().ok());
@@ -133,7 +131,7 @@ fn diagnose(response: &Response<Bytes>) -> (ErrorKind, &'static str) {
         (_, Some(StaleFence | LeaseEnded | RunEnded), _) => {
             (ErrorKind::LeaseLost, "Stop this attempt, because it no longer holds the job")
         }
-        (_, Some(GrantExpired | WriteSetConflict), _) | (.., 425 | 429) => {
+        (_, Some(Busy | GrantExpired | WriteSetConflict), _) | (.., 425 | 429) => {
             (ErrorKind::Unavailable, "Wait, and then send the same request again")
         }
         (_, Some(OutOfScope | ActionNotPermitted), _) => (
@@ -161,9 +159,6 @@ fn describe(response: &Response<Bytes>) -> String {
     let mut sentences = vec![summary, diagnose(response).1.to_owned()];
     let resources = Rejection::parse(response.body()).resources;
     sentences.extend((!resources.is_empty()).then(|| format!("Read: {}", resources.join(", "))));
-
-    let changes = serde_json::from_slice::<Problem>(response.body()).ok().and_then(|it| it.changes);
-    sentences.extend(changes.iter().flatten().take(MAX_LISTED_CHANGES).map(ToString::to_string));
     sentences.join(". ")
 }
 
@@ -208,6 +203,14 @@ mod tests {
             assert_eq!(error.kind(), kind, "{code}");
             assert!(error.to_string().contains(advice), "{error}");
         }
+    }
+
+    #[test]
+    fn a_guard_that_wants_a_newer_grant_is_unavailable() {
+        let mut problem = Problem::new(ErrorCode::Busy, "the policy has changed");
+        problem.field = Some("grant".to_owned());
+        let error = JobError::Status(Box::new(response(503, serde_json::to_vec(&problem).unwrap())));
+        assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
 
     #[test]

@@ -112,7 +112,12 @@ async fn one_wins(context: &mut ScenarioContext<'_>, drafts: &[(&'static str, Dr
     if taken.is_empty() {
         context.unclear("no write was accepted");
     }
-    for response in responses.iter().filter(|response| response.status >= 300 && response.status != 503) {
+    for response in responses.iter().filter(|response| response.status >= 300) {
+        // The service did not get to the version: it was busy, or the winner's external effect was still running.
+        if response.status == 503 || has_code(response, ErrorCode::OperationInProgress) {
+            continue;
+        }
+
         // Report each distinct rejection once.
         let before = context.findings.len();
         context.expect_rejected("a write with a stale version", response, ErrorCode::StaleVersion);

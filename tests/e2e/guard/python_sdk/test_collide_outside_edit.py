@@ -3,11 +3,12 @@
 import json
 import sys
 import threading
+import time
 
 import flask
 import pytest
 from ringfence import Client
-from ringfence.guard import Guard, migrate
+from ringfence.guard import ExternalEffect, Guard, migrate
 from ringfence.guard.flask import etag, guarded, install
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import scoped_session, sessionmaker
@@ -51,6 +52,12 @@ def application(guard, engine):
     def edit(id):
         return row("UPDATE notes SET title = :title WHERE id = :id RETURNING *", id=id, **flask.request.json)
 
+    @app.post("/notes/<int:id>/publish")
+    @guarded(guard, "note/{id}", "publish", database=db, protected=True, effect=ExternalEffect(60))
+    def publish(id):
+        time.sleep(0.5)  # The provider's call.
+        return row("UPDATE notes SET title = :title WHERE id = :id RETURNING *", id=id, **flask.request.json)
+
     install(app)
     return app
 
@@ -90,6 +97,12 @@ def test_gate_fails_if_an_outside_edit_keeps_the_version(collide, dsn):
 
     code, output = collide("--gate", server_id={"from": "/key", "resource": "notes/new"})
     assert (code, "check `server_id.from`" in output) == (1, True), output
+
+
+def test_a_rival_that_meets_an_effect_in_progress_is_safe(collide):
+    publish = {"name": "publish", "method": "POST", "path": "/notes/{id}/publish"}
+    code, output = collide("--scenario=first-test", writes=[publish | {"body": {"title": "{value}"}}])
+    assert (code, "1 safe" in output) == (0, True), output
 
 
 @pytest.mark.long
