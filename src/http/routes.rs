@@ -241,15 +241,16 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     write("POST", "/v1/assignments/{assignment}/finish", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
     write("POST", "/v1/assignments/{assignment}/pause", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
-    write("POST", "/v1/assignments/{assignment}/resolve", Permission::ResolveStep).for_sessions().keyed().errors(
-        &[
+    write("POST", "/v1/assignments/{assignment}/resolve", Permission::ResolveStep)
+        .for_sessions()
+        .keyed()
+        .errors(&[
             FingerprintConflict,
             ErrorCode::IdempotencyKeyMissing,
             IndexRebuilding,
             InvalidTransition,
             NotFound,
-        ],
-    ),
+        ]),
     write("POST", "/v1/runs/{run}/heartbeat", Permission::HoldLease).errors(&[NotFound]),
     write("POST", "/v1/leases", Permission::HoldLease).for_sessions().keyed().errors(&[
         ErrorCode::ApprovalPending,

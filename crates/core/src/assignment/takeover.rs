@@ -55,7 +55,8 @@ impl State {
             self.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
         } else if context.subject.is_worker() {
             // The run of a job without a history could lease any scope.
-            let detail = "a worker's token cannot take a job that has no history; use an orchestrator's token";
+            let detail =
+                "a worker's token cannot take a job that has no history; use an orchestrator's token";
             return Err(Refusal::Forbidden(detail.into()));
         }
 

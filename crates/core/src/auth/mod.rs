@@ -272,7 +272,9 @@ impl State {
 fn ownership_hint(subject: &Subject) -> &'static str {
     match subject.caller {
         Caller::Run => "a run credential can only act for its own run",
-        Caller::Role(ringfence_protocol::Role::Worker) => "a worker can only act for jobs that are meant for it",
+        Caller::Role(ringfence_protocol::Role::Worker) => {
+            "a worker can only act for jobs that are meant for it"
+        }
         Caller::Role(_) | Caller::Gateway => "an orchestrator can only act for runs that it created",
     }
 }

@@ -156,7 +156,9 @@ impl AssignmentRequest {
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
             Self::Create(_) | Self::CreateStrict { .. } => Permission::CreateRun,
-            Self::Take(_) | Self::TakeStrict(..) | Self::TakeNamed(..) | Self::Continue(_) => Permission::TakeJob,
+            Self::Take(_) | Self::TakeStrict(..) | Self::TakeNamed(..) | Self::Continue(_) => {
+                Permission::TakeJob
+            }
             Self::Finish(_)
             | Self::FinishAndWithdraw(_)
             | Self::FinishUnapplied { .. }

@@ -101,13 +101,15 @@ fn only_the_worker_that_executed_an_operation_reports_its_late_result() {
     };
     job.operate_as(run, &step.key, claim).unwrap();
     let subject = job.world.state.subject(&run).unwrap();
-    let lease = Some(job.world.state.read_run(&subject, job.worker, job.now()).unwrap().leases.unwrap()[0].id);
+    let lease =
+        Some(job.world.state.read_run(&subject, job.worker, job.now()).unwrap().leases.unwrap()[0].id);
     job.operate_as(run, "start", OperationRequest::Start { operation: id, lease }).unwrap();
     job.world.tick(1000);
 
     let resolve = || OperationRequest::Resolve {
         operation: id,
-        resolution: from_value(json!({"state": "succeeded", "evidence": {"source": "the function"}})).unwrap(),
+        resolution: from_value(json!({"state": "succeeded", "evidence": {"source": "the function"}}))
+            .unwrap(),
     };
     assert!(matches!(job.operate_as(other, "resolve", resolve()), Err(Refusal::Forbidden(_))));
     job.operate_as(executor, "resolve", resolve()).unwrap();
