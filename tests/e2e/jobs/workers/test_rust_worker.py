@@ -73,13 +73,15 @@ def test_a_hung_worker_loses_its_job_to_the_next(rust, tenant, order, limit):
         ("explicit", "anyhow"),
     ),
 )
-def test_a_pending_approval_pauses_the_job(rust, client, order, inbox, error):
+def test_a_pending_approval_pauses_the_job(rust, tenant, client, order, inbox, error):
     result = rust(error)
     assert "approval" in result["message"]
     # `from_boxed` hides the boxed error from `source`.
     assert error == "boxed" or result["kind"] == "ApprovalPending"
     assert (rust("state"), order.job["waits_for"]) == ({"ok": "paused"}, [inbox.pending()["id"]])
     assert is_free(client, order)
+    shown = tenant.cluster.cli("job", "show", order.name, token=tenant.orchestrator.token)
+    assert f"The job waits for {inbox.pending()['id']}." in shown.stdout
 
     inbox.approve()
     assert rust("jobs", state="ready", name=order.name) == {"ok": [[order.assignment, "paused"]]}
