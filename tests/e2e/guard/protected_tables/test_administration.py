@@ -32,7 +32,8 @@ from .support import (
 ODD_NAMES = """CREATE TABLE "Odd.s" ("a ""b" text, day date, "Seen" date, PRIMARY KEY (day, "a ""b"));
     SELECT ringfence.protect('"Odd.s"', 'odd+/{day}/{a "b}.md', '{Seen}');"""
 HISTORY = "SELECT timeline = ringfence.timeline(), version_floor, has_protected_tables FROM ringfence.history"
-PROTECTIONS = "SELECT to_jsonb(known) - 'layout' FROM ringfence.protected_tables AS known ORDER BY number"
+PROTECTIONS = """SELECT to_jsonb(known) - 'layout' - 'columns_since'
+    FROM ringfence.protected_tables AS known ORDER BY number"""
 
 
 @pytest.mark.parametrize("upgrader", [None, "owner", pytest.param("administrator", marks=pytest.mark.matrix)])

@@ -3,6 +3,7 @@
 import itertools
 import random
 from collections import Counter
+from contextlib import contextmanager
 
 import psycopg
 import pytest
@@ -36,6 +37,14 @@ FAILOVER = """WITH edited AS (UPDATE products SET price = {new} RETURNING id)
     UPDATE ringfence.last_recovery SET noticed_unix_ms = noticed_unix_ms + 1"""
 # One more than a position lists.
 SLOW_TRANSACTIONS = 9
+
+
+@contextmanager
+def without_waits(database):
+    """One thread runs all actors, so no write can wait for a lock. A read may have to, during a vacuum."""
+    with transaction(database) as result:
+        database.execute("SET LOCAL lock_timeout = 1")
+        yield result
 
 
 def cells(database):
@@ -74,16 +83,16 @@ class History:
         observe(self.observer, grant_for("product/**", "offer/**"))
 
     def session(self):
-        """One thread runs all actors, so none can wait for a lock."""
+        """A write stays open while the other actors run, which can outlast the guard's default timeout."""
         database = self.connect()
-        database.execute("SET lock_timeout = 1")
+        database.execute("SET idle_in_transaction_session_timeout = '15min'")
         return database
 
     def person(self, transactions):
         database = self.session()
         for _ in range(transactions):
             script = self.random.choice([*WRITES.values(), WRITES["sale"], WRITES["upsert"], COMPACT])
-            with transaction(database):
+            with without_waits(database):
                 database.execute(script.format(id=self.random.randint(1, 4), new=next(self.values)))
                 yield from range(self.random.choice([0, 1, 6]))
             yield from range(3)
@@ -101,7 +110,7 @@ class History:
         database = self.session()
         for _ in range(times):
             yield from range(20)
-            with transaction(database):
+            with without_waits(database):
                 database.execute(FAILOVER.format(new=next(self.values)))
 
     def agent(self, conversations):
@@ -164,12 +173,12 @@ class History:
 
         # The response was lost. Later changes must not turn the retry into a conflict.
         yield
-        with transaction(database) as retry:
+        with without_waits(database) as retry:
             assert admit(database, attempt)["verdict"] == "done"
         assert retry["outcome"] in (OK, "busy")
 
     def send(self, database, attempt, script, caller):
-        with transaction(database) as result:
+        with without_waits(database) as result:
             verdict = admit(database, attempt)
             yield
             database.execute(script)
