@@ -58,7 +58,7 @@ pub(super) fn origin_of(entry: &HistoryEntry) -> Option<String> {
 
 /// Returns the advice for a service that does not respond.
 pub(super) fn declaration_for(origin: &str) -> String {
-    format!(r#"If the service has moved, call `.moved("{origin}", "NEW_ORIGIN")` after `work_on`"#)
+    format!(r#"If the service has moved, call `.moved("{origin}", "https://new.example")` after `work_on`"#)
 }
 
 /// Replaces an origin, except if it is only the start of a longer one.
