@@ -329,9 +329,13 @@ BEGIN
     END IF;
 
     -- `a/b/**` covers `a/b` and every resource that starts with `a/b/`.
-    SELECT scope INTO entry FROM jsonb_array_elements(claims->'scopes') AS scope
-    WHERE scope->>'s' = resource
-        OR (right(scope->>'s', 3) = '/**' AND starts_with(resource || '/', left(scope->>'s', -2)));
+    IF claims #>> '{scopes,0,s}' = resource THEN
+        entry := claims #> '{scopes,0}';
+    ELSE
+        SELECT scope INTO entry FROM jsonb_array_elements(claims->'scopes') AS scope
+        WHERE scope->>'s' = resource
+            OR (right(scope->>'s', 3) = '/**' AND starts_with(resource || '/', left(scope->>'s', -2)));
+    END IF;
     IF entry IS NULL THEN
         RETURN ringfence.refusal('out_of_scope');
     END IF;

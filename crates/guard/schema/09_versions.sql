@@ -98,7 +98,7 @@ BEGIN
     -- The first condition lets a caller without sequential scans use the index.
     FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
         CONTINUE WHEN resource !~ protected.pattern;
-        layout := ringfence.layout_of(to_regclass(protected.table_name));
+        layout := ringfence.layout_of(to_regclass(protected.table_name), known => protected.layout);
         IF layout IS NULL THEN
             PERFORM ringfence.reject_altered(protected.table_name);
         END IF;
@@ -141,7 +141,9 @@ END $$;
 --
 -- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `xmin`
 -- changes with each update of a catalog row, so it also shows that a trigger was disabled and enabled again.
-CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text
+--
+-- The columns matter only if the files have changed, so this returns the `known` layout if its triggers and files are the same.
+CREATE FUNCTION ringfence.layout_of(relation regclass, known text DEFAULT '') RETURNS text
 LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     members oid[] := ARRAY[relation];
@@ -150,6 +152,7 @@ DECLARE
     file oid;
     triggers text := '';
     files text := '';
+    digests text;
 BEGIN
     -- Every read and write gets here, and most tables have no partitions.
     IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
@@ -171,8 +174,11 @@ BEGIN
         files := concat_ws(' ', files, file);
     END LOOP;
 
-    RETURN concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0),
-        (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
+    digests := concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0));
+    IF starts_with(known, digests || ' ') THEN
+        RETURN known;
+    END IF;
+    RETURN concat_ws(' ', digests, (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
 END $$;
 
 -- Compares two results of `layout_of`. `ALTER COLUMN … TYPE … USING` changes the values, and both the files and the columns. `VACUUM FULL`
@@ -335,10 +341,18 @@ DECLARE
     -- Records that were restored from another server can have higher IDs.
     last_id bigint := txid_snapshot_xmax(txid_current_snapshot());
     first_id bigint;
+    newest_id bigint;
 BEGIN
-    IF EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id) THEN
+    -- One query is enough for a new resource, and usually for a further row of the same one.
+    SELECT transaction_id INTO newest_id FROM ringfence.changes WHERE resource = of_resource ORDER BY transaction_id DESC LIMIT 1;
+    IF NOT FOUND OR newest_id = own_id THEN
         RETURN;
+    ELSIF newest_id > own_id THEN
+        IF EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id) THEN
+            RETURN;
+        END IF;
     END IF;
+
     SELECT transaction_id - 256 INTO first_id FROM (
         SELECT transaction_id, weight, is_independent FROM ringfence.changes WHERE resource = of_resource AND transaction_id <= last_id
         ORDER BY transaction_id DESC LIMIT 1000) AS newest

@@ -539,6 +539,7 @@ DECLARE
     created text[];
     unnamed text[];
     superseded_by jsonb;
+    ignored boolean;
 BEGIN
     IF needs_cover THEN
         WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
@@ -565,9 +566,7 @@ BEGIN
         PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
         WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
     END IF;
-    IF coalesce(conflict, by_rules) IS NOT NULL THEN
-        PERFORM ringfence.reject_in_order(state, conflict, by_rules);
-    END IF;
+    ignored := ringfence.reject_in_order(state, conflict, by_rules) IS NULL;
 
     -- The locks of an external effect ended with its claim, which blocks only its own resource.
     IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN
@@ -581,7 +580,7 @@ BEGIN
         PERFORM set_config('ringfence.write', jsonb_set(state, '{created}', created_earlier || jsonb_object(created, created))::text, true);
     END IF;
     IF of_depth = 0 THEN
-        PERFORM set_config('ringfence.has_unchecked', '', true);
+        ignored := set_config('ringfence.has_unchecked', '', true) IS NULL;
     END IF;
 END $$;
 
@@ -589,6 +588,9 @@ END $$;
 -- reach an approver.
 CREATE FUNCTION ringfence.reject_in_order(state jsonb, conflict jsonb, by_rules jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    IF coalesce(conflict, by_rules) IS NULL THEN
+        RETURN;
+    END IF;
     IF by_rules->>'error' = 'approval_required' THEN
         PERFORM ringfence.reject(conflict);
         PERFORM ringfence.check_tables(state);
@@ -614,13 +616,15 @@ END $$;
 -- Checks the changes that no call has checked: those of a deferred trigger, and those of a guard that knows nothing of protected tables.
 CREATE FUNCTION ringfence.check_at_commit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off AS $$
+DECLARE
+    ignored boolean;
 BEGIN
     IF EXISTS (SELECT FROM ringfence.unchecked_changes WHERE transaction_id = NEW.transaction_id) THEN
         PERFORM ringfence.check_changes();
     END IF;
     -- A nested write that made the constraints immediate has left the changes of the enclosing one, which checks them when it ends.
     IF current_setting('ringfence.depth', true) = '0' THEN
-        PERFORM set_config('ringfence.has_unchecked', '', true);
+        ignored := set_config('ringfence.has_unchecked', '', true) IS NULL;
     END IF;
     RETURN NULL;
 END $$;
@@ -663,11 +667,11 @@ BEGIN
         PERFORM ringfence.run_deferred();
     ELSIF attempt->'check_tables' = 'true' AND current_setting('ringfence.depth', true) = '0' THEN
         -- At the commit, it would be too late for `check_tables` to see what they change.
-        PERFORM ringfence.run_deferred(only_triggers => true);
+        ignored := ringfence.run_deferred(only_triggers => true) IS NULL;
     END IF;
     ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
-        PERFORM ringfence.check_changes();
+        ignored := ringfence.check_changes() IS NULL;
     END IF;
     state := ringfence.current_write();
     IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN

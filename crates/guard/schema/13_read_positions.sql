@@ -63,6 +63,7 @@ DECLARE
     restored_unix_ms bigint;
     recovered_unix_ms bigint;
     database_id text;
+    database_oid oid;
     database text;
     rest bigint;
 BEGIN
@@ -70,14 +71,15 @@ BEGIN
     IF pg_is_in_recovery() THEN
         RETURN NULL;
     END IF;
-    recovered_unix_ms := coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery());
+    SELECT history.restored_unix_ms, history.database_id, (SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row),
+        (SELECT oid FROM pg_database WHERE datname = current_database())
+    INTO restored_unix_ms, database_id, recovered_unix_ms, database_oid FROM ringfence.history WHERE is_only_row;
+    recovered_unix_ms := coalesce(recovered_unix_ms, ringfence.notice_recovery());
     IF recovered_unix_ms IS NULL THEN
         RETURN NULL;
     END IF;
 
-    SELECT history.restored_unix_ms, history.database_id INTO restored_unix_ms, database_id FROM ringfence.history WHERE is_only_row;
-    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid,
-        (SELECT oid FROM pg_database WHERE datname = current_database()));
+    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid, database_oid);
     -- The time of a reseed is added and not hashed, so the epoch also rises if the reseed began before a refill and commits after it.
     rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(20)::bigint + coalesce(restored_unix_ms, 0);
     RETURN to_hex((1::bigint << 43) + greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 20))
@@ -277,6 +279,8 @@ DECLARE
     verdict jsonb;
     subject text;
     sent record;
+    own ringfence.written_resource[];
+    database_id text;
     rejection jsonb;
 BEGIN
     IF is_effect THEN
@@ -322,9 +326,10 @@ BEGIN
         END IF;
         -- An effect has no later check, so this one also covers a resource that was deleted, and every action.
         IF (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
-            rejection := ringfence.lack_of_read(attempt, (
-                SELECT array_agg((subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource)
-                FROM jsonb_array_elements_text(verdict->'families') AS family));
+            FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
+                own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
+            END LOOP;
+            rejection := ringfence.lack_of_read(attempt, own);
         END IF;
     END IF;
 
@@ -333,7 +338,8 @@ BEGIN
     -- The response must not advance the caller's position, because it shows nothing of the other resources that the caller has read.
     -- It has no version either, which would cover a change that this write has disregarded.
     -- A caller that has read only other databases gets its first position of this one.
-    IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
+    SELECT history.database_id INTO database_id FROM ringfence.history WHERE is_only_row;
+    IF NOT ringfence.is_of_database(sent.general[1], database_id) THEN
         sent.general := '{}';
     END IF;
     sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
@@ -374,6 +380,7 @@ DECLARE
     inserted jsonb := coalesce(state->'inserted', '{}');
     has_added boolean := current_setting('ringfence.has_added', true) = 'on';
     written ringfence.written_resource[];
+    ignored boolean;
 BEGIN
     written := ARRAY(
         SELECT (resource, family, CASE
@@ -384,19 +391,27 @@ BEGIN
             bool_or(sets_independent))::ringfence.written_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
         WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation <> 'RULES' GROUP BY resource, family);
-    PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
-    FROM unnest(written) WHERE is_new HAVING count(*) > 0;
+    IF has_added THEN
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
+        FROM unnest(written) WHERE is_new HAVING count(*) > 0;
+    END IF;
 
-    PERFORM ringfence.lock_resources(written);
+    ignored := ringfence.lock_resources(written) IS NULL;
     RETURN ringfence.check_written(state, written);
 END $$;
 
 -- Returns a rejection unless the positions of a write allow it to change these resources. `state` is its `ringfence.write`.
 CREATE FUNCTION ringfence.check_written(state jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    has_new_layout boolean;
 BEGIN
-    IF (SELECT bool_or((ringfence.tables_of(example)).has_new_layout)
-        FROM (SELECT min(resource) AS example FROM unnest(written) GROUP BY family) AS families)
-    THEN
+    IF cardinality(written) = 1 THEN
+        has_new_layout := (ringfence.tables_of((written[1]).resource)).has_new_layout;
+    ELSE
+        has_new_layout := (SELECT bool_or((ringfence.tables_of(example)).has_new_layout)
+            FROM (SELECT min(resource) AS example FROM unnest(written) GROUP BY family) AS families);
+    END IF;
+    IF has_new_layout THEN
         PERFORM ringfence.notice_layouts();
     END IF;
 
@@ -414,17 +429,25 @@ CREATE FUNCTION ringfence.lock_resources(written ringfence.written_resource[]) R
 DECLARE
     single_rows text[] := '{}';
     resources text[];
+    name text;
+    ignored boolean;
 BEGIN
     IF cardinality(written) > 64 THEN
         single_rows := ARRAY(SELECT family FROM ringfence.protected_tables WHERE number > 0 GROUP BY family HAVING count(*) = 1 AND bool_and(is_parent));
     END IF;
-    resources := ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new AND family <> ALL (single_rows) ORDER BY resource);
+    IF cardinality(written) = 1 AND NOT (written[1]).is_new THEN
+        resources := ARRAY[(written[1]).resource];
+    ELSE
+        resources := ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new AND family <> ALL (single_rows) ORDER BY resource);
+    END IF;
 
     IF cardinality(resources) > 64 THEN
         PERFORM ringfence.lock_all_resources();
     ELSIF cardinality(resources) > 0 THEN
-        PERFORM pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0));
-        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) FROM unnest(resources) AS resource;
+        ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
+        FOREACH name IN ARRAY resources LOOP
+            ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || name, 0)) IS NULL;
+        END LOOP;
     END IF;
 END $$;
 
@@ -540,8 +563,11 @@ BEGIN
     IF general IS NOT NULL AND cardinality(written) > 64 THEN
         written := ringfence.may_conflict(written, general, sent.direct);
     END IF;
+    IF cardinality(written) IS DISTINCT FROM 1 THEN
+        written := ARRAY(SELECT DISTINCT listed FROM unnest(written) AS listed ORDER BY listed);
+    END IF;
 
-    FOR item IN SELECT DISTINCT * FROM unnest(written) ORDER BY resource LOOP
+    FOREACH item IN ARRAY written LOOP
         snapshot := CASE WHEN sent.direct ? item.resource THEN ringfence.snapshot_of(sent.direct->>item.resource, epoch) ELSE general END;
 
         IF NOT has_position THEN

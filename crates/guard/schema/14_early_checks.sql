@@ -22,11 +22,16 @@ CREATE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET jit =
 DECLARE
     state jsonb;
     noted ringfence.noted_resource[];
+    item ringfence.noted_resource;
+    written ringfence.written_resource[] := '{}';
+    existing text[] := '{}';
+    needs_grant boolean := false;
     conflict jsonb;
     checks integer := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0')::integer + 1;
+    ignored boolean;
 BEGIN
     IF current_setting('ringfence.open_key', true) <> '' THEN
-        PERFORM ringfence.check_tables(ringfence.current_write());
+        ignored := ringfence.check_tables(ringfence.current_write()) IS NULL;
     END IF;
 
     -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard must leave the
@@ -38,21 +43,29 @@ BEGIN
     END IF;
     state := ringfence.current_write();
     noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
+    FOREACH item IN ARRAY noted LOOP
+        needs_grant := needs_grant OR item.needs_grant;
+        written := written || (item.resource, item.family, item.is_new, item.sets_independent)::ringfence.written_resource;
+        IF NOT item.is_new THEN
+            existing := existing || item.resource;
+        END IF;
+    END LOOP;
 
     -- The order is that of `settle`, so that a write with several faults gets the same rejection.
-    PERFORM ringfence.reject(ringfence.check_shared(state->'attempt', is_admitted => true));
-    PERFORM ringfence.check_grant_so_far(state, noted);
-    IF ringfence.checks_positions(state->'attempt') THEN
-        PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));
-        conflict := ringfence.check_written(state,
-            ARRAY(SELECT (resource, family, is_new, sets_independent)::ringfence.written_resource FROM unnest(noted)));
+    ignored := ringfence.reject(ringfence.check_shared(state->'attempt', is_admitted => true)) IS NULL;
+    IF needs_grant THEN
+        PERFORM ringfence.check_grant_so_far(state, noted);
     END IF;
-    PERFORM ringfence.reject_in_order(state, conflict,
-        CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => true) END);
-    PERFORM ringfence.check_version_so_far(state);
+    IF ringfence.checks_positions(state->'attempt') THEN
+        ignored := ringfence.lock_early(existing) IS NULL;
+        conflict := ringfence.check_written(state, written);
+    END IF;
+    ignored := ringfence.reject_in_order(state, conflict,
+        CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => true) END) IS NULL;
+    ignored := ringfence.check_version_so_far(state) IS NULL;
 
-    PERFORM set_config('ringfence.early_checks', checks::text, true),
-        set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{early_checks}', to_jsonb(checks))::text, true);
+    ignored := concat(set_config('ringfence.early_checks', checks::text, true),
+        set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{early_checks}', to_jsonb(checks))::text, true)) IS NULL;
 END $$;
 
 -- Returns the resources that the current write has changed after so many checks. One counts as new unless it certainly is not.
@@ -110,14 +123,15 @@ CREATE FUNCTION ringfence.lock_early(resources text[]) RETURNS void LANGUAGE plp
 DECLARE
     locked text[] := coalesce(nullif(current_setting('ringfence.early_locks', true), ''), '{}');
     resource text;
+    ignored boolean;
 BEGIN
     FOREACH resource IN ARRAY resources LOOP
         EXIT WHEN cardinality(locked) >= 64;
         CONTINUE WHEN resource = ANY (locked);
-        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0));
+        ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) IS NULL;
         locked := locked || resource;
     END LOOP;
-    PERFORM set_config('ringfence.early_locks', locked::text, true);
+    ignored := set_config('ringfence.early_locks', locked::text, true) IS NULL;
 END $$;
 
 -- Raises a rejection if the subject has changed since the admission, and no later statement can make that acceptable.

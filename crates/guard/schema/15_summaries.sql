@@ -316,11 +316,9 @@ DECLARE
     due text[];
     due_deferred text[];
 BEGIN
-    -- Most databases have no such trigger, and this query is cheaper than the next.
-    IF only_triggers THEN
-        IF NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 't' AND condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
-            RETURN;
-        END IF;
+    -- Most databases have none, and this query is cheaper than the next.
+    IF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND (contype = 't' OR NOT only_triggers) AND connamespace <> 'ringfence'::regnamespace) THEN
+        RETURN;
     END IF;
 
     -- A trigger can write to a further table, which has deferred triggers of its own.

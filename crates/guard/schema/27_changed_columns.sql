@@ -82,11 +82,26 @@ $$;
 
 -- Converts items to `columns`, `inserted` and `deleted`, and omits an empty list. `is_incomplete` means that one of them is `unknown`.
 CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    item text;
+    columns text[];
+    inserted text[];
+    deleted text[];
+    is_incomplete boolean;
 BEGIN
-    RETURN (SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
-        CASE kind WHEN 'unknown' THEN 'true' ELSE names END), '{}')
-    FROM (SELECT kind, jsonb_agg(DISTINCT substr(item, length(kind) + 2) COLLATE "C" ORDER BY substr(item, length(kind) + 2) COLLATE "C") AS names
-        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds);
+    IF cardinality(items) > 1 THEN
+        items := ARRAY(SELECT DISTINCT listed COLLATE "C" FROM unnest(items) AS listed ORDER BY 1);
+    END IF;
+
+    FOREACH item IN ARRAY coalesce(items, '{unknown}') LOOP
+        CASE split_part(item, ' ', 1)
+            WHEN 'updated' THEN columns := columns || substr(item, strpos(item, ' ') + 1);
+            WHEN 'inserted' THEN inserted := inserted || substr(item, strpos(item, ' ') + 1);
+            WHEN 'deleted' THEN deleted := deleted || substr(item, strpos(item, ' ') + 1);
+            ELSE is_incomplete := true;
+        END CASE;
+    END LOOP;
+    RETURN jsonb_strip_nulls(jsonb_build_object('columns', columns, 'inserted', inserted, 'deleted', deleted, 'is_incomplete', is_incomplete));
 END $$;
 
 -- Returns the `edits` of these records, newest first, and `is_incomplete`. It has the changes that a snapshot does not see, or else those

@@ -45,7 +45,7 @@ CREATE FUNCTION ringfence.written_entry(of_resource text, table_numbers integer[
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     own_id bigint := txid_current();
-    families text[] := ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number = ANY (table_numbers));
+    families text[] := ARRAY(SELECT family FROM ringfence.protected_tables WHERE number = ANY (table_numbers));
     version bigint := (ringfence.sum_changes(of_resource, families)).version;
     kind text := 'edited';
     own record;
@@ -61,10 +61,12 @@ BEGIN
         kind := CASE WHEN added > 0 AND present.row_count <= added THEN 'created' WHEN added < 0 AND present.row_count = 0 THEN 'deleted' ELSE kind END;
     END IF;
 
-    SELECT sum(weight) FILTER (WHERE coalesce(place, 1) = 1) AS weight, bool_and(is_independent IS TRUE) AS is_independent,
-        array_agg(DISTINCT coalesce(item, 'unknown')) AS items
-    INTO own FROM ringfence.changes LEFT JOIN unnest(changed) WITH ORDINALITY AS items (item, place) ON true
-    WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL;
+    SELECT count(*) AS records, sum(weight) AS weight, bool_and(is_independent IS TRUE) AS is_independent, nullif(min(changed), '{}') AS items
+    INTO own FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL;
+    IF own.records > 1 THEN
+        own.items := ARRAY(SELECT DISTINCT unnest(coalesce(nullif(changed, '{}'), '{unknown}')) FROM ringfence.changes
+            WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL);
+    END IF;
 
     IF kind = 'edited' THEN
         columns := ringfence.describe_items(own.items);
@@ -83,13 +85,21 @@ CREATE FUNCTION ringfence.scope_of_range(first text, last text) RETURNS text LAN
     WHERE depth = 1 OR first = last OR (starts_with(first, left(scope, -2)) AND starts_with(last, left(scope, -2))) ORDER BY depth DESC LIMIT 1
 $$;
 
+-- Returns whether a receipt can list a resource. A new row needs no lease, so its name can be too long for a resource ID, and the cluster
+-- would reject the receipt.
+CREATE FUNCTION ringfence.fits_receipt(resource text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT octet_length(resource) <= 512 AND cardinality(string_to_array(resource, '/')) <= 16
+$$;
+
 -- Returns `written` for the current write, whose changes have been checked, or null if it has changed no protected row.
 CREATE FUNCTION ringfence.written(state jsonb) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET jit = off AS $$
 DECLARE
+    max_bytes CONSTANT integer := 32768;
     earlier jsonb := nullif(ringfence.earlier_commit() #> '{result,written}', 'null');
     changes jsonb := coalesce(earlier->'changes', '[]');
     total bigint := coalesce((earlier->>'change_count')::bigint, jsonb_array_length(changes)) + coalesce((state #>> '{noted,count}')::bigint, 0);
     subject text := CASE WHEN current_setting('ringfence.subject_state') <> '' THEN current_setting('ringfence.subject') END;
+    subject_rows jsonb;
     item record;
     entry jsonb;
     result jsonb;
@@ -98,19 +108,28 @@ BEGIN
         RETURN earlier;
     END IF;
     total := total + (subject IS NOT NULL)::integer;
+    subject_rows := current_setting('ringfence.subject_rows');
 
-    FOR item IN
-        SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows FROM (
-            SELECT * FROM jsonb_to_recordset(state #> '{noted,rows}') AS noted (resource text, table_number integer, added_rows bigint)
-            UNION ALL SELECT subject, key::integer, value::bigint FROM jsonb_each_text(current_setting('ringfence.subject_rows')::jsonb)) AS by_table
-        -- A new row needs no lease, so its name can be too long for a resource ID, and the cluster would reject the receipt.
-        WHERE octet_length(resource) <= 512 AND cardinality(string_to_array(resource, '/')) <= 16
-        GROUP BY resource ORDER BY resource IS DISTINCT FROM subject, resource COLLATE "C" LIMIT 64 - jsonb_array_length(changes)
-    LOOP
-        entry := ringfence.written_entry(item.resource, item.table_numbers, item.added_rows);
-        EXIT WHEN pg_column_size(changes || entry) > 32768;
-        changes := changes || entry;
-    END LOOP;
+    -- Most writes change only their subject, and need no query to sort their resources.
+    IF earlier IS NULL AND NOT state ? 'noted' AND subject_rows <> '{}' AND ringfence.fits_receipt(subject) THEN
+        entry := ringfence.written_entry(subject, translate(jsonb_path_query_array(subject_rows, '$.keyvalue().key')::text, '[]', '{}')::integer[],
+            translate(jsonb_path_query_array(subject_rows, '$.keyvalue().value')::text, '[]', '{}')::bigint[]);
+        IF pg_column_size(changes || entry) <= max_bytes THEN
+            changes := changes || entry;
+        END IF;
+    ELSE
+        FOR item IN
+            SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows FROM (
+                SELECT * FROM jsonb_to_recordset(state #> '{noted,rows}') AS noted (resource text, table_number integer, added_rows bigint)
+                UNION ALL SELECT subject, key::integer, value::bigint FROM jsonb_each_text(subject_rows)) AS by_table
+            WHERE ringfence.fits_receipt(resource)
+            GROUP BY resource ORDER BY resource IS DISTINCT FROM subject, resource COLLATE "C" LIMIT 64 - jsonb_array_length(changes)
+        LOOP
+            entry := ringfence.written_entry(item.resource, item.table_numbers, item.added_rows);
+            EXIT WHEN pg_column_size(changes || entry) > max_bytes;
+            changes := changes || entry;
+        END LOOP;
+    END IF;
 
     result := jsonb_strip_nulls(jsonb_build_object('changes', changes, 'writer', nullif(current_setting('ringfence.writer'), ''),
         'transaction', coalesce(earlier->>'transaction', ringfence.epoch() || '.' || to_hex(txid_current()))));

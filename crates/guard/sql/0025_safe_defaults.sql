@@ -61,6 +61,7 @@ ALTER TABLE ringfence.operations ADD continuation jsonb;
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.watch_timeline;
+DROP FUNCTION ringfence.layout_of;
 DROP FUNCTION ringfence.stale_version;
 DROP FUNCTION ringfence.append_change;
 DROP FUNCTION ringfence.record_row;
@@ -279,6 +280,37 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.cover(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    resource text := attempt->>'resource';
+    claims jsonb := attempt->'grant';
+    entry jsonb;
+BEGIN
+    IF attempt->>'further_actions' IS NOT NULL OR attempt->>'covers' IS NOT NULL THEN
+        RETURN ringfence.cover_further(attempt);
+    END IF;
+
+    IF claims #>> '{scopes,0,s}' = resource THEN
+        entry := claims #> '{scopes,0}';
+    ELSE
+        SELECT scope INTO entry FROM jsonb_array_elements(claims->'scopes') AS scope
+        WHERE scope->>'s' = resource
+            OR (right(scope->>'s', 3) = '/**' AND starts_with(resource || '/', left(scope->>'s', -2)));
+    END IF;
+    IF entry IS NULL THEN
+        RETURN ringfence.refusal('out_of_scope');
+    END IF;
+    IF entry->>'m' = 's' OR NOT coalesce(entry->'a', '["*"]') ?| ARRAY['*', attempt->>'action']
+        OR (coalesce(claims->>'authority', 'write') <> 'write' AND NOT coalesce((attempt->>'preview')::boolean, false))
+    THEN
+        RETURN ringfence.refusal('action_not_permitted');
+    END IF;
+    RETURN jsonb_build_object('verdict', 'permitted', 'scope', entry->>'s', 'mode', entry->>'m', 'needs_approval',
+        lower(coalesce(entry->>'apr', '[]') COLLATE "C")::jsonb ?| ARRAY['*', lower((attempt->>'action') COLLATE "C")]
+            AND (claims->'rules' IS NULL OR ringfence.rules_require_approval(claims->'rules', resource, attempt->>'action')));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.denial(attempt jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     rules jsonb := attempt #> '{grant,rules}';
@@ -466,7 +498,7 @@ BEGIN
     has_new_layout := false;
     FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
         CONTINUE WHEN resource !~ protected.pattern;
-        layout := ringfence.layout_of(to_regclass(protected.table_name));
+        layout := ringfence.layout_of(to_regclass(protected.table_name), known => protected.layout);
         IF layout IS NULL THEN
             PERFORM ringfence.reject_altered(protected.table_name);
         END IF;
@@ -484,7 +516,7 @@ BEGIN
     families := coalesce(families, inexact_families);
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.layout_of(relation regclass) RETURNS text
+CREATE FUNCTION ringfence.layout_of(relation regclass, known text DEFAULT '') RETURNS text
 LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     members oid[] := ARRAY[relation];
@@ -493,6 +525,7 @@ DECLARE
     file oid;
     triggers text := '';
     files text := '';
+    digests text;
 BEGIN
     IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
         members := ARRAY(
@@ -513,8 +546,11 @@ BEGIN
         files := concat_ws(' ', files, file);
     END LOOP;
 
-    RETURN concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0),
-        (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
+    digests := concat_ws(' ', hashtextextended(triggers, 0), hashtextextended(files, 0));
+    IF starts_with(known, digests || ' ') THEN
+        RETURN known;
+    END IF;
+    RETURN concat_ws(' ', digests, (SELECT sum(hashtext(xmin::text || attname)) FROM pg_attribute WHERE attrelid = relation AND attnum > 0));
 END $$;
 
 CREATE FUNCTION ringfence.is_new_layout(known text, present text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -553,6 +589,50 @@ BEGIN
         END IF;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent, NULL, changed, actor, run);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.compact_once(of_resource text, own_id bigint, independent boolean DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    last_id bigint := txid_snapshot_xmax(txid_current_snapshot());
+    first_id bigint;
+    newest_id bigint;
+BEGIN
+    SELECT transaction_id INTO newest_id FROM ringfence.changes WHERE resource = of_resource ORDER BY transaction_id DESC LIMIT 1;
+    IF NOT FOUND OR newest_id = own_id THEN
+        RETURN;
+    ELSIF newest_id > own_id THEN
+        IF EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id) THEN
+            RETURN;
+        END IF;
+    END IF;
+
+    SELECT transaction_id - 256 INTO first_id FROM (
+        SELECT transaction_id, weight, is_independent FROM ringfence.changes WHERE resource = of_resource AND transaction_id <= last_id
+        ORDER BY transaction_id DESC LIMIT 1000) AS newest
+    WHERE weight > 1 AND is_independent IS NOT DISTINCT FROM independent LIMIT 1;
+    first_id := coalesce(first_id, 0);
+    PERFORM FROM ringfence.changes WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id
+        AND is_independent IS NOT DISTINCT FROM independent
+    ORDER BY transaction_id DESC OFFSET 7 LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM ringfence.compact(of_resource, 1000, first_id, last_id, independent);
+        RETURN;
+    END IF;
+
+    IF current_setting('ringfence.has_compacted', true) = 'on' THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('ringfence.has_compacted', 'on', true);
+    BEGIN
+        PERFORM ringfence.compact(of_resource, 1000, first_id, last_id, independent);
+    EXCEPTION WHEN serialization_failure THEN
+        RETURN;
+    END;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.compact(
@@ -916,6 +996,7 @@ DECLARE
     created text[];
     unnamed text[];
     superseded_by jsonb;
+    ignored boolean;
 BEGIN
     IF needs_cover THEN
         WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *),
@@ -941,9 +1022,7 @@ BEGIN
         PERFORM ringfence.postpone(attempt, alike, 'approval_required') FROM ringfence.alike_for(attempt, created) AS alike
         WHERE ringfence.cover(attempt || jsonb_build_object('resource', alike[1], 'covers', NULL))->'needs_approval' = 'true';
     END IF;
-    IF coalesce(conflict, by_rules) IS NOT NULL THEN
-        PERFORM ringfence.reject_in_order(state, conflict, by_rules);
-    END IF;
+    ignored := ringfence.reject_in_order(state, conflict, by_rules) IS NULL;
 
     IF existing IS NOT NULL AND attempt->>'deadline_ms' IS NOT NULL THEN
         superseded_by := ringfence.see(attempt->'grant');
@@ -956,12 +1035,15 @@ BEGIN
         PERFORM set_config('ringfence.write', jsonb_set(state, '{created}', created_earlier || jsonb_object(created, created))::text, true);
     END IF;
     IF of_depth = 0 THEN
-        PERFORM set_config('ringfence.has_unchecked', '', true);
+        ignored := set_config('ringfence.has_unchecked', '', true) IS NULL;
     END IF;
 END $$;
 
 CREATE FUNCTION ringfence.reject_in_order(state jsonb, conflict jsonb, by_rules jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    IF coalesce(conflict, by_rules) IS NULL THEN
+        RETURN;
+    END IF;
     IF by_rules->>'error' = 'approval_required' THEN
         PERFORM ringfence.reject(conflict);
         PERFORM ringfence.check_tables(state);
@@ -983,6 +1065,21 @@ BEGIN
                 'make that change on a protected route that checks `positions`' END, name))));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.check_at_commit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF EXISTS (SELECT FROM ringfence.unchecked_changes WHERE transaction_id = NEW.transaction_id) THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    IF current_setting('ringfence.depth', true) = '0' THEN
+        ignored := set_config('ringfence.has_unchecked', '', true) IS NULL;
+    END IF;
+    RETURN NULL;
+END $$;
+REVOKE EXECUTE ON FUNCTION ringfence.check_at_commit() FROM PUBLIC;
+
 CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -1002,11 +1099,11 @@ BEGIN
     IF has_summary THEN
         PERFORM ringfence.run_deferred();
     ELSIF attempt->'check_tables' = 'true' AND current_setting('ringfence.depth', true) = '0' THEN
-        PERFORM ringfence.run_deferred(only_triggers => true);
+        ignored := ringfence.run_deferred(only_triggers => true) IS NULL;
     END IF;
     ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
-        PERFORM ringfence.check_changes();
+        ignored := ringfence.check_changes() IS NULL;
     END IF;
     state := ringfence.current_write();
     IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN
@@ -1582,20 +1679,22 @@ DECLARE
     restored_unix_ms bigint;
     recovered_unix_ms bigint;
     database_id text;
+    database_oid oid;
     database text;
     rest bigint;
 BEGIN
     IF pg_is_in_recovery() THEN
         RETURN NULL;
     END IF;
-    recovered_unix_ms := coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery());
+    SELECT history.restored_unix_ms, history.database_id, (SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row),
+        (SELECT oid FROM pg_database WHERE datname = current_database())
+    INTO restored_unix_ms, database_id, recovered_unix_ms, database_oid FROM ringfence.history WHERE is_only_row;
+    recovered_unix_ms := coalesce(recovered_unix_ms, ringfence.notice_recovery());
     IF recovered_unix_ms IS NULL THEN
         RETURN NULL;
     END IF;
 
-    SELECT history.restored_unix_ms, history.database_id INTO restored_unix_ms, database_id FROM ringfence.history WHERE is_only_row;
-    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid,
-        (SELECT oid FROM pg_database WHERE datname = current_database()));
+    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid, database_oid);
     rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(20)::bigint + coalesce(restored_unix_ms, 0);
     RETURN to_hex((1::bigint << 43) + greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 20))
         || database_id || lpad(to_hex(rest & x'fffff'::bigint), 5, '0');
@@ -1712,6 +1811,8 @@ DECLARE
     verdict jsonb;
     subject text;
     sent record;
+    own ringfence.written_resource[];
+    database_id text;
     rejection jsonb;
 BEGIN
     IF is_effect THEN
@@ -1755,15 +1856,17 @@ BEGIN
             RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
         END IF;
         IF (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
-            rejection := ringfence.lack_of_read(attempt, (
-                SELECT array_agg((subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource)
-                FROM jsonb_array_elements_text(verdict->'families') AS family));
+            FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
+                own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
+            END LOOP;
+            rejection := ringfence.lack_of_read(attempt, own);
         END IF;
     END IF;
 
     rejection := coalesce(rejection, ringfence.check_shared(attempt, is_admitted => false));
 
-    IF NOT ringfence.is_of_database(sent.general[1], (SELECT database_id FROM ringfence.history WHERE is_only_row)) THEN
+    SELECT history.database_id INTO database_id FROM ringfence.history WHERE is_only_row;
+    IF NOT ringfence.is_of_database(sent.general[1], database_id) THEN
         sent.general := '{}';
     END IF;
     sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
@@ -1797,6 +1900,7 @@ DECLARE
     inserted jsonb := coalesce(state->'inserted', '{}');
     has_added boolean := current_setting('ringfence.has_added', true) = 'on';
     written ringfence.written_resource[];
+    ignored boolean;
 BEGIN
     written := ARRAY(
         SELECT (resource, family, CASE
@@ -1807,11 +1911,60 @@ BEGIN
             bool_or(sets_independent))::ringfence.written_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
         WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation <> 'RULES' GROUP BY resource, family);
-    PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
-    FROM unnest(written) WHERE is_new HAVING count(*) > 0;
+    IF has_added THEN
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
+        FROM unnest(written) WHERE is_new HAVING count(*) > 0;
+    END IF;
 
-    PERFORM ringfence.lock_resources(written);
+    ignored := ringfence.lock_resources(written) IS NULL;
     RETURN ringfence.check_written(state, written);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_written(state jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    has_new_layout boolean;
+BEGIN
+    IF cardinality(written) = 1 THEN
+        has_new_layout := (ringfence.tables_of((written[1]).resource)).has_new_layout;
+    ELSE
+        has_new_layout := (SELECT bool_or((ringfence.tables_of(example)).has_new_layout)
+            FROM (SELECT min(resource) AS example FROM unnest(written) GROUP BY family) AS families);
+    END IF;
+    IF has_new_layout THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    state := jsonb_set(state, '{attempt}', ringfence.with_match(state->'attempt', state->'verdict', is_admitted => true));
+    IF state #> '{attempt,disregards_independent}' = 'true' THEN
+        RETURN ringfence.check_independent(state, written);
+    END IF;
+    RETURN ringfence.lack_of_read(state->'attempt', written);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lock_resources(written ringfence.written_resource[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    single_rows text[] := '{}';
+    resources text[];
+    name text;
+    ignored boolean;
+BEGIN
+    IF cardinality(written) > 64 THEN
+        single_rows := ARRAY(SELECT family FROM ringfence.protected_tables WHERE number > 0 GROUP BY family HAVING count(*) = 1 AND bool_and(is_parent));
+    END IF;
+    IF cardinality(written) = 1 AND NOT (written[1]).is_new THEN
+        resources := ARRAY[(written[1]).resource];
+    ELSE
+        resources := ARRAY(SELECT DISTINCT resource FROM unnest(written) WHERE NOT is_new AND family <> ALL (single_rows) ORDER BY resource);
+    END IF;
+
+    IF cardinality(resources) > 64 THEN
+        PERFORM ringfence.lock_all_resources();
+    ELSIF cardinality(resources) > 0 THEN
+        ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
+        FOREACH name IN ARRAY resources LOOP
+            ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || name, 0)) IS NULL;
+        END LOOP;
+    END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.describe_change(header text, resources text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
@@ -1875,6 +2028,51 @@ BEGIN
         'or for a write with only `If-Match`, with that version in `expected_version`'));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.find_conflicts(
+    header text, written ringfence.written_resource[], disregards_independent boolean, OUT resources text[], OUT has_position boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    sent record := ringfence.parse_positions(header);
+    epoch text := ringfence.epoch();
+    general txid_snapshot := CASE WHEN cardinality(sent.general) = 1 THEN ringfence.snapshot_of(sent.general[1], epoch) END;
+    snapshot txid_snapshot;
+    item ringfence.written_resource;
+    conflicts boolean;
+    versions jsonb;
+BEGIN
+    resources := '{}';
+    has_position := coalesce(sent.general <> '{}', false);
+    IF general IS NOT NULL AND cardinality(written) > 64 THEN
+        written := ringfence.may_conflict(written, general, sent.direct);
+    END IF;
+    IF cardinality(written) IS DISTINCT FROM 1 THEN
+        written := ARRAY(SELECT DISTINCT listed FROM unnest(written) AS listed ORDER BY listed);
+    END IF;
+
+    FOREACH item IN ARRAY written LOOP
+        snapshot := CASE WHEN sent.direct ? item.resource THEN ringfence.snapshot_of(sent.direct->>item.resource, epoch) ELSE general END;
+
+        IF NOT has_position THEN
+            conflicts := NOT item.is_new;
+        ELSIF snapshot IS NULL THEN
+            conflicts := ringfence.has_existed(item);
+        ELSE
+            conflicts := ringfence.has_unseen_change(item.resource, snapshot, sent.writer::uuid, disregards_independent AND NOT item.sets_independent)
+                OR (ringfence.has_unseen_change(item.family, snapshot, NULL, false) AND ringfence.has_existed(item));
+
+            IF conflicts AND sent.direct ? item.resource THEN
+                versions := coalesce(versions, ringfence.read_versions(header, sent.direct));
+                conflicts := NOT ringfence.is_at_version(item, versions->>item.resource);
+            END IF;
+        END IF;
+
+        IF conflicts AND item.resource <> ALL (resources) THEN
+            resources := resources || item.resource;
+            EXIT WHEN cardinality(resources) > 64;
+        END IF;
+    END LOOP;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -1922,11 +2120,16 @@ CREATE OR REPLACE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsq
 DECLARE
     state jsonb;
     noted ringfence.noted_resource[];
+    item ringfence.noted_resource;
+    written ringfence.written_resource[] := '{}';
+    existing text[] := '{}';
+    needs_grant boolean := false;
     conflict jsonb;
     checks integer := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0')::integer + 1;
+    ignored boolean;
 BEGIN
     IF current_setting('ringfence.open_key', true) <> '' THEN
-        PERFORM ringfence.check_tables(ringfence.current_write());
+        ignored := ringfence.check_tables(ringfence.current_write()) IS NULL;
     END IF;
 
     IF coalesce(current_setting('ringfence.open_key', true), '') = ''
@@ -1936,20 +2139,28 @@ BEGIN
     END IF;
     state := ringfence.current_write();
     noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
+    FOREACH item IN ARRAY noted LOOP
+        needs_grant := needs_grant OR item.needs_grant;
+        written := written || (item.resource, item.family, item.is_new, item.sets_independent)::ringfence.written_resource;
+        IF NOT item.is_new THEN
+            existing := existing || item.resource;
+        END IF;
+    END LOOP;
 
-    PERFORM ringfence.reject(ringfence.check_shared(state->'attempt', is_admitted => true));
-    PERFORM ringfence.check_grant_so_far(state, noted);
-    IF ringfence.checks_positions(state->'attempt') THEN
-        PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));
-        conflict := ringfence.check_written(state,
-            ARRAY(SELECT (resource, family, is_new, sets_independent)::ringfence.written_resource FROM unnest(noted)));
+    ignored := ringfence.reject(ringfence.check_shared(state->'attempt', is_admitted => true)) IS NULL;
+    IF needs_grant THEN
+        PERFORM ringfence.check_grant_so_far(state, noted);
     END IF;
-    PERFORM ringfence.reject_in_order(state, conflict,
-        CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => true) END);
-    PERFORM ringfence.check_version_so_far(state);
+    IF ringfence.checks_positions(state->'attempt') THEN
+        ignored := ringfence.lock_early(existing) IS NULL;
+        conflict := ringfence.check_written(state, written);
+    END IF;
+    ignored := ringfence.reject_in_order(state, conflict,
+        CASE WHEN current_setting('ringfence.has_rules', true) = 'on' THEN ringfence.check_rules(is_stopped => true) END) IS NULL;
+    ignored := ringfence.check_version_so_far(state) IS NULL;
 
-    PERFORM set_config('ringfence.early_checks', checks::text, true),
-        set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{early_checks}', to_jsonb(checks))::text, true);
+    ignored := concat(set_config('ringfence.early_checks', checks::text, true),
+        set_config('ringfence.write', jsonb_set(ringfence.current_write(), '{early_checks}', to_jsonb(checks))::text, true)) IS NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.noted_since(checks integer) RETURNS ringfence.noted_resource[]
@@ -1971,6 +2182,21 @@ BEGIN
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
         WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL AND operation <> 'RULES'
         GROUP BY resource, family ORDER BY resource);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lock_early(resources text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    locked text[] := coalesce(nullif(current_setting('ringfence.early_locks', true), ''), '{}');
+    resource text;
+    ignored boolean;
+BEGIN
+    FOREACH resource IN ARRAY resources LOOP
+        EXIT WHEN cardinality(locked) >= 64;
+        CONTINUE WHEN resource = ANY (locked);
+        ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) IS NULL;
+        locked := locked || resource;
+    END LOOP;
+    ignored := set_config('ringfence.early_locks', locked::text, true) IS NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$
@@ -2061,10 +2287,8 @@ DECLARE
     due text[];
     due_deferred text[];
 BEGIN
-    IF only_triggers THEN
-        IF NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 't' AND condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
-            RETURN;
-        END IF;
+    IF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND (contype = 't' OR NOT only_triggers) AND connamespace <> 'ringfence'::regnamespace) THEN
+        RETURN;
     END IF;
 
     LOOP
@@ -3341,11 +3565,26 @@ RETURNS TABLE (item text, id bigint, changed_at timestamptz, actor text, run tex
 $$;
 
 CREATE FUNCTION ringfence.describe_items(items text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    item text;
+    columns text[];
+    inserted text[];
+    deleted text[];
+    is_incomplete boolean;
 BEGIN
-    RETURN (SELECT coalesce(jsonb_object_agg(CASE kind WHEN 'updated' THEN 'columns' WHEN 'unknown' THEN 'is_incomplete' ELSE kind END,
-        CASE kind WHEN 'unknown' THEN 'true' ELSE names END), '{}')
-    FROM (SELECT kind, jsonb_agg(DISTINCT substr(item, length(kind) + 2) COLLATE "C" ORDER BY substr(item, length(kind) + 2) COLLATE "C") AS names
-        FROM unnest(coalesce(items, '{unknown}')) AS item, split_part(item, ' ', 1) AS kind GROUP BY kind) AS kinds);
+    IF cardinality(items) > 1 THEN
+        items := ARRAY(SELECT DISTINCT listed COLLATE "C" FROM unnest(items) AS listed ORDER BY 1);
+    END IF;
+
+    FOREACH item IN ARRAY coalesce(items, '{unknown}') LOOP
+        CASE split_part(item, ' ', 1)
+            WHEN 'updated' THEN columns := columns || substr(item, strpos(item, ' ') + 1);
+            WHEN 'inserted' THEN inserted := inserted || substr(item, strpos(item, ' ') + 1);
+            WHEN 'deleted' THEN deleted := deleted || substr(item, strpos(item, ' ') + 1);
+            ELSE is_incomplete := true;
+        END CASE;
+    END LOOP;
+    RETURN jsonb_strip_nulls(jsonb_build_object('columns', columns, 'inserted', inserted, 'deleted', deleted, 'is_incomplete', is_incomplete));
 END $$;
 
 CREATE FUNCTION ringfence.changes_of(
@@ -3593,7 +3832,7 @@ CREATE FUNCTION ringfence.written_entry(of_resource text, table_numbers integer[
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     own_id bigint := txid_current();
-    families text[] := ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number = ANY (table_numbers));
+    families text[] := ARRAY(SELECT family FROM ringfence.protected_tables WHERE number = ANY (table_numbers));
     version bigint := (ringfence.sum_changes(of_resource, families)).version;
     kind text := 'edited';
     own record;
@@ -3608,10 +3847,12 @@ BEGIN
         kind := CASE WHEN added > 0 AND present.row_count <= added THEN 'created' WHEN added < 0 AND present.row_count = 0 THEN 'deleted' ELSE kind END;
     END IF;
 
-    SELECT sum(weight) FILTER (WHERE coalesce(place, 1) = 1) AS weight, bool_and(is_independent IS TRUE) AS is_independent,
-        array_agg(DISTINCT coalesce(item, 'unknown')) AS items
-    INTO own FROM ringfence.changes LEFT JOIN unnest(changed) WITH ORDINALITY AS items (item, place) ON true
-    WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL;
+    SELECT count(*) AS records, sum(weight) AS weight, bool_and(is_independent IS TRUE) AS is_independent, nullif(min(changed), '{}') AS items
+    INTO own FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL;
+    IF own.records > 1 THEN
+        own.items := ARRAY(SELECT DISTINCT unnest(coalesce(nullif(changed, '{}'), '{unknown}')) FROM ringfence.changes
+            WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL);
+    END IF;
 
     IF kind = 'edited' THEN
         columns := ringfence.describe_items(own.items);
@@ -3624,12 +3865,18 @@ BEGIN
         'version', CASE WHEN kind <> 'deleted' THEN version::text END));
 END $$;
 
+CREATE FUNCTION ringfence.fits_receipt(resource text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT octet_length(resource) <= 512 AND cardinality(string_to_array(resource, '/')) <= 16
+$$;
+
 CREATE FUNCTION ringfence.written(state jsonb) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET jit = off AS $$
 DECLARE
+    max_bytes CONSTANT integer := 32768;
     earlier jsonb := nullif(ringfence.earlier_commit() #> '{result,written}', 'null');
     changes jsonb := coalesce(earlier->'changes', '[]');
     total bigint := coalesce((earlier->>'change_count')::bigint, jsonb_array_length(changes)) + coalesce((state #>> '{noted,count}')::bigint, 0);
     subject text := CASE WHEN current_setting('ringfence.subject_state') <> '' THEN current_setting('ringfence.subject') END;
+    subject_rows jsonb;
     item record;
     entry jsonb;
     result jsonb;
@@ -3638,18 +3885,27 @@ BEGIN
         RETURN earlier;
     END IF;
     total := total + (subject IS NOT NULL)::integer;
+    subject_rows := current_setting('ringfence.subject_rows');
 
-    FOR item IN
-        SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows FROM (
-            SELECT * FROM jsonb_to_recordset(state #> '{noted,rows}') AS noted (resource text, table_number integer, added_rows bigint)
-            UNION ALL SELECT subject, key::integer, value::bigint FROM jsonb_each_text(current_setting('ringfence.subject_rows')::jsonb)) AS by_table
-        WHERE octet_length(resource) <= 512 AND cardinality(string_to_array(resource, '/')) <= 16
-        GROUP BY resource ORDER BY resource IS DISTINCT FROM subject, resource COLLATE "C" LIMIT 64 - jsonb_array_length(changes)
-    LOOP
-        entry := ringfence.written_entry(item.resource, item.table_numbers, item.added_rows);
-        EXIT WHEN pg_column_size(changes || entry) > 32768;
-        changes := changes || entry;
-    END LOOP;
+    IF earlier IS NULL AND NOT state ? 'noted' AND subject_rows <> '{}' AND ringfence.fits_receipt(subject) THEN
+        entry := ringfence.written_entry(subject, translate(jsonb_path_query_array(subject_rows, '$.keyvalue().key')::text, '[]', '{}')::integer[],
+            translate(jsonb_path_query_array(subject_rows, '$.keyvalue().value')::text, '[]', '{}')::bigint[]);
+        IF pg_column_size(changes || entry) <= max_bytes THEN
+            changes := changes || entry;
+        END IF;
+    ELSE
+        FOR item IN
+            SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows FROM (
+                SELECT * FROM jsonb_to_recordset(state #> '{noted,rows}') AS noted (resource text, table_number integer, added_rows bigint)
+                UNION ALL SELECT subject, key::integer, value::bigint FROM jsonb_each_text(subject_rows)) AS by_table
+            WHERE ringfence.fits_receipt(resource)
+            GROUP BY resource ORDER BY resource IS DISTINCT FROM subject, resource COLLATE "C" LIMIT 64 - jsonb_array_length(changes)
+        LOOP
+            entry := ringfence.written_entry(item.resource, item.table_numbers, item.added_rows);
+            EXIT WHEN pg_column_size(changes || entry) > max_bytes;
+            changes := changes || entry;
+        END LOOP;
+    END IF;
 
     result := jsonb_strip_nulls(jsonb_build_object('changes', changes, 'writer', nullif(current_setting('ringfence.writer'), ''),
         'transaction', coalesce(earlier->>'transaction', ringfence.epoch() || '.' || to_hex(txid_current()))));
