@@ -14,7 +14,7 @@ import {
   withOutcome,
   withPosition,
 } from "../common/response.js";
-import { Batch } from "../database/batch.js";
+import { Batch, type Step } from "../database/batch.js";
 import { type Commit, asRejection, evaluate } from "../database/database.js";
 import { type Commits, Session } from "../database/session.js";
 import {
@@ -129,7 +129,7 @@ export class Execution {
   }
 
   async #succeed(completion: Completion, permit: Permit): Promise<Outcome> {
-    if (this.#write.earlyRead || !this.#record.isDeferred || this.attempt.protection) {
+    if (this.#write.earlyRead || !this.#record.isDeferred) {
       await new Batch([this.#record.roleReset()]).run(this.db);
     }
     await this.#checkEarlyRead(completion.response.headers);
@@ -275,14 +275,13 @@ export class Execution {
 
   async #conclude(completion: Completion): Promise<Outcome> {
     const response = await this.#record.conclude(completion);
-    const { written } = this.#record;
-    await this.#receipt({
-      stage: "completed",
-      state: "succeeded",
-      changed: completion.changed,
-      written,
-      ...response,
-    });
+    const { receiptKey } = this.services.settings;
+    if (receiptKey) {
+      const { changed } = completion;
+      const { written } = this.#record;
+      const decision: Decision = { stage: "completed", state: "succeeded", changed, written, ...response };
+      await this.#sendLast([receiptStep(receiptKey, this.attempt, decision)]);
+    }
     return { response: withOutcome(response, "created"), stored: true };
   }
 
@@ -290,6 +289,11 @@ export class Execution {
     const { receiptKey } = this.services.settings;
     const steps = [this.#record.roleReset(), this.#record.completion(completion)];
     if (receiptKey) steps.push(receiptStep(receiptKey, this.attempt, decision));
+    return this.#sendLast(steps);
+  }
+
+  /** Sends the write's last statements, with the commit if the guard owns the transaction. */
+  #sendLast(steps: Step[]): Promise<unknown> {
     return this.commit ? this.commit.after(this.db, steps) : new Batch(steps).run(this.db);
   }
 

@@ -1,7 +1,6 @@
 /** The handler of an external effect on a protected route. Its last changes commit together with the outcome. */
 import { queueReceipt } from "../cluster/receipts.js";
 import { type GuardResponse, type WriteResult, encodeResult, withPosition } from "../common/response.js";
-import { Batch } from "../database/batch.js";
 import { inTransaction } from "../database/database.js";
 import { Session } from "../database/session.js";
 import type { Permit } from "../database/verdict.js";
@@ -34,7 +33,6 @@ export async function performProtected(
     if (result.status >= 400) throw new Error(`the handler responded with status ${result.status}`);
 
     const ending = { state: "succeeded", reference: claim.reference?.toString() } as const;
-    await new Batch([record.roleReset()]).run(db);
     const response = await record.conclude({ ...ending, response: result });
     await queueReceipt(db, settings.receiptKey, attempt, {
       stage: "completed",

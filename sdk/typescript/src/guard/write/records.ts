@@ -13,7 +13,7 @@ import { foldSpelling } from "./spellings.js";
 const ENTER = "SELECT ringfence.enter($1, $2, NULL)::text AS verdict, current_setting('role') AS role";
 const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";
 const FINISH = "ringfence.finish($1, $2, $3, $4, $5, $8, $9, $6, $7)";
-const CONCLUDE = "ringfence.conclude($1, $2, $3, $4, NULL, $5, $6, $7, $8)";
+const CONCLUDE = "SELECT ringfence.conclude($1, $2, $3, $4, NULL, $5, $6, $7, $8)::text";
 const RESUME = "SELECT current_setting('role') AS role, ringfence.resume($1, $2)::text";
 const PREPARE_COMMIT = "SELECT ringfence.prepare_commit($1, $2)::text";
 const CONTINUE = "SELECT ringfence.continue_write($1)::text";
@@ -164,11 +164,12 @@ export class OperationRecord {
       headers,
       body,
       fields,
-      this.isDeferred,
+      String(this.isDeferred),
       ending.reference,
-      this.permit?.begun,
+      this.permit?.begun.toString(),
     ];
-    const result = await evaluate<Conclusion>(this.db, CONCLUDE, values);
+    const rows = await new Batch([this.roleReset(), [CONCLUDE, values]]).run(this.db);
+    const result = JSON.parse(rows.at(-1)![0]!) as Conclusion;
     if (!result.finished)
       throw new Error("the operation was claimed again or has ended while its handler ran");
     this.written = result.written;

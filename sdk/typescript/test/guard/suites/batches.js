@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
+import { notesPool, serveNotes } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, newKey, saveThen, serve } from "../support/service.js";
 
@@ -32,6 +33,21 @@ export default function batches() {
     assert.deepEqual([(await put({})).json, trips], [1, 4]);
     const receipts = "DELETE FROM ringfence.outbox WHERE cluster = $1";
     assert.equal((await pool.query(receipts, [issuer.jwks.cluster])).rowCount, 1);
+  });
+
+  test("a write to a protected table and its receipt take seven round trips", async (t) => {
+    let trips = 0;
+    const pool = postgres.connect({ ...(await notesPool()).options, max: 1 });
+    pool.on("connect", (db) => db.connection.prependListener("readyForQuery", () => trips++));
+    const { agent, etag, guard, id } = await serveNotes(t, { pool });
+    const { headers } = await agent(await etag(), { text: "first" });
+    guard.engine.settings.receiptKey = generateKeyPairSync("ed25519").privateKey;
+    trips = 0;
+    assert.deepEqual([(await agent({ "if-match": headers.etag })).result, trips], ["200 created", 7]);
+
+    const { rows } = await pool.query("DELETE FROM ringfence.outbox RETURNING body");
+    const { changes } = JSON.parse(Buffer.from(rows[0].body.split(".")[1], "base64url"));
+    assert.deepEqual([rows.length, changes[0].resource], [1, `note/${id}`]);
   });
 
   for (const [name, connect] of Object.entries(POOLS)) {
