@@ -8,7 +8,7 @@ from ... import Client
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError, Error
 from .._database.connection import Source
-from .delivery import deliver_next
+from .delivery import deliver_batch
 from .follower import Follower
 from .keys import Keys
 from .link import Link
@@ -57,7 +57,7 @@ class Background:
     def deliver_receipts(self, client: Client) -> None:
         def deliver(link: Link) -> None:
             while not self._stopped.is_set():
-                if not deliver_next(client, link, self._realm):
+                if not deliver_batch(client, link, self._realm):
                     self._stopped.wait(_POLL_INTERVAL_S)
 
         self._repeat(
