@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any
 
-from sqlalchemy import Connection, Engine, event, text
+from sqlalchemy import Connection, Engine, TextClause, event, text
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
@@ -118,7 +118,13 @@ def _listen_to_errors() -> None:
 
 def row_of(connection: Connection, query: str, parameters: Sequence[object]) -> Any:
     named = {f"p{number}": value for number, value in enumerate(parameters)}
-    return connection.execute(text(query % tuple(f":{name}" for name in named)), named).one()
+    return connection.execute(_statement(query, len(named)), named).one()
+
+
+@functools.lru_cache(maxsize=128)
+def _statement(query: str, count: int) -> TextClause:
+    """SQLAlchemy would otherwise search the text for parameters, and compute its cache key, on each call."""
+    return text(query % tuple(f":p{number}" for number in range(count)))
 
 
 class _Unchecked:
