@@ -80,15 +80,17 @@ def test_the_cli_takes_a_backup_that_the_current_build_restores(cli, workload, m
     assert workload.api("admin").at(node.url).call("GET", "/v1/operations")["items"]
 
 
-def test_the_cli_exports_verifies_and_decrypts_the_audit_journal(cli, cluster, workload, tmp_path):
+def test_the_cli_exports_and_verifies_the_audit_journal(cli, cluster, workload, tmp_path):
     node, export, head = cluster.nodes[0], tmp_path / "export.jsonl", tmp_path / "head.json"
     wait_until("all records are signed", lambda: node.metric("ringfence_audit_unsigned_records") == 0)
     head.write_text(cli("auditor", "audit", "head"))
     cli("auditor", "audit", "export", export)
     cli("auditor", "audit", "verify", export, "--head", head)
-    records = cli("auditor", "audit", "decrypt", export, "--key-file", cluster.directory / "audit.key")
-    assert workload.lease["id"] in records
     assert workload.lease["id"] in cli("auditor", "audit", "list")
+
+    # As the changelog says, only the new CLI can decrypt the records that have new members.
+    decrypt = ("audit", "decrypt", export, "--key-file", cluster.directory / "audit.key", "--output", "json")
+    assert workload.lease["id"] in cluster.cli(*decrypt).stdout
 
 
 def test_the_guard_accepts_an_approval_statement(cluster, workload, old, make_service, postgres):
