@@ -252,7 +252,9 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
     pub(super) async fn begin(mut transaction: S, agent: Option<(Guard, Attempt)>) -> Result<Self, Response> {
         transaction.send(vec![WATCH]).await.map_err(reject)?;
         let Some((guard, attempt)) = agent else { return Ok(Self::Unchecked(transaction)) };
-        match guard.admit(transaction, &attempt).await.map_err(reject)? {
+
+        // The guard's futures are large. Unboxed, each caller's stack frame would hold copies of them in a debug build.
+        match Box::pin(guard.admit(transaction, &attempt)).await.map_err(reject)? {
             Admitted::Done(done) => Err(done.into_response()),
             Admitted::Write(write) => Ok(Self::Admitted(write)),
         }
@@ -279,7 +281,7 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
                     Ok(response) if response.status < 400 => note_writes(&mut write).await.map(|()| response),
                     other => other.map_err(Into::into),
                 };
-                let done = write.finish(outcome).await;
+                let done = Box::pin(write.finish(outcome)).await;
                 if done.is_ok() {
                     crate::postgres::agent_mark::end();
                 }

@@ -73,7 +73,7 @@ impl EffectRoute {
         match guard.claim(transaction, &attempt, effect).await {
             Ok(Claimed::Begun(claim) | Claimed::InDoubt(claim)) => {
                 let execution = self.for_agent(guard, claim, continuation, started);
-                detached(true, execution.run()).await
+                detached(true, Box::pin(execution.run())).await
             }
             Ok(Claimed::Done(done)) => done.into_response(),
             Err(error) => reject(error),
@@ -95,8 +95,10 @@ impl EffectRoute {
             Open::Admitted(write) if write.is_preview() => {
                 Open::Admitted(write).finish(Ok(Response::default())).await
             }
-            Open::Admitted(write) => Ok(detached(true, self.claim(write, plan)).await),
-            person @ Open::Unchecked(_) => Ok(detached(false, self.commit_for_person(person, plan)).await),
+            Open::Admitted(write) => Ok(detached(true, Box::pin(self.claim(write, plan))).await),
+            person @ Open::Unchecked(_) => {
+                Ok(detached(false, Box::pin(self.commit_for_person(person, plan))).await)
+            }
         }
     }
 

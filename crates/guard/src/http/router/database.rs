@@ -74,10 +74,9 @@ impl Database {
                 if !attempt.preview
                     && let Some(continuation) = EffectRoute::find_claim(&mut transaction, attempt).await?
                 {
-                    return Err(effect
-                        .clone()
-                        .resume(transaction, guard.clone(), attempt.clone(), continuation)
-                        .await);
+                    let resumed =
+                        effect.clone().resume(transaction, guard.clone(), attempt.clone(), continuation);
+                    return Err(Box::pin(resumed).await);
                 }
                 // A concurrent write to the resource would not see the claim before its commit.
                 attempt.alone = true;
@@ -111,7 +110,7 @@ impl Database {
         }
 
         match self.effect {
-            Some(effect) => effect.finish(open, result).await,
+            Some(effect) => Box::pin(effect.finish(open, result)).await,
             None => open.finish(result).await,
         }
     }

@@ -206,10 +206,9 @@ fn explained(error: sqlx::Error) -> BoxError {
 }
 
 /// Runs an effect in its own task, which keeps an agent's mark.
-pub(super) async fn detached(
-    is_agent: bool,
-    effect: impl Future<Output = Response> + Send + 'static,
-) -> Response {
+///
+/// The effect is boxed because each wrapper would hold a copy of it, which overflows the stack of a debug build.
+pub(super) async fn detached(is_agent: bool, effect: BoxFuture<'static, Response>) -> Response {
     let task = async move {
         Ok::<_, Rejection>(if is_agent { agent_mark::marked(effect).await } else { effect.await })
     };
