@@ -19,7 +19,7 @@ INTRODUCTION = """\
 | --- | --- | --- |
 | An unchanged command | `ringfence exec`, which needs no SDK | [Commands](../guides/exec.md) |
 | A worker or an agent | A job: [`assign_job`](#clientassign_job), [`take`](#clienttake) and \
-[`step`](#takenleasestep) | [Jobs](../guides/assignments.md) |
+[`step`](#takenleasestep) | [Jobs](../guides/jobs.md) |
 | One function | [`once`](#clientonce) | [Run-once functions](../guides/run-once.md) |
 | A service | [`ringfence.guard`](#ringfenceguard), with `protect` | [Guard](../guides/guard-python.md) |
 

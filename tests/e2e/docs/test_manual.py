@@ -64,7 +64,7 @@ def test_the_first_part_never_mentions_a_job():
 
 
 def test_a_job_is_detected_in_prose_and_in_code():
-    assert all(map(JOB.search, ["Jobs run", "client.assign_job(name)", "[steps](assignments.md)"]))
+    assert all(map(JOB.search, ["Jobs run", "client.assign_job(name)", "[steps](jobs.md)"]))
     assert not JOB.search("an odd jobber assigns it")
 
 

@@ -2,7 +2,7 @@
 
 from ..pages import blocks
 from . import runs
-from .test_assignments import serve_shop
+from .test_jobs import serve_shop
 
 PAGE = "guides/job-approvals.md"
 

@@ -4,7 +4,7 @@ import json
 
 from ..pages import blocks
 from . import runs
-from .test_assignments import serve_shop
+from .test_jobs import serve_shop
 
 PAGE = "guides/job-failures.md"
 

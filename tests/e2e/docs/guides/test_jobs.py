@@ -1,4 +1,4 @@
-"""The programs in docs/guides/assignments.md."""
+"""The programs in docs/guides/jobs.md."""
 
 from harness import REPOSITORY
 
@@ -6,7 +6,7 @@ from ..pages import blocks
 from . import runs
 from .programs import programs
 
-PAGE = "guides/assignments.md"
+PAGE = "guides/jobs.md"
 
 
 def serve_shop(guide):

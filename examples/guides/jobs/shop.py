@@ -2,7 +2,7 @@
 
 pip install './sdk/python[postgres,fastapi]' uvicorn
 createdb orders
-python examples/guides/assignments/shop.py
+python examples/guides/jobs/shop.py
 """
 
 import psycopg
