@@ -38,7 +38,7 @@ pub use builder::JobBuilder;
 pub use error::JobError;
 pub use history::{Resumed, describe};
 pub use pending::PendingApproval;
-pub use ringfence_protocol::api::{JobFilter, JobState};
+pub use ringfence_protocol::api::{JobFilter, JobState, StuckBecause};
 #[cfg(feature = "reqwest")]
 pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
