@@ -34,7 +34,7 @@ def numeric_default(source: str, struct: str, key: str) -> int:
     if delegated := re.fullmatch(r"(?:millis\()?limits\.(\w+)\)?", expression):
         expression = rust.default_field(source, "Limits", delegated[1])
     elif expression == "Retention::default().days()":
-        source, expression = rust.read("crates/core/src/command/retention.rs"), "DEFAULT_DAYS"
+        source, expression = rust.read("crates/core/src/operation/command/retention.rs"), "DEFAULT_DAYS"
     return rust.integer(expression, rust.constants(source))
 
 

@@ -1,7 +1,9 @@
 //! Dispatch of commands: the only entry point that changes the state.
 use crate::{
-    auth::{RequestContext, done, runs::RunRequest, tokens::TokenRequest},
-    command::{ClientRequest, Command, Genesis, LeaseRequest, Request, RequestKind, validation::check_range},
+    access::{RequestContext, done, runs::RunRequest, tokens::TokenRequest},
+    command::{ClientRequest, Command, Genesis, Request, RequestKind},
+    fields::check_range,
+    lease::command::LeaseRequest,
     limits,
     outcome::{Outcome, Refusal, Reply, Success},
     state::{ApplyContext, State, empty_reply},

@@ -22,18 +22,17 @@
 #![no_std]
 extern crate alloc;
 
+mod access;
 mod apply;
-mod approval;
-mod assignment;
-mod auth;
 mod collections;
 pub mod command;
+mod fields;
 mod format;
 mod freeze;
 mod gateway;
 mod invariants;
+mod job;
 mod lease;
-mod lessor;
 pub mod limits;
 mod membership;
 pub mod operation;
@@ -41,7 +40,6 @@ pub mod outcome;
 mod overview;
 pub mod permission;
 pub mod plan;
-mod policy;
 mod quota;
 pub mod read;
 pub mod restore;
@@ -54,41 +52,42 @@ mod upgrade;
 mod webhook;
 mod why;
 
-pub use approval::statements::Signable;
-pub use assignment::{
-    archive::JobLocation,
-    identity::JobRuns,
-    read::{JobCounts, JobQuery},
-};
-pub use auth::Subject;
-pub use auth::identity::Identity;
-pub use auth::sessions::{ActiveSession, person_token_hash};
+pub use access::Subject;
+pub use access::command::{NewSession, SessionHash, SessionRequest};
+pub use access::identity::Identity;
+pub use access::sessions::{ActiveSession, person_token_hash};
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use collections::accesses::map_accesses;
-pub use command::assignment::{AssignmentRequest, Continuation, NewAssignment, Takeover, Unapplied};
-pub use command::gateway::{GatewayRequest, WriteIds};
-pub use command::presence::{Presence, PresenceReport, ReporterId};
-pub use command::session::{NewSession, SessionHash, SessionRequest};
-pub use command::validation::choosable_members;
-pub use command::{
-    Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, LeaseAttributes, Pool, Request,
-    RequestKey, RequestKind, Terms,
-};
-pub use command::{
-    operation::{OperationRequest, Recovery},
-    retention::Retention,
-};
+pub use command::{Actor, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind};
+pub use fields::choosable_members;
 pub use format::DecodeError;
+pub use gateway::command::{GatewayRequest, WriteIds};
 pub use gateway::{
     operation_request,
     undo::history::{ObjectWrite, job_history},
 };
+pub use job::command::{AssignmentRequest, Continuation, NewAssignment, Takeover, Unapplied};
+pub use job::state::private_scopes::{is_private as is_private_scope, requested_entries};
+pub use job::{
+    archive::JobLocation,
+    identity::JobRuns,
+    read::{JobCounts, JobQuery},
+};
+pub use lease::command::presence::{Presence, PresenceReport, ReporterId};
+pub use lease::command::{BreakGlassRequest, LeaseAttributes, Pool, Terms};
 pub use lease::views::WaitStatus;
+pub use operation::approval::statements::Signable;
+pub use operation::command::{OperationRequest, Recovery, retention::Retention};
 pub use operation::lookup::OperationRef;
+pub use operation::policy::PolicyEvaluator;
+pub use operation::policy::grant_rules::{RuleExtent, RulesOfGrant, grant_rules};
+pub use operation::policy::requirements::Requirements;
+pub use operation::policy::retention_classes::RetentionClass;
+pub use operation::policy::retention_classes::RetentionClasses;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;
 pub use outcome::operation::ReviewedVersion;
@@ -100,18 +99,10 @@ pub use outcome::{
 pub use overview::{Backlog, ScopeQuery};
 pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
-pub use policy::PolicyEvaluator;
-pub use policy::Requirements;
-pub use policy::grant_rules::{RuleExtent, RulesOfGrant, grant_rules};
-pub use policy::retention_classes::RetentionClass;
-pub use policy::retention_classes::RetentionClasses;
 pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
-pub use state::{
-    Now,
-    jobs::private_scopes::{is_private as is_private_scope, requested_entries},
-};
+pub use state::Now;
 pub use state::{State, Stats};
 pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRenewal, LookupKey};
 pub use stored::permanent_key::{PermanentKey, PermanentLookup};

@@ -1,16 +1,16 @@
 //! Reads that give an overview of a tenant. People poll them, so their cost does not grow with the number of leases.
 use crate::{
-    auth::Subject,
+    access::Subject,
     collections::scope_map::ScopeMap,
-    lessor::{blockers::Blocker, index::pool_waiters::MemberQueue, records::TenantRecord, roots::RootFinder},
+    lease::lessor::{
+        blockers::Blocker, index::pool_waiters::MemberQueue, records::TenantRecord, roots::RootFinder,
+    },
     limits::MAX_LISTED_BLOCKERS,
+    operation::state::tables::{ApprovalIndex, OperationIndex},
     outcome::Refusal,
     permission::Permission,
     read::start_after,
-    state::{
-        Now, State,
-        operations::tables::{ApprovalIndex, OperationIndex},
-    },
+    state::{Now, State},
 };
 use alloc::{
     collections::BTreeSet,

@@ -5,13 +5,12 @@
 //! less as others use more. Some capacity therefore remains for a new tenant (Choudhury and Hahne, "Dynamic
 //! queue length thresholds for shared-memory packet switches", 1998).
 use crate::{
-    auth::RequestContext,
-    command::LeaseRequest,
-    lessor::records::TenantUsage,
+    access::{RequestContext, state::records::RequestRecord},
+    lease::{command::LeaseRequest, lessor::records::TenantUsage},
     limits,
     outcome::Refusal,
     permission::Permission,
-    state::{State, access::records::RequestRecord, digest::KeyId},
+    state::{State, digest::KeyId},
 };
 use ringfence_protocol::{Tenant, refusal::Limit};
 

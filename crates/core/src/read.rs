@@ -3,9 +3,9 @@
 //! The caller supplies the leader's current log time, which may be ahead of the last entry, so that a lease's
 //! remaining time is never overstated.
 use crate::{
-    auth::Subject,
+    access::Subject,
     collections::OrdSet,
-    lessor::records::TenantRecord,
+    lease::lessor::records::TenantRecord,
     limits,
     outcome::{ObjectKind, Refusal},
     permission::Permission,

@@ -1,10 +1,11 @@
 //! Events for the watch and fence streams, and the fence stream's initial snapshot.
 use crate::{
-    auth::Subject,
-    lessor::records::LeaseRecord,
+    access::Subject,
+    job::state::private_scopes::requested_entries,
+    lease::lessor::records::LeaseRecord,
     outcome::{Event, Refusal, WaitEnd},
     permission::Permission,
-    state::{State, jobs::private_scopes::requested_entries},
+    state::State,
 };
 use alloc::vec::Vec;
 use core::ops::Bound;

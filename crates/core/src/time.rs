@@ -1,5 +1,5 @@
 //! Log time, and the tasks that are scheduled in it.
-use crate::{collections::OrdSet, command::presence::ReporterId, stored::digest::KeyId};
+use crate::{collections::OrdSet, lease::command::presence::ReporterId, stored::digest::KeyId};
 use ringfence_protocol::{LeaseId, OperationId, RunId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 

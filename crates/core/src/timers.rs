@@ -17,7 +17,7 @@ use ringfence_protocol::{
 
 impl State {
     /// Advances log time monotonically and processes due deadlines, up to the [per-entry
-    /// limit](limits::MAX_EXPIRATIONS_PER_ENTRY) and the [budget](crate::lessor::work). Grants unblocked waiters after each.
+    /// limit](limits::MAX_EXPIRATIONS_PER_ENTRY) and the [budget](crate::lease::lessor::work). Grants unblocked waiters after each.
     pub(crate) fn advance(&mut self, log_ms: u64, apply: &mut ApplyContext) {
         self.log_ms = self.log_ms.max(log_ms);
         let (mut left, budget) = (limits::MAX_EXPIRATIONS_PER_ENTRY, self.lessor.loop_budget());
@@ -62,7 +62,7 @@ impl State {
     }
 
     /// Evicts ended waits, leases and runs that exceed their retention or the limits. Waits and runs go
-    /// oldest first, and leases by [priority](crate::lessor::index::ended_leases).
+    /// oldest first, and leases by [priority](crate::lease::lessor::index::ended_leases).
     ///
     /// This runs only before a request is evaluated, so no record disappears while the request is using it.
     fn evict_ended(&mut self) {

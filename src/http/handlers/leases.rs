@@ -17,9 +17,7 @@ use crate::{
     ids,
     raft::WaiterHandle,
 };
-use ringfence_core::{
-    BreakGlassRequest, LeaseAttributes, LeaseFilter, OperationReply, Reply, RequestKind, Terms,
-};
+use ringfence_core::{BreakGlassRequest, LeaseAttributes, LeaseFilter, Reply, RequestKind, Terms};
 use ringfence_protocol::{
     LeaseId, Problem, RunId,
     api::{AcquireLease, CancelLease, CancelledLease, Lease, LeaseState, Page, RevokeLease},
@@ -217,24 +215,5 @@ pub(crate) fn granted_of(written: WriteOutcome) -> Result<(GrantInput, u64, Opti
 
 /// Extracts the lease from a state machine reply. Returns any other reply as the error.
 fn grantable(reply: Reply) -> Result<GrantInput, Reply> {
-    match reply {
-        Reply::Lease(granted) => Ok(GrantInput { granted: *granted, wanted: Vec::new(), of_write: None }),
-        Reply::Intent(reply) => match *reply {
-            OperationReply::Lease(granted, wanted) => Ok(GrantInput { granted, wanted, of_write: None }),
-            other @ (OperationReply::Operation(_)
-            | OperationReply::Archived(_)
-            | OperationReply::Approval(_)
-            | OperationReply::Policies(..)) => Err(Reply::Intent(Box::new(other))),
-        },
-        other @ (Reply::Nothing
-        | Reply::Run(_)
-        | Reply::Waiting(_)
-        | Reply::Renewals(_)
-        | Reply::Beats(_)
-        | Reply::Each(_)
-        | Reply::History(_)
-        | Reply::Cancelled(..)
-        | Reply::Token(_)
-        | Reply::Gateway(_)) => Err(other),
-    }
+    reply.into_lease().map(|(granted, wanted)| GrantInput { granted, wanted, of_write: None })
 }

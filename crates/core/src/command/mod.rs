@@ -1,21 +1,19 @@
 //! State machine commands: validated requests, timestamped by the leader that proposes them.
-pub(crate) mod assignment;
 pub(crate) mod fingerprint;
-pub(crate) mod gateway;
-pub(crate) mod operation;
-pub(crate) mod operation_validation;
-pub(crate) mod presence;
-pub(crate) mod retention;
-pub(crate) mod session;
-pub(crate) mod validation;
+mod validation;
 
-use crate::{ArchiveLookup, ExpiredEntries};
-use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
-use operation::OperationRequest;
-use retention::Retention;
+use crate::{
+    ArchiveLookup, ExpiredEntries,
+    access::command::SessionRequest,
+    gateway::command::GatewayRequest,
+    job::command::AssignmentRequest,
+    lease::command::{BreakGlassRequest, DeadlockReport, LeaseAttributes, Terms, presence::PresenceReport},
+    operation::command::{OperationRequest, retention::Retention},
+};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Name, Reason, RunId, Scope, Tenant, Timestamp, TokenId,
-    api::{AcquireLease, AuditReceipt, Authority, Lease, TokenRole, WriteSetEntry},
+    api::{AuditReceipt, Authority, TokenRole, WriteSetEntry},
     id::{ClusterId, Incarnation},
     name::LabelKey,
 };
@@ -77,21 +75,12 @@ pub enum Request {
     /// Moves a paused or stuck job to the end of the archive, so that the records around it can expire.
     RenewArchivedJob(Box<crate::stored::archive_entry::JobRenewal>),
     /// Reports that a node still serves its waiters, and which of them have come or gone.
-    Presence(presence::PresenceReport),
+    Presence(PresenceReport),
     /// Reports the leader's search for deadlocks among all waiters.
     Deadlocks(DeadlockReport),
     /// Moves the fence counter past the clock. A sole voter proposes it after each restart, because it cannot tell its
     /// data directory from an older copy.
     AdvanceFences,
-}
-
-/// The result of a search for deadlocks that was too large for a log entry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeadlockReport {
-    /// Number of incomplete searches in the state that was searched.
-    pub searches: u64,
-    /// The waiters to reject.
-    pub victims: Vec<LeaseId>,
 }
 
 impl Request {
@@ -206,87 +195,6 @@ pub struct RequestKey {
     /// SHA-256 of the method, path and validated command. Reusing the key with another fingerprint is
     /// rejected.
     pub fingerprint: [u8; 32],
-}
-
-/// The time limits of a lease, in milliseconds of log time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
-    /// Time until the lease expires unless it is renewed.
-    pub ttl_ms: u64,
-    /// Maximum time to wait in the queue; 0 fails immediately on conflict.
-    pub wait_ms: u64,
-    /// Maximum time the lease can be held, including renewals.
-    pub max_hold_ms: Option<u64>,
-    /// Maximum time without reported progress.
-    pub stall_ms: Option<u64>,
-    /// Time for which the scopes are withheld from other runs after an unclean end.
-    pub lock_delay_ms: u64,
-}
-
-impl Terms {
-    /// Creates terms with only a TTL.
-    #[must_use]
-    pub const fn ttl(ttl_ms: u64) -> Self {
-        Self { ttl_ms, wait_ms: 0, max_hold_ms: None, stall_ms: None, lock_delay_ms: 0 }
-    }
-}
-
-/// The optional properties that a request gives to its lease. They pass unchanged through the wait queue.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LeaseAttributes {
-    /// A description shown to conflicting clients.
-    pub purpose: Option<Reason>,
-    /// The entries of which the lease needs any one. Once it is granted, only that member.
-    pub pool: Pool,
-}
-
-/// The members of a pool, in order of preference. Most leases have none, so this takes the room of one pointer.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pool(Option<Arc<Vec<WriteSetEntry>>>);
-
-impl From<Vec<WriteSetEntry>> for Pool {
-    fn from(members: Vec<WriteSetEntry>) -> Self {
-        Self((!members.is_empty()).then(|| Arc::new(members)))
-    }
-}
-
-impl core::ops::Deref for Pool {
-    type Target = [WriteSetEntry];
-
-    fn deref(&self) -> &Self::Target {
-        self.0.as_deref().map_or(&[], Vec::as_slice)
-    }
-}
-
-impl LeaseAttributes {
-    /// Takes the attributes from an API request.
-    #[must_use]
-    pub fn of(request: &AcquireLease) -> Self {
-        Self {
-            purpose: request.purpose.clone(),
-            pool: validation::choosable_members(&request.write_set, &request.pool).into(),
-        }
-    }
-
-    /// Copies the attributes into an API response.
-    pub(crate) fn describe(&self, lease: &mut Lease) {
-        let Self { purpose, pool } = self;
-        lease.purpose.clone_from(purpose);
-        if lease.fence.is_some() {
-            lease.chosen = pool.first().map(|member| member.scope.clone());
-        } else {
-            lease.pool = pool.to_vec();
-        }
-    }
-}
-
-/// The parameters of a break-glass acquire request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BreakGlassRequest {
-    /// The justification.
-    pub reason: Reason,
-    /// ID of the run to create if the request names none.
-    pub new_run: RunId,
 }
 
 /// The change that a client requests. The receiving node generates any new IDs.
@@ -404,11 +312,11 @@ pub enum RequestKind {
     /// Records a target's receipt. Only the audit journal stores it.
     Receipt(Box<AuditReceipt>),
     /// A request of a gateway, or about gateways.
-    Gateway(Box<gateway::GatewayRequest>),
+    Gateway(Box<GatewayRequest>),
     /// A request about a session.
-    Session(Box<session::SessionRequest>),
+    Session(Box<SessionRequest>),
     /// A request about an assignment.
-    Assignment(Box<assignment::AssignmentRequest>),
+    Assignment(Box<AssignmentRequest>),
 }
 
 impl RequestKind {
@@ -436,30 +344,5 @@ impl RequestKind {
             Self::Gateway(request) => request.grows(),
             Self::Assignment(request) => request.grows(),
         }
-    }
-}
-
-/// A request for a lease.
-pub(crate) struct LeaseRequest {
-    pub(crate) id: LeaseId,
-    pub(crate) write_set: Arc<[WriteSetEntry]>,
-    pub(crate) terms: Terms,
-    pub(crate) attributes: LeaseAttributes,
-}
-
-impl LeaseRequest {
-    /// Returns the fixed entries and the members of the pool.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = &WriteSetEntry> {
-        self.write_set.iter().chain(self.attributes.pool.iter())
-    }
-
-    pub(crate) fn entry_count(&self) -> u64 {
-        (self.write_set.len() + self.attributes.pool.len()) as u64
-    }
-
-    /// Makes this an ordinary request for its fixed entries and one member of its pool.
-    pub(crate) fn choose(&mut self, member: WriteSetEntry) {
-        self.write_set = self.write_set.iter().chain([&member]).cloned().collect();
-        self.attributes.pool = Vec::from([member]).into();
     }
 }

@@ -3,7 +3,11 @@ use super::{
     v0_1_1,
     variants::{self, variant_layout},
 };
-use crate::command::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
+use crate::{
+    command::{Request, RequestKind},
+    gateway::command::GatewayRequest,
+    operation::command::OperationRequest,
+};
 
 variant_layout! {
     Request {

@@ -2,14 +2,14 @@
 use super::{DecodeError, v0_1_1};
 use crate::{
     State,
-    command::{LeaseAttributes, assignment::NewAssignment},
-    lessor::records::LeaseRecord,
-    state::{
-        gateway::{
-            bases::Basis, calls::CallRecord, change_log::ChangeRecord, transparent_writes::CheckRecord,
-        },
-        jobs::records::{Entry, History, JobRecord},
+    gateway::state::{
+        bases::Basis, calls::CallRecord, change_log::ChangeRecord, transparent_writes::CheckRecord,
     },
+    job::{
+        command::NewAssignment,
+        state::records::{Entry, History, JobRecord},
+    },
+    lease::{command::LeaseAttributes, lessor::records::LeaseRecord},
     stored::{approval::ApprovalRecord, archive_entry::ArchiveEntry},
 };
 use core::fmt;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Actor, ArchiveLookup, ClientRequest, Denial, OperationRequest, Request, RequestKind,
-    state::operations::tables::PolicyRecord,
+    operation::state::tables::PolicyRecord,
 };
 use alloc::{boxed::Box, sync::Arc, vec};
 use ringfence_protocol::{

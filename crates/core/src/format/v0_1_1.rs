@@ -5,10 +5,10 @@
 use super::variants::{self, Variants, write};
 use crate::{
     State,
-    command::{
-        ClientRequest, Denial, Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest,
-    },
-    state::access::records::TokenRecord,
+    access::state::records::TokenRecord,
+    command::{ClientRequest, Denial, Request, RequestKind},
+    gateway::command::GatewayRequest,
+    operation::command::OperationRequest,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ringfence_protocol::{

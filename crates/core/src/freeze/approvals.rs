@@ -1,7 +1,7 @@
 //! The approvals that a freeze voids. Their operations stay, so that each can ask again under the same key.
-use crate::state::{
-    ApplyContext, State,
-    operations::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
+use crate::{
+    operation::state::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
+    state::{ApplyContext, State},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{ApprovalId, OperationId, OperationState, RunId, Tenant, api::ApprovalState};

@@ -4,6 +4,7 @@
 //! no write, guards learn to reject its earlier ones, and no operation is claimed or started.
 mod approvals;
 mod pause;
+pub(crate) mod state;
 
 use crate::{
     outcome::{Event, Refusal, Success},

@@ -1,11 +1,11 @@
 //! Attempts to send a gateway operation: start, resend, report and deadline.
-use super::{ordering::in_progress, reply};
+use super::{ordering::in_progress, results::reply, state::transparent_writes::WriteRecord};
 use crate::{
-    approval::reason,
-    auth::RequestContext,
+    access::RequestContext,
     limits,
+    operation::approval::reason,
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
-    state::{ApplyContext, State, gateway::transparent_writes::WriteRecord},
+    state::{ApplyContext, State},
 };
 use alloc::format;
 use ringfence_protocol::{

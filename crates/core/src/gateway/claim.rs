@@ -1,12 +1,11 @@
 //! Claims of gateway operations, and the lease that covers them.
-use super::{keys::has_same_details, reply};
+use super::{keys::has_same_details, results::reply, state::calls::CallRecord};
 use crate::{
-    auth::{RequestContext, Subject, owner_of},
+    access::{RequestContext, Subject, owner_of},
     command::RequestKey,
-    operation::claim::Claim,
+    operation::{claim::Claim, policy::requirements::Requirements},
     outcome::{Refusal, Reply, Success, operation::OperationReply},
-    policy::Requirements,
-    state::{ApplyContext, State, digest::KeyId, gateway::calls::CallRecord},
+    state::{ApplyContext, State, digest::KeyId},
 };
 use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, RunId, Tenant,

@@ -3,13 +3,15 @@
 //! A business key can lead a request with a new key to an identical operation, which the gateway then executes. From
 //! then on the key stands for that operation, or it could be used for a second effect.
 use crate::{
-    auth::RequestContext,
+    access::{
+        RequestContext,
+        state::records::{RecordedResult, RequestRecord},
+    },
     limits,
     operation::claim::Claim,
     outcome::Refusal,
     state::{
         State,
-        access::records::{RecordedResult, RequestRecord},
         digest::{Digest, KeyId},
     },
     time::Timer,

@@ -4,6 +4,8 @@
 //! overlapping operation is running or unknown.
 mod attempts;
 mod claim;
+pub(crate) mod command;
+pub(crate) mod state;
 
 mod keys;
 mod ordering;
@@ -16,24 +18,24 @@ pub use claim::operation_request;
 pub(crate) use transparent::is_related;
 
 use crate::{
-    auth::{RequestContext, Subject, done},
-    command::{Actor, gateway::GatewayRequest, validation::invalid},
+    access::{RequestContext, Subject},
+    command::Actor,
+    fields::invalid,
     freeze::check_unfrozen,
-    outcome::{Refusal, Reply, Success},
+    operation::state::tables::ApprovalIndex,
+    outcome::{Refusal, Success},
     permission::Caller,
-    state::{ApplyContext, State, empty_reply, operations::tables::ApprovalIndex},
+    state::{ApplyContext, State, empty_reply},
 };
-use alloc::{boxed::Box, format, vec::Vec};
+use alloc::{format, vec::Vec};
+use command::GatewayRequest;
+use results::reply;
 use ringfence_protocol::{
     OperationId, Principal, Reason, Role, RunId, Tenant,
     api::{ApprovalState, CreateOperation, TokenRole},
     gateway::{GatewayFreeze, GatewayStatus, OperationKind},
     refusal::Violation,
 };
-
-fn reply(status: GatewayStatus) -> Success {
-    done(Reply::Gateway(Box::new(status)))
-}
 
 impl Subject {
     /// Whether the caller may read the commands and results of `owner`.

@@ -1,16 +1,14 @@
 //! The order of reads and writes on overlapping resources.
+use super::state::{
+    transparent_writes::{Hold, WriteRecord},
+    versions::ancestors,
+};
 use crate::{
-    auth::Subject,
+    access::Subject,
     collections::OrdSet,
+    operation::state::tables::OperationIndex,
     outcome::{Refusal, operation::OperationRefusal},
-    state::{
-        State,
-        gateway::{
-            transparent_writes::{Hold, WriteRecord},
-            versions::ancestors,
-        },
-        operations::tables::OperationIndex,
-    },
+    state::State,
     stored::digest::Sha256,
 };
 use alloc::{format, string::String, sync::Arc};

@@ -1,9 +1,14 @@
 //! The stored responses of gateway operations.
-use crate::state::State;
+use crate::{
+    access::done,
+    outcome::{Reply, Success},
+    state::State,
+};
+use alloc::boxed::Box;
 use ringfence_protocol::{
     OperationId,
     api::{Operation, OperationResult},
-    gateway::{STORED_VERSION, UNCONFIRMED},
+    gateway::{GatewayStatus, STORED_VERSION, UNCONFIRMED},
 };
 use serde_json::json;
 
@@ -35,4 +40,8 @@ impl State {
             operation.result = Some(OperationResult { body, ..result });
         }
     }
+}
+
+pub(super) fn reply(status: GatewayStatus) -> Success {
+    done(Reply::Gateway(Box::new(status)))
 }

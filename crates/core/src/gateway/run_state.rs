@@ -1,12 +1,12 @@
 //! The locks and the MCP sessions of active runs, which every gateway replica must see.
-use super::reply;
+use super::{results::reply, state::locks::LockRecord};
 use crate::{
-    approval::GrantedApproval,
-    auth::RequestContext,
-    command::{LeaseAttributes, LeaseRequest, Terms},
+    access::RequestContext,
+    lease::command::{LeaseAttributes, LeaseRequest, Terms},
     limits,
+    operation::approval::GrantedApproval,
     outcome::{Refusal, Success},
-    state::{ApplyContext, State, gateway::locks::LockRecord},
+    state::{ApplyContext, State},
 };
 use alloc::{format, string::String};
 use ringfence_protocol::{

@@ -1,26 +1,25 @@
 //! The connection between the lessor and the features that are built on leases: operations, policies, jobs and the
 //! gateway.
 //!
-//! Each function makes one change in the lessor, and passes its result to the features that follow it. All grants and
-//! ends go through here, so that none of them misses one.
-use crate::{
+//! `mod.rs` reports every grant and every end here, so that none of those features misses one.
+use super::{
     command::{
-        LeaseRequest, RequestKind,
+        LeaseRequest,
         presence::{PresenceReport, ReporterId},
-        validation::invalid,
     },
-    lessor::records::LeaseRecord,
+    lessor::{EndedLease, records::LeaseRecord},
+};
+use crate::{
+    command::RequestKind,
+    fields::invalid,
+    job::state::private_scopes::{is_private, requested_entries},
     limits,
-    outcome::{GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd, operation::OperationReply},
-    state::{
-        ApplyContext, State, empty_reply,
-        jobs::private_scopes::{is_private, requested_entries},
-    },
-    stored::digest::KeyId,
+    outcome::{GrantedLease, ObjectKind, Refusal, Reply, Success, operation::OperationReply},
+    state::{ApplyContext, State, empty_reply},
 };
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, Mode, Reason, RunId, Tenant,
+    LeaseId, Mode, RunId, Tenant,
     api::{Lease, Previous, RunState, WriteSetEntry},
     problem::EndReason,
     refusal::Limit,
@@ -73,14 +72,8 @@ impl State {
         Ok(())
     }
 
-    /// Grants a request that has no blockers.
-    pub(crate) fn grant(
-        &mut self,
-        run: RunId,
-        request: LeaseRequest,
-        key: Option<KeyId>,
-        apply: &mut ApplyContext,
-    ) {
+    /// Reports a grant that is about to be made. Returns the previous holders of its scopes, which its run is told.
+    pub(super) fn before_grant(&mut self, run: RunId, request: &LeaseRequest) -> Vec<Previous> {
         // The run never sees an automatic lease. So that cannot inform it, and does not make up for a lost lease.
         let mut previous = Vec::new();
         if !self.lessor.is_automatic(request.id) {
@@ -91,27 +84,23 @@ impl State {
                 .iter()
                 .for_each(|entry| self.gateway.run_histories_mut().record_grant(run, &entry.scope));
         }
+
         self.displace_locks(run, &request.write_set);
         if self.lessor.run(run).is_some_and(|it| self.freeze_of(&it.tenant, &request.write_set).is_some()) {
             self.pause_run(run);
         }
         self.credit_pause(run);
-
-        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
-        self.lessor.grant(run, request, key, previous, context);
+        previous
     }
 
-    /// Ends a lease, if it is held.
-    pub(crate) fn end_lease(
+    /// Reports the end of a lease. Returns whether an operation under it has an unknown outcome.
+    pub(super) fn after_end(
         &mut self,
         lease: LeaseId,
         reason: EndReason,
-        note: Option<Reason>,
+        ended: &EndedLease,
         apply: &mut ApplyContext,
-    ) {
-        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
-        let Some(ended) = self.lessor.end(lease, reason, note, context) else { return };
-
+    ) -> bool {
         // A run that has lost a lease gets no automatic one there, or it could write as if nothing had happened.
         let is_lost = !reason.is_clean() && reason != EndReason::RunEnded && !ended.was_automatic;
         if is_lost && self.features().records_lost_leases() {
@@ -119,21 +108,9 @@ impl State {
                 self.gateway.run_histories_mut().record_loss(ended.run, &entry.scope, lease, reason);
             }
         }
+
         apply.interrupted.extend(self.jobs.assignment_of(ended.run));
-
-        let is_in_doubt = self.mark_unknown_under(lease, reason, apply);
-        self.lessor.retain(&ended, is_in_doubt);
-    }
-
-    /// Ends a wait without granting the lease, if it is waiting.
-    pub(crate) fn leave_queue(&mut self, lease: LeaseId, why: WaitEnd, apply: &mut ApplyContext) {
-        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
-        let Some(ended) = self.lessor.leave_queue(lease, why, context) else { return };
-
-        if let Some(key) = ended.key {
-            self.release_key(key, why);
-        }
-        apply.interrupted.extend(self.jobs.assignment_of(ended.run));
+        self.mark_unknown_under(lease, reason, apply)
     }
 
     // A gateway's queued write has a ticket with a lease ID, so the messages about waiters' presence cover it too.

@@ -1,12 +1,14 @@
 //! Break-glass acquisition: an admin preempts other holders in an emergency.
-use crate::{
-    auth::{RequestContext, owner_of, runs::RunRequest},
+use super::{
     command::{BreakGlassRequest, LeaseRequest},
     lessor::blockers::{BlockerKind, LeaseRequestRef},
+};
+use crate::{
+    access::{RequestContext, owner_of, runs::RunRequest, state::records::Owner},
     limits,
     outcome::{Refusal, Success},
     permission::Permission,
-    state::{ApplyContext, State, access::records::Owner},
+    state::{ApplyContext, State},
     stored::text,
 };
 use alloc::collections::{BTreeMap, BTreeSet};

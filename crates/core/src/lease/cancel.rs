@@ -3,13 +3,13 @@
 //! A client that lost the response or stopped waiting can ensure that it holds no lease, whether or not the
 //! request has arrived.
 use crate::{
-    auth::{RequestContext, done, effective_run},
+    access::{
+        RequestContext, done, effective_run,
+        state::records::{Owner, RecordedResult, RequestRecord},
+    },
     limits,
     outcome::{Refusal, Reply, Success, WaitEnd},
-    state::{
-        ApplyContext, State,
-        access::records::{Owner, RecordedResult, RequestRecord},
-    },
+    state::{ApplyContext, State},
     stored::digest::{Digest, KeyId},
     time::Timer,
 };

@@ -1,7 +1,9 @@
 //! Rejecting the waiters of deadlocks that no new request has closed, or that were too large to find at once.
-use crate::{
+use super::{
     command::DeadlockReport,
     lessor::{backlog::Suspects, records::WaiterRecord},
+};
+use crate::{
     outcome::{Success, WaitEnd},
     state::{ApplyContext, State, empty_reply},
 };

@@ -1,7 +1,9 @@
 //! Granting the waiters that a change has unblocked.
-use crate::{
+use super::{
     command::LeaseRequest,
     lessor::{backlog::Suspects, handoff::Candidates, pools::Availability, records::WaiterRecord},
+};
+use crate::{
     outcome::WaitEnd,
     state::{ApplyContext, State},
 };

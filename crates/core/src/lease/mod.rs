@@ -1,27 +1,30 @@
 //! The requests about leases: who may make them, their retries, and their responses.
 //!
-//! The [lessor](crate::lessor) keeps the leases themselves. `additions.rs` connects it to operations, jobs and the
+//! The [lessor] keeps the leases themselves. `additions.rs` connects it to operations, jobs and the
 //! gateway, and can be skipped by a reader who wants to understand leases.
 mod additions;
 mod break_glass;
 mod cancel;
+pub(crate) mod command;
 mod deadlocks;
 mod handoff;
+pub(crate) mod lessor;
 mod renewals;
 pub(crate) mod views;
 mod waits;
 
 use crate::{
-    auth::{RequestContext, done, effective_run},
-    command::LeaseRequest,
-    lessor::{blockers::LeaseRequestRef, pools::Availability, records::RunRecord},
-    outcome::{ObjectKind, Refusal, Reply, Success, WaitEnd},
-    state::{
-        ApplyContext, State,
-        access::records::{Owner, RecordedResult},
+    access::{
+        RequestContext, done, effective_run,
+        state::records::{Owner, RecordedResult},
     },
+    outcome::{ObjectKind, Refusal, Reply, Success, WaitEnd},
+    state::{ApplyContext, State},
+    stored::digest::KeyId,
 };
 use alloc::format;
+use command::LeaseRequest;
+use lessor::{blockers::LeaseRequestRef, pools::Availability, records::RunRecord};
 use ringfence_protocol::{Fence, LeaseId, Reason, RunId, problem::EndReason};
 
 impl State {
@@ -72,6 +75,34 @@ impl State {
         let key = self.record_key(context, owner, RecordedResult::Lease(lease));
         self.grant(run, request, key, apply);
         done(self.lease_reply(lease, apply.wall).expect("the lease was just granted"))
+    }
+
+    /// Grants a request that has no blockers. Every grant is made here, including those to waiters in `handoff.rs`.
+    pub(crate) fn grant(
+        &mut self,
+        run: RunId,
+        request: LeaseRequest,
+        key: Option<KeyId>,
+        apply: &mut ApplyContext,
+    ) {
+        let previous = self.before_grant(run, &request);
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        self.lessor.grant(run, request, key, previous, context);
+    }
+
+    /// Ends a lease, if it is held. Every lease ends here, whether it is released, is revoked or expires.
+    pub(crate) fn end_lease(
+        &mut self,
+        lease: LeaseId,
+        reason: EndReason,
+        note: Option<Reason>,
+        apply: &mut ApplyContext,
+    ) {
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        let Some(ended) = self.lessor.end(lease, reason, note, context) else { return };
+
+        let is_in_doubt = self.after_end(lease, reason, &ended, apply);
+        self.lessor.retain(&ended, is_in_doubt);
     }
 
     /// Releases or dequeues a lease, or reports how it already ended. The lease is identified by ID, so a

@@ -1,6 +1,6 @@
 //! Requests to renew one lease, a batch of leases, or all leases of a run.
 use crate::{
-    auth::{RequestContext, done},
+    access::{RequestContext, done},
     outcome::{ObjectKind, Refusal, Renewed, Reply, Success},
     state::State,
 };

@@ -1,11 +1,13 @@
 //! Leases as clients see them: views, grants, queue positions and the outcomes of waits.
-use super::additions::shown_entries;
-use crate::{
-    auth::Subject,
+use super::{
+    additions::shown_entries,
     lessor::{
         blockers::LeaseRequestRef,
         records::{WaitRecord, WaiterRecord},
     },
+};
+use crate::{
+    access::Subject,
     outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd, WaitingLease},
     state::State,
     time::Now,

@@ -1,14 +1,17 @@
 //! Requests that wait for a lease: joining the queue, keepalives, and the idempotency key of a failed wait.
-use crate::{
-    auth::{RequestContext, done},
-    command::{LeaseRequest, Request, RequestKind, presence::ReporterId},
+use super::{
+    command::{LeaseRequest, presence::ReporterId},
     lessor::blockers::LeaseRequestRef,
+};
+use crate::{
+    access::{
+        RequestContext, done,
+        state::records::{Owner, RecordedResult},
+    },
+    command::{Request, RequestKind},
     limits,
     outcome::{Refusal, Success, WaitEnd},
-    state::{
-        ApplyContext, State,
-        access::records::{Owner, RecordedResult},
-    },
+    state::{ApplyContext, State},
     stored::digest::KeyId,
     time::Timer,
 };
@@ -123,5 +126,16 @@ impl State {
         } else {
             self.drop_key(key);
         }
+    }
+
+    /// Ends a wait without granting the lease, if it is waiting.
+    pub(crate) fn leave_queue(&mut self, lease: LeaseId, why: WaitEnd, apply: &mut ApplyContext) {
+        let context = &mut apply.for_lessor(self.log_ms, &mut self.deadlines);
+        let Some(ended) = self.lessor.leave_queue(lease, why, context) else { return };
+
+        if let Some(key) = ended.key {
+            self.release_key(key, why);
+        }
+        apply.interrupted.extend(self.jobs.assignment_of(ended.run));
     }
 }

@@ -2,18 +2,22 @@
 //!
 //! They are checked against a fixed-size summary with the idempotency key, fingerprint, business key and outcome. The
 //! summary is in memory, or comes with the request: see [`super::lookup`].
+use super::{
+    command::OperationRequest,
+    state::archive::{business_digest, outcome_digest},
+};
 use crate::{
-    auth::RequestContext,
-    command::operation::OperationRequest,
+    access::{
+        RequestContext,
+        state::records::{Owner, RecordedResult},
+    },
     outcome::{
         ObjectKind, Refusal, Reply, Success,
         operation::{Archived, OperationRefusal, OperationReply},
     },
     state::{
         State,
-        access::records::{Owner, RecordedResult},
         digest::{Digest, KeyId},
-        operations::archive::{business_digest, outcome_digest},
     },
     stored::archive_entry::OperationSummary,
 };

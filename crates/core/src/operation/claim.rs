@@ -1,21 +1,20 @@
 //! Claims: binding an idempotency key to one operation before any side effect occurs.
-use super::names::Name;
-use crate::{
+use super::{
     approval::supersede::update_expected_versions,
-    auth::{RequestContext, owner_of},
+    names::Name,
+    policy::requirements::Requirements,
+    state::tables::{OperationIndex, weight},
+};
+use crate::{
+    access::{RequestContext, owner_of},
     freeze::check_unfrozen,
     limits,
     outcome::{
         Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
     },
-    policy::Requirements,
     quota::SharedCapacity,
-    state::{
-        ApplyContext, State,
-        digest::KeyId,
-        operations::tables::{OperationIndex, weight},
-    },
+    state::{ApplyContext, State, digest::KeyId},
 };
 use alloc::{boxed::Box, string::String, sync::Arc};
 use ringfence_protocol::{

@@ -1,7 +1,10 @@
 //! The operation lifecycle, from start by a single executor to a known outcome.
-use crate::{
+use super::{
     approval::reason,
-    auth::{RequestContext, Subject},
+    state::tables::{ApprovalTimer, OperationIndex},
+};
+use crate::{
+    access::{RequestContext, Subject},
     freeze::check_unfrozen,
     limits,
     outcome::{
@@ -9,10 +12,7 @@ use crate::{
         operation::{ApprovalRefusal, OperationRefusal},
     },
     permission::Caller,
-    state::{
-        ApplyContext, State,
-        operations::tables::{ApprovalTimer, OperationIndex},
-    },
+    state::{ApplyContext, State},
     stored::text,
 };
 use alloc::{format, sync::Arc, vec::Vec};
@@ -220,7 +220,7 @@ impl State {
             ));
         }
         let lease = lease.or(operation.lease).ok_or_else(|| {
-            crate::command::validation::invalid(
+            crate::fields::invalid(
                 "lease",
                 "`lease` is required to start an operation that was created without one",
             )

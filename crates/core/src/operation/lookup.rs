@@ -3,15 +3,16 @@
 //! The node that receives a request asks [`State::lookups_for`] which keys to search for in its archive, and proposes
 //! the result with the request. `apply` computes the keys again. It rejects the request unless the search covered all
 //! of them, and every entry that has left the cache since. A missing entry therefore never looks like an unused key.
+use super::{
+    command::OperationRequest,
+    state::{archive::business_digest, tables::ApprovalSubject},
+};
 use crate::{
-    auth::{Subject, owner_of},
-    command::{Actor, ClientRequest, RequestKind, gateway::GatewayRequest, operation::OperationRequest},
+    access::{Subject, owner_of},
+    command::{Actor, ClientRequest, RequestKind},
+    gateway::command::GatewayRequest,
     outcome::{Refusal, operation::OperationRefusal},
-    state::{
-        State,
-        digest::KeyId,
-        operations::{archive::business_digest, tables::ApprovalSubject},
-    },
+    state::{State, digest::KeyId},
     stored::archive_entry::{ArchiveEntry, ArchiveLookup, LookupKey},
 };
 use alloc::vec::Vec;

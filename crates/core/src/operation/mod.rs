@@ -9,8 +9,12 @@
 //! - An operation has one executor at a time.
 //! - A running operation becomes `unknown` in the log entry that ends its executor's lease.
 //! - An approval is used once, and only for the operation shown to the approver.
+pub(crate) mod approval;
 mod archive;
 pub(crate) mod claim;
+pub(crate) mod command;
+pub(crate) mod policy;
+pub(crate) mod state;
 
 mod lifecycle;
 pub(crate) mod lookup;
@@ -22,13 +26,13 @@ mod retention;
 mod unapproved;
 
 use crate::{
-    approval::allowances,
-    auth::{RequestContext, done, owner_of},
-    command::operation::OperationRequest,
+    access::{RequestContext, done, owner_of, state::records::RecordedResult},
     outcome::{ObjectKind, Refusal, Reply, Success, operation::OperationReply},
-    state::{ApplyContext, State, access::records::RecordedResult},
+    state::{ApplyContext, State},
 };
 use alloc::boxed::Box;
+use approval::allowances;
+use command::OperationRequest;
 use ringfence_protocol::api::CancelReason;
 
 impl State {

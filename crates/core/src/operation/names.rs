@@ -5,15 +5,15 @@
 //! reports a [`PermanentKey`], which each node appends to a journal that never expires.
 //!
 //! Memory holds only the newest records. The others come with the request, as [archive entries](super::lookup) do.
+use super::{command::OperationRequest, state::archive::business_digest};
 use crate::{
-    auth::Subject,
-    command::{ClientRequest, RequestKind, assignment::AssignmentRequest, operation::OperationRequest},
+    access::{Subject, state::records::Owner},
+    command::{ClientRequest, RequestKind},
+    job::command::AssignmentRequest,
     outcome::{ArchiveRecord, Refusal, operation::OperationRefusal},
     state::{
         ApplyContext, State,
-        access::records::Owner,
         digest::{Digest, KeyId},
-        operations::archive::business_digest,
     },
     stored::{
         archive_entry::LookupKey,

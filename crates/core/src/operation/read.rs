@@ -1,15 +1,13 @@
 //! Queries for operations, approvals and policies.
-use crate::{
+use super::{
     approval::statements::IN_PROGRESS_VALIDITY_MS,
-    auth::{Subject, allow_list::first_outside},
+    state::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
+};
+use crate::{
+    access::{Subject, allow_list::first_outside, state::records::Owner},
     outcome::{ObjectKind, Refusal, operation::Archived},
     permission::Permission,
-    state::{
-        Now, State,
-        access::records::Owner,
-        digest::KeyId,
-        operations::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
-    },
+    state::{Now, State, digest::KeyId},
 };
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::ops::Range;

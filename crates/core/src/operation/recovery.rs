@@ -1,12 +1,12 @@
 //! Transitions that let an interrupted or abandoned operation proceed without a person.
+use super::{command::Recovery, state::tables::ApprovalRecord};
 use crate::{
-    auth::RequestContext,
-    command::operation::Recovery,
+    access::RequestContext,
     outcome::{
         Refusal,
         operation::{ApprovalRefusal, OperationRefusal},
     },
-    state::{ApplyContext, State, operations::tables::ApprovalRecord},
+    state::{ApplyContext, State},
     stored::text,
 };
 use alloc::{format, sync::Arc};

@@ -1,10 +1,10 @@
 //! The life of a finished operation: in memory, archived with a cached entry, only on disk, and expired.
-use super::names::Name;
+use super::{command::retention::Retention, names::Name};
 use crate::{
-    command::retention::Retention,
+    access::state::records::RecordedResult,
     limits,
     outcome::{ArchiveRecord, ArchivedOperation, Success},
-    state::{ApplyContext, State, access::records::RecordedResult, digest::KeyId, empty_reply},
+    state::{ApplyContext, State, digest::KeyId, empty_reply},
     stored::{
         archive_entry::{ArchiveEntry, ExpiredEntries},
         permanent_key::PermanentKey,

@@ -5,7 +5,7 @@
 //! the effect, because another job may have executed the function under the derived key.
 use super::claim::Claim;
 use crate::{
-    auth::{RequestContext, owner_of},
+    access::{RequestContext, owner_of},
     outcome::Refusal,
     state::{ApplyContext, State, digest::KeyId},
 };

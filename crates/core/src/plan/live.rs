@@ -1,7 +1,7 @@
 //! Conflict detection between jobs and held leases. This is the only part of planning that reads the state.
 use crate::{
-    auth::Subject,
-    lessor::index::scopes::ScopeIndex,
+    access::Subject,
+    lease::lessor::index::scopes::ScopeIndex,
     outcome::Refusal,
     permission::Permission,
     state::{Now, State},

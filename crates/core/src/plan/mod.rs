@@ -15,7 +15,7 @@ mod waves;
 pub use live::{BlockerQuery, LiveBlockers};
 
 use crate::{
-    command::validation::{check_breadth, check_count, first_overlap, invalid, overlap_detail},
+    fields::{check_breadth, check_count, first_overlap, invalid, overlap_detail},
     outcome::Refusal,
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};

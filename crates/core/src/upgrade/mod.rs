@@ -13,9 +13,9 @@
 //! | `retention.rs` | Finished operations and jobs that stay in memory |
 //! | `deadlocks.rs` | The search for deadlocks after each change |
 //! | `open_work.rs` | Sagas and assignments without a history that are still open |
-mod assignments;
 mod deadlocks;
 mod features;
+mod jobs;
 pub mod level;
 mod open_work;
 mod raise;

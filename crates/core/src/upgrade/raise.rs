@@ -1,10 +1,10 @@
 //! Raising the feature level, and the conversions of the state that a new level needs.
 use super::level;
 use crate::{
-    lessor::upgrade::Rules,
-    operation::names::Name,
+    lease::lessor::upgrade::Rules,
+    operation::{names::Name, state::tables::OperationIndex},
     outcome::Success,
-    state::{State, empty_reply, operations::tables::OperationIndex},
+    state::{State, empty_reply},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{OperationState, api::RunState};

@@ -2,9 +2,9 @@
 //!
 //! Today's check is in `gateway/transparent/check/`. It still respects the reads and changes that this one has left.
 use crate::{
-    gateway::is_related,
+    gateway::{is_related, state::upgrade::LegacyBasis},
     outcome::Refusal,
-    state::{ApplyContext, State, gateway::upgrade::LegacyBasis},
+    state::{ApplyContext, State},
 };
 use alloc::vec::Vec;
 use core::iter::once;

@@ -4,11 +4,11 @@ use super::level::{
     JOB_IDENTITY, JOBS, JOURNAL, OPERATIONS, POSITIONS, QUEUE, RECOVERY,
 };
 use crate::{
-    command::{
-        Request, RequestKind, assignment::AssignmentRequest, gateway::GatewayRequest,
-        operation::OperationRequest,
-    },
+    command::{Request, RequestKind},
+    gateway::command::GatewayRequest,
+    job::command::AssignmentRequest,
     limits,
+    operation::command::OperationRequest,
     outcome::Refusal,
     state::State,
 };

@@ -1,10 +1,8 @@
 //! What a run or a job waits for besides leases.
 use crate::{
     limits::MAX_LISTED_BLOCKERS,
-    state::{
-        Now, State,
-        operations::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
-    },
+    operation::state::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
+    state::{Now, State},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{

@@ -6,11 +6,12 @@ mod causes;
 mod stuck;
 
 use crate::{
-    auth::Subject,
+    access::Subject,
+    job::state::assignments::Phase,
     limits::MAX_LISTED_BLOCKERS,
     outcome::{ObjectKind, Refusal},
     permission::{Caller, Permission},
-    state::{Now, State, jobs::assignments::Phase},
+    state::{Now, State},
 };
 use alloc::{collections::BTreeSet, string::ToString, vec::Vec};
 use ringfence_protocol::{

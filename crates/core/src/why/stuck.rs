@@ -4,9 +4,10 @@
 //! are recorded by `apply`, in `assignment/attention.rs`.
 use super::causes::denial;
 use crate::{
-    lessor::records::LeaseRecord,
+    job::state::assignments::Phase,
+    lease::lessor::records::LeaseRecord,
     limits,
-    state::{Now, State, jobs::assignments::Phase},
+    state::{Now, State},
 };
 use alloc::collections::BTreeMap;
 use ringfence_protocol::{

@@ -3,7 +3,7 @@
 //! The gateway must query the server for each push, so it does not if the policy lets every discard pass.
 use super::Step;
 use crate::{
-    policy::discards,
+    operation::policy::discards,
     state::{State, digest::Digest},
 };
 use alloc::vec::Vec;

@@ -8,7 +8,11 @@
 //! If that rejection is lost, the copy may still arrive, and meet other rows. A resend has the same lease, so it cannot fence
 //! that copy out. Each copy's grant therefore has a private scope, which a lookup with a fence of its own takes over.
 use super::Step;
-use crate::state::{ApplyContext, State, gateway::calls::GuardRecord, operations::tables::ApprovalRecord};
+use crate::{
+    gateway::state::calls::GuardRecord,
+    operation::state::tables::ApprovalRecord,
+    state::{ApplyContext, State},
+};
 use alloc::{boxed::Box, vec::Vec};
 use core::iter::once;
 use ringfence_protocol::{

@@ -1,14 +1,15 @@
 //! Automatic leases: ordinary leases that the cluster requests for a write, and releases when it can no longer land.
 use super::Step;
 use crate::{
-    command::{
-        LeaseAttributes, LeaseRequest, Terms,
-        validation::{check_breadth, check_min_segments},
+    fields::{check_breadth, check_min_segments},
+    gateway::state::transparent_writes::WriteRecord,
+    lease::{
+        command::{LeaseAttributes, LeaseRequest, Terms},
+        lessor::blockers::{BlockerKind, LeaseRequestRef},
     },
-    lessor::blockers::{BlockerKind, LeaseRequestRef},
     limits,
     outcome::{Refusal, WaitEnd},
-    state::{ApplyContext, State, gateway::transparent_writes::WriteRecord},
+    state::{ApplyContext, State},
     stored::text,
 };
 use alloc::{format, vec::Vec};

@@ -17,16 +17,19 @@ mod waiting;
 
 pub(crate) use undone::is_related;
 
-use super::{keys::has_same_details, reply};
+use super::{
+    command::WriteIds,
+    keys::has_same_details,
+    results::reply,
+    state::transparent_writes::{WriteProgress, WriteRecord},
+};
 use crate::{
-    auth::{RequestContext, owner_of},
-    command::gateway::WriteIds,
+    access::{RequestContext, owner_of},
     operation::claim::Claim,
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{
         ApplyContext, State,
         digest::{Digest, KeyId},
-        gateway::transparent_writes::{WriteProgress, WriteRecord},
     },
 };
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};

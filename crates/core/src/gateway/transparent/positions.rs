@@ -2,14 +2,13 @@
 //!
 //! The cluster only carries them from a run's reads to its writes. The guard decides whether a write conflicts.
 use super::Step;
-use crate::state::{
-    State,
-    digest::Digest,
-    gateway::{
+use crate::{
+    gateway::state::{
         calls::SentPositions,
         read_positions::{DatabaseOf, Positions, ReadTime},
     },
-    jobs::records::History,
+    job::state::records::History,
+    state::{State, digest::Digest},
 };
 use alloc::{boxed::Box, string::String};
 use ringfence_protocol::{OperationId, ReadPositions, RunId, api::Operation, upgrade};

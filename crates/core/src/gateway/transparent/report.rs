@@ -1,8 +1,5 @@
 //! The gateway writes that explain the state of a resource to a person.
-use crate::{
-    auth::Subject,
-    state::{State, operations::tables::OperationIndex},
-};
+use crate::{access::Subject, operation::state::tables::OperationIndex, state::State};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{
     OperationState, Reason, ResourceId,

@@ -4,10 +4,8 @@
 //! memory, until its tenant's quota rejects new work.
 use crate::{
     limits,
-    state::{
-        ApplyContext, State,
-        operations::tables::{OperationIndex, weight},
-    },
+    operation::state::tables::{OperationIndex, weight},
+    state::{ApplyContext, State},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{OperationId, OperationState, Tenant};

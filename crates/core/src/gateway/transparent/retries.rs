@@ -4,16 +4,13 @@
 //! final response. The confirmation is positive, so that a replica that dies before it responds causes no second effect.
 use super::Step;
 use crate::{
+    gateway::state::{
+        run_history::{InTransit, Undelivered},
+        transparent_writes::WriteRecord,
+    },
     limits,
     outcome::Refusal,
-    state::{
-        State,
-        digest::Digest,
-        gateway::{
-            run_history::{InTransit, Undelivered},
-            transparent_writes::WriteRecord,
-        },
-    },
+    state::{State, digest::Digest},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{

@@ -5,7 +5,7 @@
 use super::Step;
 use crate::{
     Refusal,
-    auth::owner_of,
+    access::owner_of,
     gateway::{keys::has_same_details, operation_request},
     state::{ApplyContext, State, digest::KeyId},
 };

@@ -1,15 +1,13 @@
 //! The consequences of a write's outcome: its lease, the hold on its resources, and the end of that hold.
 use super::NotSent;
 use crate::{
-    auth::RequestContext,
-    command::operation::OperationRequest,
-    state::{
-        ApplyContext, State,
-        gateway::{
-            calls::CallRecord,
-            transparent_writes::{Hold, WriteRecord},
-        },
+    access::RequestContext,
+    gateway::state::{
+        calls::CallRecord,
+        transparent_writes::{Hold, WriteRecord},
     },
+    operation::command::OperationRequest,
+    state::{ApplyContext, State},
 };
 use alloc::sync::Arc;
 use ringfence_protocol::{

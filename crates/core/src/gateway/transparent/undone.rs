@@ -2,12 +2,11 @@
 //!
 //! None of this applies to a create, whose `overwrites` is never set.
 use crate::{
-    gateway::ordering::is_at_or_above,
-    state::{
-        State,
-        digest::Digest,
-        gateway::{object_state::StoredState, run_history::Undelivered},
+    gateway::{
+        ordering::is_at_or_above,
+        state::{object_state::StoredState, run_history::Undelivered},
     },
+    state::{State, digest::Digest},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{

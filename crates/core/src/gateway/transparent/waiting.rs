@@ -5,9 +5,10 @@
 //! waits for one of the first, so the two queues cannot deadlock.
 use super::NotSent;
 use crate::{
-    lessor::index::wait_queue::Seq,
+    gateway::state::transparent_writes::Ticket,
+    lease::lessor::index::wait_queue::Seq,
     limits,
-    state::{ApplyContext, State, digest::Digest, gateway::transparent_writes::Ticket},
+    state::{ApplyContext, State, digest::Digest},
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{

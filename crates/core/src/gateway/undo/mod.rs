@@ -2,10 +2,10 @@
 pub(crate) mod history;
 
 use crate::{
-    approval::GrantedApproval,
     limits,
+    operation::{approval::GrantedApproval, state::tables::Decision},
     outcome::Refusal,
-    state::{ApplyContext, State, operations::tables::Decision},
+    state::{ApplyContext, State},
 };
 
 use ringfence_protocol::{

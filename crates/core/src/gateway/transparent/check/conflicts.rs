@@ -1,12 +1,15 @@
 //! Decides whether a write of one object would replace a change that its run has not seen.
-use super::{Owner, effects::is_setting, lookup::first_listing};
-use crate::state::{
-    State,
-    gateway::{
+use super::{
+    effects::is_setting,
+    lookup::{Owner, first_listing},
+};
+use crate::{
+    gateway::state::{
         bases::Basis,
         change_log::{ChangeRecord, Reach},
         object_state::{FieldKey, StoredState},
     },
+    state::State,
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{

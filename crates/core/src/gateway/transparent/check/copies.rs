@@ -2,16 +2,16 @@
 //!
 //! A run is not sequential: its tasks and tools read by themselves, and retry with an old body. So a later read does not
 //! vouch for an earlier one, and the run's own write can outdate a copy.
-use super::{Owner, verdict::Candidate};
-use crate::state::{
-    State,
-    gateway::{
+use super::{lookup::Owner, verdict::Candidate};
+use crate::{
+    gateway::state::{
         bases::Basis,
         change_log::{ChangeRecord, Reach},
         copies::Copies,
         object_state::{FieldKey, StoredState},
     },
-    jobs::records::CallState,
+    job::state::records::CallState,
+    state::State,
 };
 use alloc::format;
 use ringfence_protocol::{

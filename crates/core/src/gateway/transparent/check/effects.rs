@@ -1,14 +1,14 @@
 //! The effect of a write on the change log, and on the bases of its own run.
-use super::{Owner, objects_of};
-use crate::state::{
-    ApplyContext, State,
-    gateway::{
+use super::lookup::{Owner, objects_of};
+use crate::{
+    gateway::state::{
         bases::{Basis, BasisKey},
         calls::CallRecord,
         change_log::{ChangeRecord, Reach},
         copies::Copies,
         object_state::{FieldKey, StoredState},
     },
+    state::{ApplyContext, State},
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{

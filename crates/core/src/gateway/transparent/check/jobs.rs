@@ -1,14 +1,14 @@
 //! The check for the writes of a strict job, whose bodies can derive from reads that its run has not made or has repeated.
-use super::{Owner, verdict::Candidate};
-use crate::state::{
-    State,
-    gateway::{
+use super::{lookup::Owner, verdict::Candidate};
+use crate::{
+    gateway::state::{
         bases::{Basis, BasisKey},
         change_log::ChangeRecord,
         object_state::StoredState,
         versions::ancestors,
     },
-    jobs::reads::JobReads,
+    job::state::reads::JobReads,
+    state::State,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use ringfence_protocol::{

@@ -1,17 +1,16 @@
 //! Finds the basis of a run for an object: its own record, or else one that covers it.
-use super::Owner;
-use crate::state::{
-    State,
-    gateway::{
+use crate::{
+    gateway::state::{
         bases::{Basis, RunBases},
         change_log::ChangeRecord,
         object_state::StoredState,
         versions::ancestors,
     },
+    state::State,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    ResourceId, RunId,
+    ResourceId, RunId, Tenant,
     gateway::{CheckRules, Extent},
 };
 
@@ -126,4 +125,14 @@ impl State {
         self.attribute_job_changes(owner.1, &mut changes);
         changes
     }
+}
+
+/// A run and its tenant.
+pub(super) type Owner<'a> = (&'a Tenant, RunId);
+
+pub(super) fn objects_of<'a>(
+    rules: &'a CheckRules,
+    resources: impl Iterator<Item = &'a ResourceId>,
+) -> Vec<&'a ResourceId> {
+    rules.objects.as_ref().map_or_else(|| resources.collect(), |objects| objects.iter().collect())
 }

@@ -15,14 +15,15 @@ mod verdict;
 
 use super::Step;
 use crate::{
-    outcome::Refusal,
-    state::{
-        State,
-        gateway::{bases::Basis, copies::Copies, object_state::StoredState, transparent_writes::CheckRecord},
+    gateway::state::{
+        bases::Basis, copies::Copies, object_state::StoredState, transparent_writes::CheckRecord,
     },
+    outcome::Refusal,
+    state::State,
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::{iter::once, ops::ControlFlow};
+use lookup::objects_of;
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Tenant,
     api::{Operation, WriteCheck},
@@ -35,18 +36,8 @@ use ringfence_protocol::{
 };
 use verdict::{Candidate, Verdict};
 
-/// A run and its tenant.
-type Owner<'a> = (&'a Tenant, RunId);
-
 /// Continues with the findings to record, or breaks with what the gateway must find out first.
 pub(super) type Checked = ControlFlow<InspectionRequest, Option<Box<WriteCheck>>>;
-
-fn objects_of<'a>(
-    rules: &'a CheckRules,
-    resources: impl Iterator<Item = &'a ResourceId>,
-) -> Vec<&'a ResourceId> {
-    rules.objects.as_ref().map_or_else(|| resources.collect(), |objects| objects.iter().collect())
-}
 
 /// Rejects a write without a read, if its route requires one.
 fn check_required_reads(

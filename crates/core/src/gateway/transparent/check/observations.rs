@@ -1,18 +1,15 @@
 //! The effect of reads, probes and `run accept` on a run's bases.
-use super::Owner;
+use super::lookup::Owner;
 use crate::{
-    auth::{RequestContext, done},
-    outcome::{Refusal, Success},
-    state::{
-        State,
-        digest::Digest,
-        gateway::{
-            bases::{Basis, BasisKey, RunBases},
-            copies::Copies,
-            object_state::{FieldKey, StoredState},
-            read_positions::Positions,
-        },
+    access::{RequestContext, done},
+    gateway::state::{
+        bases::{Basis, BasisKey, RunBases},
+        copies::Copies,
+        object_state::{FieldKey, StoredState},
+        read_positions::Positions,
     },
+    outcome::{Refusal, Success},
+    state::{State, digest::Digest},
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{

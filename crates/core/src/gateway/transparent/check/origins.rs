@@ -1,8 +1,11 @@
 //! The objects that a run may delete without losing the work of others: those that it has created, or has copied.
-use super::{Owner, Step, objects_of};
-use crate::state::{
-    State,
-    gateway::{bases::Basis, object_state::StoredState},
+use super::{
+    Step,
+    lookup::{Owner, objects_of},
+};
+use crate::{
+    gateway::state::{bases::Basis, object_state::StoredState},
+    state::State,
 };
 use ringfence_protocol::{
     OperationState, ResourceId, Tenant,

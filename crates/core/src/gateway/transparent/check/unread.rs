@@ -1,8 +1,8 @@
 //! The check of a write whose run has not read its object. Its body can still come from the read of an earlier run.
 use super::{conflicts::Conflict, verdict::Candidate};
-use crate::state::{
-    State,
-    gateway::{bases::Basis, object_state::StoredState},
+use crate::{
+    gateway::state::{bases::Basis, object_state::StoredState},
+    state::State,
 };
 use ringfence_protocol::gateway::{Extent, ObjectState, WriteKind};
 

@@ -1,14 +1,14 @@
 //! The verdict on a whole write, from the conflicts of its objects.
-use super::{Owner, conflicts::Conflict};
+use super::{conflicts::Conflict, lookup::Owner};
 use crate::{
-    gateway::ordering::is_at_or_above,
-    state::{
-        State,
-        gateway::{
+    gateway::{
+        ordering::is_at_or_above,
+        state::{
             bases::Basis,
             object_state::{FieldKey, StoredState},
         },
     },
+    state::State,
 };
 use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{

@@ -1,0 +1,69 @@
+//! The extension of a run's lifetime.
+use super::{
+    RequestContext, done,
+    state::records::{Owner, RecordedResult},
+};
+use crate::{
+    fields::invalid,
+    limits,
+    outcome::{Refusal, Success},
+    state::State,
+};
+use alloc::{format, vec::Vec};
+use ringfence_protocol::{RunId, api::RunState};
+
+impl State {
+    /// Adds to the lifetime of an active run. For a job, that covers its own run and its worker's.
+    pub(crate) fn extend_run(
+        &mut self,
+        context: &RequestContext,
+        run: RunId,
+        by_ms: u64,
+    ) -> Result<Success, Refusal> {
+        // A job can get a new ID between a request and its retry, so the key belongs to the ID in the request.
+        let owner = Owner::Run(run);
+        let (run, worker) = self.runs_to_extend(context.subject.tenant()?, run);
+        let record = self.accessible_run(&context.subject, run)?;
+        let (state, lifetime_ms) = (record.state, record.expires_at.unix_ms() - record.created_at.unix_ms());
+        if let Some(done) = self.replay(context, &owner)? {
+            return Ok(done);
+        }
+        if state != RunState::Active {
+            return Err(Refusal::RunEnded(run));
+        }
+
+        // A retired signing key is kept for this long, so no credential may be needed for longer.
+        let left_ms =
+            limits::LIFETIME_MS.end().saturating_sub(lifetime_ms.saturating_sub(self.unused_wait_ms(run)));
+        if by_ms > left_ms {
+            let detail = format!(
+                "{run} can last for at most 30 days, which leaves {left_ms} ms to add; add less, or continue the work in a new run"
+            );
+            return Err(invalid("by_ms", detail));
+        }
+
+        for run in [run].into_iter().chain(worker) {
+            self.postpone_end(run, by_ms);
+        }
+        self.record_key(context, &owner, RecordedResult::Run(run));
+        Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
+    }
+
+    /// Moves the end of an active run, and of the leases that it has cut short.
+    fn postpone_end(&mut self, run: RunId, by_ms: u64) {
+        let Some(record) = self.lessor.run(run) else { return };
+        let leases = record.leases.iter().filter_map(|lease| Some((*lease, self.lessor.lease(*lease)?)));
+        let cut_short: Vec<_> = leases
+            .filter(|(_, lease)| lease.deadline_ms == record.deadline_ms)
+            .map(|(id, lease)| (id, u64::from(lease.ttl_ms)))
+            .collect();
+        self.lessor.set_run_deadline(run, record.deadline_ms.saturating_add(by_ms), &mut self.deadlines);
+
+        for (lease, ttl_ms) in cut_short {
+            // An automatic lease must last until its write releases it.
+            let longest_write_ms = limits::GATEWAY_ATTEMPT_MS.end() + limits::SETTLE_MS.end();
+            let ms = if self.lessor.is_automatic(lease) { longest_write_ms } else { ttl_ms };
+            self.lessor.extend_lease(lease, ms, self.log_ms, &mut self.deadlines);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Paused and stuck jobs, which the archive keeps until they finish or are canceled.
+//!
+//! The archive expires from its start, and never past such a job. Once the job is all that keeps older records, the
+//! leader loads it and it is archived again. A leader that is late therefore costs disk space, but never a job.
+use super::state::index::RENEW_NOW;
+use crate::{
+    limits,
+    outcome::{Refusal, Success},
+    quota::SharedCapacity,
+    state::{State, empty_reply},
+    stored::archive_entry::{ArchiveEntry, JobRenewal, LookupKey},
+};
+use alloc::{format, vec::Vec};
+use ringfence_protocol::{RunId, Tenant, refusal::AssignmentRefusal};
+
+impl State {
+    pub(crate) fn is_retained(&self, entry: &ArchiveEntry) -> bool {
+        self.operations.expiry_ms(entry) > self.log_ms
+            || (self.features().keeps_paused_jobs()
+                && entry.job.is_some()
+                && self.jobs.index().tenant_of_kept(RunId::from_bits(entry.id.bits())).is_some())
+    }
+
+    /// Returns the kept job that was archived first, with that log time.
+    pub(crate) fn oldest_kept_job(&self) -> Option<(u64, RunId)> {
+        if !self.features().keeps_paused_jobs() {
+            return None;
+        }
+        self.jobs.index().paused().oldest().into_iter().chain(self.jobs.index().stuck().oldest()).min()
+    }
+
+    /// Returns a job that the leader should move to the end of the archive.
+    #[must_use]
+    pub fn job_to_renew(&self) -> Option<RunId> {
+        let (archived_ms, id) = self.oldest_kept_job()?;
+        (archived_ms == RENEW_NOW || archived_ms < self.retention_cutoff_ms()).then_some(id)
+    }
+
+    pub(crate) fn renew_archived_job(&mut self, renewal: JobRenewal) -> Result<Success, Refusal> {
+        let JobRenewal { id, lookup, part } = renewal;
+        let Some(tenant) = self.jobs.index().tenant_of_kept(id).cloned() else { return Ok(empty_reply()) };
+        let key = LookupKey::from(id);
+        let needed = Vec::from_iter(self.needs_lookup(key).then_some(key));
+
+        match (self.with_lookup(&needed, lookup, |state| Ok(state.locate_job(&tenant, key)))?, part) {
+            (Some(location), None) if !location.is_in_memory => {
+                Err(Refusal::Assignment(id, AssignmentRefusal::Archived(location.name.0, location.numbers)))
+            }
+            // No request waits for the job, so it returns to the archive at once.
+            (Some(location), Some(part)) if !location.is_in_memory => self.add_job_part(location, part, 0),
+            // The records expired before such jobs were kept, or a restore has left out the archive.
+            (Some(_) | None, _) => {
+                self.index_job(id, None);
+                Ok(empty_reply())
+            }
+        }
+    }
+
+    /// Rejects a new job while its tenant has used its share. A job that has begun must still be able to pause.
+    pub(super) fn check_kept_jobs(&self, tenant: &Tenant) -> Result<(), Refusal> {
+        let index = self.jobs.index();
+        let kept = SharedCapacity { bound: limits::MAX_KEPT_JOBS as u64, used: index.kept_len() as u64 };
+        let own = || index.paused().of(tenant).chain(index.stuck().of(tenant)).count() as u64;
+        if !self.features().keeps_paused_jobs() || kept.allows(kept.used, 1) || kept.allows(own(), 1) {
+            return Ok(());
+        }
+        let detail =
+            format!("{} paused and stuck jobs, which all tenants share; finish or cancel some", kept.bound);
+        Err(Refusal::LimitExceeded(detail.into()))
+    }
+}

@@ -1,0 +1,424 @@
+//! Assignments: a write set that stays reserved for a job while it passes from worker to worker.
+//!
+//! The job has a run of its own, whose lease is the reservation. Each worker gets a new run and a new lease, so the
+//! credential and the fence of its predecessor both stop working. Those runs act for the principal that assigned the job,
+//! because targets keep idempotency keys per principal.
+pub(crate) mod archive;
+mod attempts;
+mod attention;
+pub(crate) mod command;
+mod continuation;
+mod history;
+pub(crate) mod identity;
+mod kept;
+mod lifetime;
+mod progress;
+pub(crate) mod read;
+mod record;
+pub(crate) mod state;
+mod takeover;
+mod workers;
+
+use crate::{
+    access::{RequestContext, Subject, done, runs::RunRequest},
+    fields::invalid,
+    lease::{
+        command::{LeaseAttributes, LeaseRequest, Terms},
+        lessor::{blockers::LeaseRequestRef, pools::Availability},
+    },
+    operation::names::{Name, job_digest},
+    outcome::{Refusal, Reply, Success},
+    state::{ApplyContext, State, digest::Digest},
+    stored::text,
+};
+use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc, vec::Vec};
+use command::{AssignmentRequest, NewAssignment, Unapplied};
+use ringfence_protocol::{
+    ApprovalId, LeaseId, RunId, Scope, Tenant,
+    api::{AttemptEnd, Authority, RunState, WriteSetEntry},
+    name::Reason,
+    problem::EndReason,
+    refusal::{AssignmentRefusal, HistoryRefusal},
+};
+use state::assignments::{AssignmentRecord, Phase};
+
+/// The way in which a job is assigned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Strictness {
+    /// Without a history. Only an earlier release proposes this.
+    Lenient,
+    Strict,
+    Redo,
+}
+
+/// The way in which a worker gives up a job's write set.
+#[derive(Clone, Copy)]
+enum Release<'a> {
+    Finish { withdraws: bool, unapplied: Option<&'a Unapplied> },
+    Pause(&'a [ApprovalId]),
+}
+
+fn reservation(id: LeaseId, write_set: Arc<[WriteSetEntry]>, terms: Terms) -> LeaseRequest {
+    LeaseRequest {
+        id,
+        write_set,
+        terms,
+        attributes: LeaseAttributes {
+            purpose: Some(Reason::shortened(text::RESERVED)),
+            ..LeaseAttributes::default()
+        },
+    }
+}
+
+impl NewAssignment {
+    /// Returns the request for the write set. A job that has a `member` of its pool waits for it as for a fixed scope.
+    fn to_reservation(&self, member: Option<&Scope>) -> Result<LeaseRequest, Refusal> {
+        // A policy can require the last two limits. A reservation is not renewed, so it meets both.
+        let limit = Some(self.expires_in_ms);
+        let terms = Terms {
+            wait_ms: self.wait_ms,
+            max_hold_ms: limit,
+            stall_ms: limit,
+            ..Terms::ttl(self.expires_in_ms)
+        };
+        let mut request = reservation(self.reservation, self.write_set.as_slice().into(), terms);
+        let Some(member) = member.filter(|_| !self.pool.is_empty()) else {
+            request.attributes.pool = self.pool.clone();
+            return Ok(request);
+        };
+
+        let Some(entry) = self.pool.iter().find(|entry| entry.scope == *member) else {
+            let detail = format!(
+                "the job has already worked on {member}, which the pool lacks; add that member, or give the job a new name"
+            );
+            return Err(invalid("pool", detail));
+        };
+        request.write_set = self.write_set.iter().chain([entry]).cloned().collect();
+        Ok(request)
+    }
+
+    /// Ignores the order of the lists, which a retry in another process may build from a set.
+    fn settings(&self) -> Digest {
+        fn sorted<T: serde::Serialize>(items: &[T]) -> Vec<Digest> {
+            let mut digests: Vec<_> = items.iter().map(Digest::of).collect();
+            digests.sort_unstable();
+            digests
+        }
+        let digest =
+            Digest::of(&(sorted(&self.write_set), sorted(&self.workers), self.allow.as_deref().map(sorted)));
+        if self.pool.is_empty() { digest } else { Digest::of(&(digest, sorted(&self.pool))) }
+    }
+}
+
+impl State {
+    pub(crate) fn apply_assignment_request(
+        &mut self,
+        context: &RequestContext,
+        request: AssignmentRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        match request {
+            AssignmentRequest::Create(new) => self.assign(context, &new, Strictness::Lenient, apply),
+            AssignmentRequest::CreateStrict { new, redo } => {
+                self.assign(context, &new, if redo { Strictness::Redo } else { Strictness::Strict }, apply)
+            }
+            AssignmentRequest::Take(takeover) => {
+                self.take_assignment(context, takeover, false, None, None, apply)
+            }
+            AssignmentRequest::TakeStrict(takeover, queue_attempt) => {
+                self.take_assignment(context, takeover, true, queue_attempt, None, apply)
+            }
+            AssignmentRequest::TakeNamed(takeover, queue_attempt, name) => {
+                self.take_assignment(context, takeover, true, queue_attempt, Some(name), apply)
+            }
+            AssignmentRequest::Update(id, update) => self.update_history(context, id, &update, apply),
+            AssignmentRequest::Finish(id) => self.release_assignment(
+                context,
+                id,
+                Release::Finish { withdraws: false, unapplied: None },
+                apply,
+            ),
+            AssignmentRequest::FinishAndWithdraw(id) => self.release_assignment(
+                context,
+                id,
+                Release::Finish { withdraws: true, unapplied: None },
+                apply,
+            ),
+            AssignmentRequest::FinishUnapplied { assignment, withdraws, unapplied } => {
+                let release = Release::Finish { withdraws, unapplied: Some(&unapplied) };
+                self.release_assignment(context, assignment, release, apply)
+            }
+            AssignmentRequest::Pause(id) => self.release_assignment(context, id, Release::Pause(&[]), apply),
+            AssignmentRequest::PauseFor(id, approvals) => {
+                self.release_assignment(context, id, Release::Pause(&approvals), apply)
+            }
+            AssignmentRequest::Continue(continuation) => {
+                self.continue_assignment(context, continuation, apply)
+            }
+            AssignmentRequest::Resolve(id, resolution) => self.resolve_step(context, id, resolution, apply),
+            AssignmentRequest::Load { job, number, bytes } => {
+                self.load_job_part(context.subject.tenant()?, job, number, bytes)
+            }
+        }
+    }
+
+    /// Replies with the waiting reservation, or else with the assignment's run. That has no `leases` until it is admitted.
+    fn assign(
+        &mut self,
+        context: &RequestContext,
+        new: &NewAssignment,
+        strictness: Strictness,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let (tenant, is_strict) = (context.subject.tenant()?, strictness != Strictness::Lenient);
+        let job = job_digest(&context.subject, &new.job)?;
+        let earlier = self.jobs.latest_assignment(job);
+        let name = self.check_job_name(&context.subject, new, strictness)?;
+
+        let (id, mut phase) = match earlier.map(|id| (id, self.open_assignment(tenant, id))) {
+            Some((id, Err(refusal @ AssignmentRefusal::Finished))) if strictness != Strictness::Redo => {
+                return Err(Refusal::Assignment(id, refusal));
+            }
+            Some((id, _)) if self.jobs.history(id).is_some() != is_strict => {
+                return Err(Refusal::Assignment(id, AssignmentRefusal::OtherStrictness));
+            }
+            Some((id, Ok(record))) if record.settings == new.settings() => (id, record.phase),
+            Some((id, Ok(_))) => return Err(Refusal::Assignment(id, AssignmentRefusal::Differs)),
+            // An orchestrator that resends its jobs must not revive one that a person has stopped.
+            Some((id, Err(refusal @ AssignmentRefusal::Canceled))) if strictness == Strictness::Strict => {
+                return Err(Refusal::Assignment(id, refusal));
+            }
+            None if is_strict && !self.has_history_memory(tenant) => {
+                return Err(Refusal::Assignment(
+                    new.id,
+                    AssignmentRefusal::History(HistoryRefusal::NoMemory),
+                ));
+            }
+            Some((_, Err(_))) | None => {
+                if earlier.is_none() && is_strict {
+                    self.check_kept_jobs(tenant)?;
+                }
+                self.check_reservation(
+                    tenant,
+                    new.id,
+                    &new.to_reservation(earlier.and_then(|id| self.member_of(id)))?,
+                )?;
+                self.create_assignment(context, job, new, apply)?;
+                if let Some(name) = name {
+                    self.begin_name(name);
+                }
+                self.jobs.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
+                self.open_job(tenant, earlier, new.id, is_strict);
+                self.store_options(new);
+                if self.features().links_assignments()
+                    && let Some(earlier) = earlier
+                {
+                    self.continue_job(earlier, new.id, strictness == Strictness::Redo);
+                }
+                (new.id, Phase::Created)
+            }
+        };
+        if strictness == Strictness::Redo {
+            self.allow_redo(id, earlier.is_some());
+            if phase == Phase::Created {
+                self.forget_repeated_names(id);
+            }
+        }
+
+        let replayed = phase != Phase::Created;
+        if !replayed && self.check_admitted(Some(id)).is_ok() {
+            phase = self.request_reservation(context, id, new, apply)?;
+        }
+        let mut run = self.run_view(id, self.log_ms).expect("an open assignment has a run");
+        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = phase {
+            self.keep_waiter_alive(lease, self.log_ms);
+            self.lessor.mark_reconnected(lease, &mut apply.rechecks);
+            if let Some(reply) = self.waiting_reply(lease, apply.wall) {
+                return Ok(Success { reply, replayed });
+            }
+            run.leases = Some(Vec::from_iter(self.lease_view(lease, self.log_ms, apply.wall)));
+        }
+        Ok(Success { reply: Reply::Run(Box::new(run)), replayed })
+    }
+
+    /// Checks a name that no job in memory has. Returns the name if the new assignment is to own it.
+    fn check_job_name(
+        &self,
+        subject: &Subject,
+        new: &NewAssignment,
+        strictness: Strictness,
+    ) -> Result<Option<Name>, Refusal> {
+        let (tenant, job) = (subject.tenant()?, job_digest(subject, &new.job)?);
+        let is_kept = strictness != Strictness::Lenient && self.features().keeps_names();
+        let name = subject
+            .principal
+            .as_ref()
+            .filter(|_| is_kept)
+            .map(|owner| Name::of_job(tenant, owner, &new.job, job));
+        if self.jobs.latest_assignment(job).is_some() {
+            return Ok(name);
+        }
+
+        if self.has_archived_jobs() {
+            self.check_name_is_new(tenant, job, new.id, strictness)?;
+        }
+        if let Some(name) = &name {
+            if strictness == Strictness::Strict && self.earlier_use(name).is_some() {
+                return Err(Refusal::Assignment(new.id, AssignmentRefusal::Retired));
+            }
+            self.check_name_is_free(name)?;
+        }
+        Ok(name)
+    }
+
+    fn member_of(&self, id: RunId) -> Option<&Scope> {
+        self.jobs.record(id)?.member.as_ref()
+    }
+
+    fn request_reservation(
+        &mut self,
+        context: &RequestContext,
+        id: RunId,
+        new: &NewAssignment,
+        apply: &mut ApplyContext,
+    ) -> Result<Phase, Refusal> {
+        let request = new.to_reservation(self.member_of(id))?;
+        if self.features().starts_lifetime_at_reservation() {
+            // After an admission, the request can still be rejected, and must then change nothing.
+            self.check_reservation(context.subject.tenant()?, id, &request)?;
+            self.restart_job_lifetime(id, new.lifetime_ms);
+        }
+        self.acquire(context, Some(id), request, apply)?;
+
+        let phase = Phase::Reserved(new.reservation);
+        self.jobs.set_phase(id, phase);
+        if self.features().starts_lifetime_at_reservation() {
+            self.defer_job_lifetime(id);
+        }
+        Ok(phase)
+    }
+
+    /// Makes the checks of `acquire` beforehand, so that a rejected request leaves no run behind.
+    fn check_reservation(&self, tenant: &Tenant, id: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
+        self.lessor.may_grant(request)?;
+        self.check_lease_quota(tenant, request)?;
+        self.check_lease_policy(tenant, request)?;
+        let arriving = LeaseRequestRef::arriving(tenant, id, request);
+        match self.lessor.availability(arriving) {
+            Availability::Free | Availability::FreeWith(_) => Ok(()),
+            Availability::Blocked if request.terms.wait_ms > 0 => self.may_wait(arriving),
+            Availability::Blocked => Err(self.lessor.conflicts_of(arriving, None, self.log_ms)),
+        }
+    }
+
+    fn create_assignment(
+        &mut self,
+        context: &RequestContext,
+        job: Digest,
+        new: &NewAssignment,
+        apply: &mut ApplyContext,
+    ) -> Result<(), Refusal> {
+        let NewAssignment { id, job: name, workers, allow, expires_in_ms, lifetime_ms, .. } = new.clone();
+        let request =
+            RunRequest { id, name, labels: BTreeMap::new(), allow, authority: Authority::Write, lifetime_ms };
+        self.create_run(context, request, apply)?;
+        let record = AssignmentRecord {
+            job,
+            settings: new.settings(),
+            workers,
+            expires_in_ms,
+            phase: Phase::Created,
+            writes: Vec::new(),
+        };
+        self.jobs.insert_assignment(id, record);
+        Ok(())
+    }
+
+    fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, AssignmentRefusal> {
+        let run = self.lessor.run(id).filter(|run| run.tenant == *tenant);
+        let (run, record) =
+            run.zip(self.jobs.assignment(id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
+        match run.state {
+            RunState::Active => Ok(record),
+            RunState::Ended if matches!(record.phase, Phase::Finished { .. }) => {
+                Err(AssignmentRefusal::Finished)
+            }
+            RunState::Ended | RunState::Revoked => Err(AssignmentRefusal::Canceled),
+            RunState::Expired if self.is_paused(id) => Err(AssignmentRefusal::Paused),
+            RunState::Expired => Err(AssignmentRefusal::Expired),
+        }
+    }
+
+    /// Finishes or pauses a job. The worker's run stays active, so that it can repeat this request after a lost response.
+    fn release_assignment(
+        &mut self,
+        context: &RequestContext,
+        id: RunId,
+        release: Release<'_>,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let not_taken = || Refusal::Assignment(id, AssignmentRefusal::NotTaken);
+        let worker =
+            context.subject.run.filter(|run| self.jobs.job_of_run(*run).is_some()).ok_or_else(not_taken)?;
+        self.check_job_loaded(context.subject.tenant()?, id)?;
+
+        let phase = self.jobs.assignment(id).ok_or_else(not_taken)?.phase;
+        let ending = match release {
+            Release::Finish { .. } => Phase::Finished { by: worker },
+            Release::Pause(_) => Phase::Paused { by: worker },
+        };
+        let replayed = phase == ending;
+        if !replayed {
+            let Phase::Taken { run, lease, .. } = phase else { return Err(not_taken()) };
+            if run != worker {
+                return Err(not_taken());
+            }
+            let pauses = matches!(ending, Phase::Paused { .. });
+            if pauses && self.jobs.history(id).is_none() {
+                return Err(Refusal::InvalidTransition(
+                    "only a strict job can pause; assign it with `strict`".into(),
+                ));
+            }
+            if matches!(release, Release::Finish { unapplied: Some(_), .. })
+                && self.jobs.history(id).is_none()
+            {
+                return Err(Refusal::InvalidTransition(
+                    "only a strict job stores unapplied calls; assign it with `strict`".into(),
+                ));
+            }
+            self.check_history_complete(run, pauses)?;
+
+            match release {
+                Release::Finish { withdraws, unapplied } => {
+                    if withdraws {
+                        self.cancel_operations(id, apply);
+                    }
+                    if let Some(unapplied) = unapplied {
+                        self.store_unapplied(id, unapplied, apply);
+                    }
+                }
+                Release::Pause(approvals) => {
+                    self.count_attempt(run, apply);
+                    self.jobs.wait_for(id, approvals);
+                }
+            }
+            self.note_attempt_end(run, if pauses { AttemptEnd::Paused } else { AttemptEnd::Finished }, apply);
+            self.end_attempt(run, apply);
+            self.jobs.end_assignment(id, ending);
+            self.end_lease(lease, EndReason::Released, None, apply);
+            let (state, reason) = if pauses {
+                (RunState::Expired, text::JOB_PAUSED)
+            } else {
+                (RunState::Ended, text::JOB_FINISHED)
+            };
+            self.end_if_active(id, state, reason, apply);
+        }
+        Ok(Success { replayed, ..done(self.run_reply(id).expect("an assignment is evicted with its run")) })
+    }
+
+    fn end_if_active(&mut self, run: RunId, state: RunState, reason: &str, apply: &mut ApplyContext) {
+        if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
+            self.terminate_run(run, state, Some(&Reason::shortened(reason)), apply);
+        }
+    }
+}

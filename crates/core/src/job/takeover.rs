@@ -1,0 +1,196 @@
+//! The moves of an assigned write set. Each happens within one log entry, before any waiter is granted.
+use super::{
+    attempts,
+    command::Takeover,
+    reservation,
+    state::{
+        assignments::Phase,
+        private_scopes::{needs_private_scope, requested_entries},
+    },
+};
+use crate::{
+    access::{RequestContext, done, owner_of, runs::RunRequest, state::records::RecordedResult},
+    lease::{
+        command::{LeaseAttributes, LeaseRequest, Terms},
+        lessor::records::LeaseRecord,
+    },
+    outcome::{Refusal, Success},
+    state::{ApplyContext, State},
+    stored::text,
+};
+use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
+use ringfence_protocol::{
+    Mode, Principal, RunId,
+    api::{Actions, AttemptEnd, RunState, WriteSetEntry},
+    name::{LabelKey, Reason},
+    problem::EndReason,
+    refusal::AssignmentRefusal,
+};
+
+impl State {
+    pub(super) fn take_assignment(
+        &mut self,
+        context: &RequestContext,
+        takeover: Takeover,
+        records_writes: bool,
+        queue_attempt: Option<u64>,
+        worker_name: Option<Reason>,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let Takeover { assignment: id, run, lease, reservation: next_reservation, terms } = takeover;
+        let (tenant, owner) = (context.subject.tenant()?, owner_of(&context.subject));
+        let worker = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
+        let reject = |refusal| Refusal::Assignment(id, refusal);
+        // The worker's run gets what is left of the job's lifetime.
+        self.credit_pause(id);
+        let record = self.open_assignment(tenant, id).map_err(reject)?;
+        let (phase, job) = (record.phase, record.job);
+        let own = self.run_view(id, self.log_ms).expect("an open assignment has a run");
+        if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
+            return Err(reject(AssignmentRefusal::NotWorker(worker.clone())));
+        }
+        // A delayed copy of this request must not fence out a later worker.
+        if let Some(done) = self.replay(context, &owner)? {
+            return Ok(done);
+        }
+        let is_strict = self.jobs.history(id).is_some();
+        if is_strict {
+            self.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
+        } else if context.subject.is_worker() {
+            // The run of a job without a history could lease any scope.
+            let detail =
+                "a worker's token cannot take a job that has no history; use an orchestrator's token";
+            return Err(Refusal::Forbidden(detail.into()));
+        }
+
+        let (Phase::Reserved(earlier) | Phase::Taken { lease: earlier, .. }) = phase else {
+            return Err(reject(AssignmentRefusal::NotReserved));
+        };
+        let held = self.lessor.lease(earlier).ok_or(reject(AssignmentRefusal::NotReserved))?.clone();
+        let member = self.chosen_member(id, &held);
+        let mut request = LeaseRequest {
+            id: lease,
+            write_set: requested_entries(&held.write_set).into(),
+            terms,
+            attributes: LeaseAttributes { purpose: None, pool: Vec::from_iter(member.clone()).into() },
+        };
+        self.check_lease_policy(tenant, &request)?;
+        self.lessor.may_grant(&request)?;
+        self.may_create_run(tenant, run)?;
+        if is_strict && self.features().has_private_scopes() && needs_private_scope(&request.write_set) {
+            let scope = self.jobs.take_private_scope(tenant, job, self.log_ms);
+            let private = WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::default() };
+            request.write_set = request.write_set.iter().cloned().chain([private]).collect();
+        }
+
+        if held.run == id {
+            self.end_lease(earlier, EndReason::Released, None, apply);
+        } else {
+            self.note_attempt_end(held.run, AttemptEnd::Replaced, apply);
+            self.end_if_active(held.run, RunState::Ended, text::TAKEN_OVER, apply);
+        }
+        let new_run = RunRequest {
+            id: run,
+            name: own.name,
+            labels: self.worker_labels(id, worker),
+            allow: own.allow,
+            authority: own.authority,
+            lifetime_ms: own.expires_in_ms,
+        };
+        self.insert_run((own.tenant, own.created_by), new_run, false, apply.wall);
+        self.jobs.add_run(run, job);
+        self.jobs.set_phase(id, Phase::Taken { run, lease, next_reservation });
+        if let Some(member) = member {
+            self.jobs.update(id, |record| record.member = Some(member.scope));
+        }
+        self.expect_job_writes(run);
+        let key = self.record_key(context, &owner, RecordedResult::Lease(lease));
+        self.grant(run, request, key, apply);
+        self.record_attempt(id, worker, worker_name, queue_attempt, apply);
+        // The clean end of the reservation must not hide the unclean end before it.
+        if let Some(extras) = held.extras.filter(|extras| held.run == id && !extras.previous.is_empty()) {
+            self.lessor.set_previous_holders(lease, extras.previous);
+        }
+        Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
+    }
+
+    /// Returns the entry of a job's lease that is the member of its pool.
+    fn chosen_member(&self, id: RunId, lease: &LeaseRecord) -> Option<WriteSetEntry> {
+        let kept = || lease.write_set.iter().find(|entry| Some(&entry.scope) == self.member_of(id));
+        lease.attributes.pool.first().or_else(kept).cloned()
+    }
+
+    /// Returns the labels of a worker's run, from which an SDK learns about the job without a further request.
+    fn worker_labels(&self, id: RunId, worker: &Principal) -> BTreeMap<LabelKey, Reason> {
+        let mut labels: Vec<_> =
+            text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]).collect();
+        if let Some(history) = self.jobs.history(id) {
+            labels.push((text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string()));
+
+            if self.features().labels_histories() {
+                let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
+                let announced = incomplete.into_iter().chain(self.features().worker_labels());
+                labels.extend(announced.map(|(key, value)| (key, value.into())));
+            }
+        }
+        labels
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.parse().ok()?, Reason::shortened(&value))))
+            .collect()
+    }
+
+    fn check_strict_takeover(
+        &self,
+        id: RunId,
+        phase: Phase,
+        records_writes: bool,
+        queue_attempt: Option<u64>,
+    ) -> Result<(), AssignmentRefusal> {
+        if !records_writes {
+            return Err(AssignmentRefusal::NeedsStrict);
+        }
+        let (Phase::Taken { .. }, Some(holder)) = (phase, self.latest_attempt(id)) else { return Ok(()) };
+
+        // Two deliveries would keep evicting each other. A hung worker also renews, and only its queue can give up on it.
+        let is_later = holder.queue_attempt.zip(queue_attempt).is_some_and(|(held, own)| own > held);
+        if is_later { Ok(()) } else { Err(AssignmentRefusal::Held(holder.number)) }
+    }
+
+    /// Reserves the write sets that workers have lost, and ends what is left of the assignments that cannot continue.
+    pub(crate) fn recover_assignments(&mut self, apply: &mut ApplyContext) {
+        while let Some(id) = apply.interrupted.pop() {
+            self.recover_assignment(id, apply);
+        }
+    }
+
+    fn recover_assignment(&mut self, id: RunId, apply: &mut ApplyContext) {
+        let Some((record, own)) = self.jobs.assignment(id).zip(self.lessor.run(id)) else {
+            return;
+        };
+        let (phase, terms) = (record.phase, Terms::ttl(record.expires_in_ms));
+        let (Phase::Reserved(lease) | Phase::Taken { lease, .. }) = phase else { return };
+        let is_open = own.state == RunState::Active && self.log_ms < own.deadline_ms;
+        let lost = self.lessor.lease(lease);
+        if is_open && (self.lessor.is_waiting(lease) || lost.is_some_and(LeaseRecord::is_held)) {
+            return;
+        }
+        // A person who takes the lease away means to free the resources.
+        let lease_end = lost.and_then(|lost| lost.end_reason);
+        let is_revoked = matches!(lease_end, Some(EndReason::Revoked | EndReason::BreakGlass));
+        if let Phase::Taken { run, next_reservation, .. } = phase {
+            let next = lost
+                .map(|lost| reservation(next_reservation, requested_entries(&lost.write_set).into(), terms));
+            let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::ASSIGNMENT_ENDED };
+            self.note_attempt_end(run, attempts::end_of(lease_end.filter(|_| is_open)), apply);
+            self.end_if_active(run, RunState::Ended, reason, apply);
+            if let Some(next) =
+                next.filter(|next| is_open && !is_revoked && self.lessor.may_grant(next).is_ok())
+            {
+                self.jobs.set_phase(id, Phase::Reserved(next_reservation));
+                return self.grant(id, next, None, apply);
+            }
+        }
+        let state = if is_revoked { RunState::Revoked } else { RunState::Expired };
+        self.end_if_active(id, state, text::ASSIGNED_LEASE_ENDED, apply);
+    }
+}
