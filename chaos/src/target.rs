@@ -157,7 +157,7 @@ fn change(guard: &Guard, db: &mut Connection, write: &Write) -> Result<u64, Fail
         tx.execute(APPEND, (op, resource.as_str(), version, &lease, fence))?;
         Ok(WriteResponse::json(200, &version.get())?)
     })?;
-    serde_json::from_slice(&done.answer.body).map_err(|error| {
+    serde_json::from_slice(&done.response.body).map_err(|error| {
         Problem::new(ErrorCode::Internal, format!("failed to parse the response as a version: {error}"))
             .into()
     })

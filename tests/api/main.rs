@@ -8,7 +8,6 @@ mod stream;
 
 mod approvals;
 mod assembled;
-mod assignments;
 mod audit;
 mod bodies;
 mod contract;
@@ -16,6 +15,7 @@ mod ends;
 mod fleet;
 mod following;
 mod identity;
+mod jobs;
 mod keys;
 mod leases;
 mod listener;

@@ -7,8 +7,7 @@ use crate::{
 use ringfence::{http::SecretHash, raft::Consensus};
 use ringfence_client::{Client, RunFilter};
 use ringfence_core::{
-    Actor, AssignmentRequest, ClientRequest, NewAssignment, OperationRequest, RequestKey, RequestKind,
-    level::MIN_SERVED,
+    Actor, ClientRequest, JobRequest, NewJob, OperationRequest, RequestKey, RequestKind, level::MIN_SERVED,
 };
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, LeaseId, OperationId, RunId, TokenId,
@@ -39,8 +38,13 @@ async fn store_saga(consensus: &Consensus, run: &TestRun) {
     let fingerprint =
         Fingerprint::of(&"default".parse().unwrap(), &spec.resource, &spec.action, &saga()).unwrap();
     let claim = OperationRequest::Claim { id: SAGA, approval: SAGA_APPROVAL, fingerprint, spec };
-    store(consensus, Actor::Run(run.id.parse().unwrap()), Some("saga"), RequestKind::Intent(Box::new(claim)))
-        .await;
+    store(
+        consensus,
+        Actor::Run(run.id.parse().unwrap()),
+        Some("saga"),
+        RequestKind::Operation(Box::new(claim)),
+    )
+    .await;
 }
 
 /// Waits until the cluster's health reports this many kinds of open work, and returns their messages.
@@ -147,7 +151,7 @@ async fn a_non_strict_assignment_is_rejected_but_a_stored_one_can_be_finished() 
     let refused = world.post("/v1/assignments", &body).by(&world.orchestrator).send().await;
     assert_eq!(refused.refused(ErrorCode::InvalidField)["field"], "strict");
 
-    let new = NewAssignment {
+    let new = NewJob {
         id: ASSIGNMENT,
         reservation: LeaseId::from_bits(4),
         job: "stored".parse().unwrap(),
@@ -160,7 +164,7 @@ async fn a_non_strict_assignment_is_rejected_but_a_stored_one_can_be_finished() 
         lifetime_ms: 600_000,
     };
     let token = consensus.read(|state, _| state.token_by_hash(SecretHash::of(&world.orchestrator).bytes()));
-    let request = RequestKind::Assignment(Box::new(AssignmentRequest::Create(new)));
+    let request = RequestKind::Job(Box::new(JobRequest::Create(new)));
     store(&consensus, Actor::Token(token.unwrap()), None, request).await;
     assert!(open_work(&world, 1).await[0].contains(&ASSIGNMENT.to_string()));
 

@@ -151,9 +151,9 @@ impl State {
 
             // The features that are built on leases.
             RequestKind::Freeze(request) => self.set_freeze(context.subject.tenant()?, &request, apply),
-            RequestKind::Intent(intent) => self.apply_operation_request(&context, *intent, apply),
+            RequestKind::Operation(request) => self.apply_operation_request(&context, *request, apply),
             RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
-            RequestKind::Assignment(request) => self.apply_assignment_request(&context, *request, apply),
+            RequestKind::Job(request) => self.apply_job_request(&context, *request, apply),
             RequestKind::Receipt(receipt) => {
                 self.supersede_by_write(context.subject.tenant()?, &receipt, apply);
                 Ok(empty_reply())

@@ -70,7 +70,7 @@ pub use gateway::{
     operation_request,
     undo::history::{ObjectWrite, job_history},
 };
-pub use job::command::{AssignmentRequest, Continuation, NewAssignment, Takeover, Unapplied};
+pub use job::command::{Continuation, JobRequest, NewJob, Takeover, Unapplied};
 pub use job::state::private_scopes::{is_private as is_private_scope, requested_entries};
 pub use job::{
     archive::JobLocation,

@@ -145,7 +145,7 @@
 //! let first = change()?;
 //! let again = change()?;
 //! assert_eq!((first.outcome, again.outcome), (Outcome::Created, Outcome::Replayed));
-//! assert_eq!(first.answer, again.answer);
+//! assert_eq!(first.response, again.response);
 //! assert_eq!(store.data(), &(Version::new(2).unwrap(), "green"));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

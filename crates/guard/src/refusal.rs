@@ -279,7 +279,7 @@ pub enum StaleCause {
         "the grant predates a cluster restore (fence {fence} is from the new incarnation); acquire a \
          new lease"
     )]
-    Life {
+    Incarnation {
         /// A fence from the new incarnation.
         fence: Fence,
     },
@@ -300,7 +300,7 @@ impl StaleCause {
         match self {
             Self::Grant { fence, .. }
             | Self::End { fence }
-            | Self::Life { fence }
+            | Self::Incarnation { fence }
             | Self::Duplicate { fence } => *fence,
         }
     }

@@ -254,7 +254,7 @@ impl<S: Transaction> Write<S> {
             let changed = self.changed_fields.iter().take(MAX_CHANGED_FIELDS);
             self.record.changed_fields = changed.cloned().collect();
         }
-        let done = Done { outcome: Outcome::Created, state, answer: response };
+        let done = Done { outcome: Outcome::Created, state, response };
         let receipt = Receipt::of(&self.attempt, Stage::Completed, now_unix_ms).with_result(&done);
         let mut receipt = receipt.with_changes(&self.changed_fields, self.record.reference.as_deref());
         receipt.written = self.written.as_ref();
@@ -292,9 +292,9 @@ impl<S: Transaction> Write<S> {
     async fn decline(mut self, response: WriteResponse) -> Result<Done, GuardError<S::Error>> {
         self.transaction.undo().await?;
         self.transaction.free(&self.record).await?;
-        let done = Done { outcome: Outcome::Created, state: OperationState::Failed, answer: response };
+        let done = Done { outcome: Outcome::Created, state: OperationState::Failed, response };
         let mut receipt = Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms());
-        receipt.status = Some(done.answer.status);
+        receipt.status = Some(done.response.status);
         self.guard.commit(self.transaction, &receipt).await?;
         Ok(done)
     }

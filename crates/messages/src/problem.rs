@@ -8,7 +8,7 @@ use alloc::{
 use ringfence_protocol::{
     OperationState, Problem,
     api::Conflict,
-    refusal::{ApprovalRefusal, AssignmentRefusal, HistoryRefusal, OperationRefusal, Refusal, WriteCause},
+    refusal::{ApprovalRefusal, HistoryRefusal, JobRefusal, OperationRefusal, Refusal, WriteCause},
 };
 
 /// Minimum and maximum retry delay suggested after a conflict, in milliseconds.
@@ -62,8 +62,8 @@ pub fn problem(refusal: Refusal) -> Problem {
         Refusal::OutOfScope(resource) | Refusal::ActionNotPermitted { resource, .. } => {
             problem.resource = Some(resource.as_str().into());
         }
-        Refusal::Intent(refusal) => add_operation_members(&mut problem, *refusal),
-        Refusal::Assignment(_, refusal) => add_assignment_members(&mut problem, &refusal),
+        Refusal::Operation(refusal) => add_operation_members(&mut problem, *refusal),
+        Refusal::Job(_, refusal) => add_assignment_members(&mut problem, &refusal),
         Refusal::NotReady
         | Refusal::AlreadyBegun
         | Refusal::Unauthenticated
@@ -82,14 +82,14 @@ pub fn problem(refusal: Refusal) -> Problem {
 }
 
 /// Adds what the SDKs need to choose the class of an error.
-fn add_assignment_members(problem: &mut Problem, refusal: &AssignmentRefusal) {
-    if *refusal == AssignmentRefusal::Canceled {
+fn add_assignment_members(problem: &mut Problem, refusal: &JobRefusal) {
+    if *refusal == JobRefusal::Canceled {
         problem.state = Some(OperationState::Canceled);
     }
-    if *refusal == AssignmentRefusal::Paused {
+    if *refusal == JobRefusal::Paused {
         problem.field = Some("paused".into());
     }
-    let AssignmentRefusal::History(refusal) = refusal else { return };
+    let JobRefusal::History(refusal) = refusal else { return };
 
     problem.field = Some("step".into());
     match refusal {

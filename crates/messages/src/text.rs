@@ -10,7 +10,7 @@ use ringfence_protocol::{
     api::{Conflict, LeaseState},
     problem::{WaitsFor, conflict_detail},
     refusal::{
-        ApprovalRefusal, AssignmentRefusal, BlockingWrite, Cause, Change, Detail, Limit, ObjectKind,
+        ApprovalRefusal, BlockingWrite, Cause, Change, Detail, JobRefusal, Limit, ObjectKind,
         OperationRefusal, Refusal, Violation, WriteCause, WriteRefusal,
     },
 };
@@ -98,8 +98,8 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         | Refusal::InvalidField { detail, .. } => of_detail(detail),
         Refusal::LimitExceeded(detail) => format!("limit reached: {}", of_detail(detail)),
         Refusal::NotFound(kind) => missing(*kind).into(),
-        Refusal::Intent(refusal) => of_operation(refusal),
-        Refusal::Assignment(id, refusal) => format!("the job {id} {}", of_assignment(refusal)),
+        Refusal::Operation(refusal) => of_operation(refusal),
+        Refusal::Job(id, refusal) => format!("the job {id} {}", of_assignment(refusal)),
         Refusal::Conflict { conflicts, queue_position, .. } => {
             of_conflict(conflicts.first(), *queue_position)
         }
@@ -536,49 +536,45 @@ fn is_reservation(conflict: &Conflict) -> bool {
         && conflict.purpose.as_ref().is_some_and(|purpose| purpose.as_str() == "reserved for a worker")
 }
 
-fn of_assignment(refusal: &AssignmentRefusal) -> String {
+fn of_assignment(refusal: &JobRefusal) -> String {
     let text = match refusal {
-        AssignmentRefusal::NotWorker(principal) => {
+        JobRefusal::NotWorker(principal) => {
             return format!(
                 "is not for {principal}; list this token's name in `workers` when you assign the job"
             );
         }
-        AssignmentRefusal::Unknown => {
+        JobRefusal::Unknown => {
             "is from another cluster or tenant, or ended long ago; check the worker's URL and token"
         }
-        AssignmentRefusal::Finished => "has finished, so there is nothing to do; give a new job a new name",
-        AssignmentRefusal::Paused => "is paused; assign the job again to continue it",
-        AssignmentRefusal::Retired => {
+        JobRefusal::Finished => "has finished, so there is nothing to do; give a new job a new name",
+        JobRefusal::Paused => "is paused; assign the job again to continue it",
+        JobRefusal::Retired => {
             "has the name of a job whose history is no longer retained; give a new job a new name, or check that job's writes and assign it with `redo`"
         }
-        AssignmentRefusal::Archived(..) => "is being loaded from the archive; retry the request",
-        AssignmentRefusal::Expired => "has expired; assign the job again",
-        AssignmentRefusal::Canceled => {
+        JobRefusal::Archived(..) => "is being loaded from the archive; retry the request",
+        JobRefusal::Expired => "has expired; assign the job again",
+        JobRefusal::Canceled => {
             "was canceled, so do not retry it; to reopen it on purpose, assign it with `redo`"
         }
-        AssignmentRefusal::NeedsStrict => {
+        JobRefusal::NeedsStrict => {
             "needs a worker that records its writes; upgrade the worker's SDK or CLI, or send `strict: true`"
         }
-        AssignmentRefusal::Held(attempt) => {
+        JobRefusal::Held(attempt) => {
             return format!(
                 "is held by attempt {attempt}, whose worker still renews it; deliver the job again later, or have each \
                  worker pass the queue's attempt number, so that a later one replaces it"
             );
         }
-        AssignmentRefusal::OtherStrictness => {
+        JobRefusal::OtherStrictness => {
             "was assigned without `strict`, so it has no history and its name stays taken; check what it has written, \
              and assign the remaining work under a new name"
         }
-        AssignmentRefusal::History(refusal) => return crate::history::text(refusal),
-        AssignmentRefusal::Differs => {
+        JobRefusal::History(refusal) => return crate::history::text(refusal),
+        JobRefusal::Differs => {
             "was assigned with another `write_set`, `workers` or `allow`; use another name, or end that run"
         }
-        AssignmentRefusal::NotReserved => {
-            "is still waiting; take it once the request to assign it has succeeded"
-        }
-        AssignmentRefusal::NotTaken => {
-            "was not taken by this caller; use the run credential from the takeover"
-        }
+        JobRefusal::NotReserved => "is still waiting; take it once the request to assign it has succeeded",
+        JobRefusal::NotTaken => "was not taken by this caller; use the run credential from the takeover",
     };
     text.to_string()
 }

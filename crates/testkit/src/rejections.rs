@@ -75,7 +75,7 @@ pub fn rare() -> Vec<Refusal> {
         Refusal::Forbidden(Violation::OtherOwner(operation, "admin:a".parse().unwrap()).into()),
         Refusal::InvalidTransition(Violation::NotGranted(lease).into()),
     ];
-    let of_operations = of_operations.into_iter().map(Refusal::Intent);
+    let of_operations = of_operations.into_iter().map(Refusal::Operation);
     general
         .into_iter()
         .chain(of_operations)
@@ -131,7 +131,7 @@ impl Recorder {
     #[track_caller]
     fn operate(&mut self, actor: Actor, request: OperationRequest) {
         let key = key(&format!("direct-{}", self.world.id()), 0);
-        self.world.ask(actor, Some(key), RequestKind::Intent(Box::new(request))).reply.unwrap();
+        self.world.ask(actor, Some(key), RequestKind::Operation(Box::new(request))).reply.unwrap();
     }
 
     fn set_policies(&mut self, policies: Value) {

@@ -159,7 +159,7 @@ pub fn lease_of(reply: Reply) -> Lease {
     match reply {
         Reply::Lease(granted) => granted.lease,
         Reply::Waiting(waiting) => waiting.lease,
-        Reply::Intent(reply) => match *reply {
+        Reply::Operation(reply) => match *reply {
             OperationReply::Lease(granted, _) => granted.lease,
             other @ (OperationReply::Operation(_)
             | OperationReply::Archived(_)

@@ -266,7 +266,7 @@ async fn add_with_entries(archive: &Archive) {
         for (key, request) in
             [(Some(key(&id.to_string(), 0)), claim), (None, OperationRequest::Cancel { operation: id })]
         {
-            world.ask(planner, key, RequestKind::Intent(Box::new(request))).reply.unwrap();
+            world.ask(planner, key, RequestKind::Operation(Box::new(request))).reply.unwrap();
         }
     }
     archive.journal().sync_for_snapshot().await.unwrap();

@@ -148,13 +148,13 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
             record
         }
         Event::Job { assignment, change: JobChange::Stuck(attention), .. } => {
-            assignment::stuck(at, *assignment, attention)
+            job::stuck(at, *assignment, attention)
         }
         Event::Job { assignment, change: JobChange::Idle, .. } => {
-            assignment::stuck_because(at, *assignment, "no_progress".to_owned())
+            job::stuck_because(at, *assignment, "no_progress".to_owned())
         }
         Event::Job { assignment, change: JobChange::Unapplied(count), .. } => {
-            assignment::unapplied(at, *assignment, *count)
+            job::unapplied(at, *assignment, *count)
         }
         Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => {
             unreachable!("these events are not recorded")

@@ -1,7 +1,7 @@
 //! The names of the jobs that an entry concerns. A run is evicted minutes after its end, so its records keep the name.
 use super::AuditOutcome;
 use ringfence_core::{
-    AssignmentRequest, Continuation, Event, Features, Identity, Request, RequestKind, State, Takeover,
+    Continuation, Event, Features, Identity, JobRequest, Request, RequestKind, State, Takeover,
 };
 use ringfence_protocol::{Reason, RunId, api::AuditRecord};
 use std::collections::BTreeMap;
@@ -20,12 +20,12 @@ impl JobNames {
             return Some(*run);
         }
 
-        let RequestKind::Assignment(request) = operation else { return None };
-        if let AssignmentRequest::TakeStrict(Takeover { assignment, .. }, _)
-        | AssignmentRequest::TakeNamed(Takeover { assignment, .. }, ..)
-        | AssignmentRequest::Continue(Continuation { assignment, .. })
-        | AssignmentRequest::Update(assignment, _)
-        | AssignmentRequest::Resolve(assignment, _) = &**request
+        let RequestKind::Job(request) = operation else { return None };
+        if let JobRequest::TakeStrict(Takeover { assignment, .. }, _)
+        | JobRequest::TakeNamed(Takeover { assignment, .. }, ..)
+        | JobRequest::Continue(Continuation { assignment, .. })
+        | JobRequest::Update(assignment, _)
+        | JobRequest::Resolve(assignment, _) = &**request
         {
             return Some(*assignment);
         }

@@ -2,10 +2,10 @@
 //!
 //! All nodes must produce identical records, even across versions. A change here must be gated on a feature
 //! level or a new peer protocol version.
-mod assignment;
 mod command;
 mod events;
 mod gateway;
+mod job;
 mod job_names;
 pub(super) mod keys;
 
@@ -117,7 +117,7 @@ impl AuditOutcome {
 
 /// Returns whether a claim reused an operation created under another key.
 fn is_reused(reply: &Reply) -> bool {
-    let Reply::Intent(reply) = reply else { return false };
+    let Reply::Operation(reply) = reply else { return false };
     let outcome = match &**reply {
         OperationReply::Operation(operation) => operation.outcome,
         OperationReply::Archived(archived) => archived.outcome,
@@ -144,7 +144,7 @@ impl ReplySummary {
             }
             Reply::Cancelled(_, of) => Self { lease: *of, ..none },
             Reply::Token(token) => Self { tenant: Some(token.tenant.clone()), ..none },
-            Reply::Intent(intent) => Self::of_intent(intent),
+            Reply::Operation(reply) => Self::of_operation_reply(reply),
             Reply::Gateway(status) if status.operation.is_none() => {
                 Self { operation: status.wait.map(|wait| wait.operation), ..none }
             }
@@ -173,8 +173,8 @@ impl ReplySummary {
         Self { run: Some(of.run), lease: Some(of.id), fence: of.fence, state: Some(state), ..Self::default() }
     }
 
-    fn of_intent(intent: &OperationReply) -> Self {
-        match intent {
+    fn of_operation_reply(reply: &OperationReply) -> Self {
+        match reply {
             OperationReply::Operation(of) => Self::of_operation(of),
             OperationReply::Archived(of) => {
                 Self { operation: Some(of.operation), state: Some(of.state.as_str()), ..Self::default() }
@@ -262,7 +262,7 @@ pub(super) fn records<'a>(
 
 /// Returns the cause to store with the record of a rejected write. An old entry's record gets a sentence instead.
 fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Option<Cause> {
-    if let Refusal::Intent(of_operation) = &refusal
+    if let Refusal::Operation(of_operation) = &refusal
         && let OperationRefusal::Write(write) = &**of_operation
         && matches!(&write.cause, WriteCause::Unseen(change) | WriteCause::OtherResponse(change) | WriteCause::EarlierCopy(change) if change.origin == ChangeOrigin::Outside)
     {
@@ -475,7 +475,7 @@ const fn recovery_names(recovery: Recovery) -> (&'static str, &'static str) {
 }
 
 /// Builds the record for an operation, approval or policy request. The command is never recorded.
-fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
+fn of_operation_request(at: Timestamp, request: OperationRequest) -> AuditRecord {
     let about = |event, route, operation| AuditRecord {
         operation: Some(operation),
         ..http_record(at, event, "POST", route)
@@ -484,7 +484,7 @@ fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
         approval: Some(approval),
         ..http_record(at, event, "POST", route)
     };
-    match intent {
+    match request {
         OperationRequest::Claim { fingerprint, spec, .. } => AuditRecord {
             resource: Some(spec.resource.scope()),
             action: Some(spec.action),
@@ -641,8 +641,8 @@ fn request_record(
             },
             SessionRequest::End(_) => asked("session.end", "DELETE", "/v1/sessions/current"),
         },
-        RequestKind::Intent(intent) => of_intent(at, *intent),
-        RequestKind::Assignment(request) => assignment::record(at, &request),
+        RequestKind::Operation(request) => of_operation_request(at, *request),
+        RequestKind::Job(request) => job::record(at, &request),
         RequestKind::Gateway(request) => gateway::record(at, *request, cipher, who),
     }
 }

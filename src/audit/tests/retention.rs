@@ -27,7 +27,7 @@ fn kept_for_a_month() -> AppliedEntry {
         ),
         ask(
             Actor::Token(id),
-            RequestKind::Intent(Box::new(OperationRequest::PutPolicies { expected: 0, policies })),
+            RequestKind::Operation(Box::new(OperationRequest::PutPolicies { expected: 0, policies })),
         ),
     ] {
         state.apply(Command { log_ms: 0, wall: Timestamp::default(), request }).reply.unwrap();

@@ -34,7 +34,7 @@ pub(crate) async fn create(
     call: Call,
     Json(body): Json<ApproveRun>,
 ) -> Result<ApiResponse<Approval>, ApiError> {
-    let intent = OperationRequest::Allow {
+    let request = OperationRequest::Allow {
         id: ApprovalId::from_bits(ids::ulid_bits()),
         run: body.run,
         scopes: body.scopes,
@@ -42,7 +42,7 @@ pub(crate) async fn create(
         count: body.count,
         valid_for_ms: body.valid_for_ms.unwrap_or(DEFAULT_VALID_MS),
     };
-    let response = write(&call, intent).await?;
+    let response = write(&call, request).await?;
     let location = format!("/v1/approvals/{}", response.body.id);
     Ok(response.created_at(location))
 }
@@ -203,11 +203,12 @@ pub(crate) async fn with_current_version(call: &Call, failure: ApiError) -> ApiE
     }
 }
 
-async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<Approval>, ApiError> {
-    let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
-    let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
+async fn write(call: &Call, request: OperationRequest) -> Result<ApiResponse<Approval>, ApiError> {
+    let WriteOutcome { reply, index, replayed } =
+        call.write(RequestKind::Operation(Box::new(request))).await?;
+    let Reply::Operation(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let OperationReply::Approval(mut approval) = *reply else {
-        return Err(ApiError::unexpected(&Reply::Intent(reply)));
+        return Err(ApiError::unexpected(&Reply::Operation(reply)));
     };
     archive::complete_approval(call, &mut approval).await?;
     let signed = statements::with_statement(call, approval).await;

@@ -2,13 +2,13 @@
 pub(crate) mod approvals;
 pub(crate) mod archive;
 mod archived_jobs;
-pub(crate) mod assignments;
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod cluster_health;
 pub(crate) mod freeze;
 pub(crate) mod gateway;
 pub(crate) mod health;
+pub(crate) mod jobs;
 pub(crate) mod jwks;
 pub(crate) mod leases;
 pub(crate) mod metrics;

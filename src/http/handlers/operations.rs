@@ -47,13 +47,13 @@ pub(crate) async fn create(
     let (business_key, undoes) = (spec.business_key.clone(), spec.undoes);
     let key_warning = call.require_key()?.warning();
     let fingerprint = fingerprint(&call.tenant().await?, &spec)?;
-    let intent = OperationRequest::Claim {
+    let request = OperationRequest::Claim {
         id: OperationId::from_bits(ids::ulid_bits()),
         approval: ApprovalId::from_bits(ids::ulid_bits()),
         fingerprint,
         spec: Box::new(spec),
     };
-    let response = ApiResponse { key_warning, ..write(&call, intent).await? };
+    let response = ApiResponse { key_warning, ..write(&call, request).await? };
     // The state machine keeps neither field for an archived operation.
     let known = &response.body;
     if known.outcome == Some(ClaimOutcome::Replayed)
@@ -296,11 +296,12 @@ pub(crate) async fn preempt(
         .await
 }
 
-async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<api::Operation>, ApiError> {
+async fn write(call: &Call, request: OperationRequest) -> Result<ApiResponse<api::Operation>, ApiError> {
     let access =
-        if matches!(intent, OperationRequest::Claim { .. }) { Access::Claimed } else { Access::Named };
-    let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
-    let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
+        if matches!(request, OperationRequest::Claim { .. }) { Access::Claimed } else { Access::Named };
+    let WriteOutcome { reply, index, replayed } =
+        call.write(RequestKind::Operation(Box::new(request))).await?;
+    let Reply::Operation(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let is_archived = matches!(*reply, OperationReply::Archived(_));
     let mut operation = match *reply {
         OperationReply::Operation(operation) => operation,
@@ -309,7 +310,7 @@ async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<api:
             archive::read(call, place).await.map_err(|failure| failure.applied(Applied::Unknown))?
         }
         other @ (OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..)) => {
-            return Err(ApiError::unexpected(&Reply::Intent(Box::new(other))));
+            return Err(ApiError::unexpected(&Reply::Operation(Box::new(other))));
         }
     };
     if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {

@@ -46,8 +46,8 @@ pub(crate) async fn replace(
     IfMatch(expected): IfMatch,
     Json(policies): Json<Policies>,
 ) -> Result<Response, ApiError> {
-    let intent = OperationRequest::PutPolicies { expected, policies: Box::new(policies.clone()) };
-    let request = RequestKind::Intent(Box::new(intent));
+    let request = OperationRequest::PutPolicies { expected, policies: Box::new(policies.clone()) };
+    let request = RequestKind::Operation(Box::new(request));
     // The state machine accepts such rules, because old logs have them.
     if request.check().is_ok() && !PolicyEvaluator(&policies).unreachable().is_empty() {
         let ((_, stored), _) =
@@ -56,9 +56,9 @@ pub(crate) async fn replace(
     }
 
     let WriteOutcome { reply, index, .. } = call.write(request).await?;
-    let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
+    let Reply::Operation(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let OperationReply::Policies(version, _) = &*reply else {
-        return Err(ApiError::unexpected(&Reply::Intent(reply)));
+        return Err(ApiError::unexpected(&Reply::Operation(reply)));
     };
     Ok(response_with_etag(&policies, *version, index))
 }

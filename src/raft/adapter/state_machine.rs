@@ -264,10 +264,10 @@ fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::Ap
     if let Request::Denied(denial) = request {
         return Some((&denial.actor, denial.approval?));
     }
-    let ClientRequest { actor, operation: RequestKind::Intent(intent), .. } = request.client()? else {
+    let ClientRequest { actor, operation: RequestKind::Operation(request), .. } = request.client()? else {
         return None;
     };
-    let (OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. }) = **intent
+    let (OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. }) = **request
     else {
         return None;
     };

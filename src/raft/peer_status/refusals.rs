@@ -1,6 +1,6 @@
 //! Notices that this node keeps refusing new work, which no single rejection shows.
 use crate::clock;
-use ringfence_core::{AssignmentRequest, GatewayRequest, OperationRequest, RequestKind};
+use ringfence_core::{GatewayRequest, JobRequest, OperationRequest, RequestKind};
 use ringfence_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -27,10 +27,10 @@ pub(crate) enum Work {
 
 impl Work {
     pub(crate) fn of(request: &RequestKind) -> Option<Self> {
-        use {AssignmentRequest as Job, GatewayRequest as Gateway};
-        if let RequestKind::Assignment(request) = request {
+        use {GatewayRequest as Gateway, JobRequest as Job};
+        if let RequestKind::Job(request) = request {
             matches!(**request, Job::Create(_) | Job::CreateStrict { .. }).then_some(Self::Jobs)
-        } else if let RequestKind::Intent(request) = request {
+        } else if let RequestKind::Operation(request) = request {
             matches!(**request, OperationRequest::Claim { .. }).then_some(Self::Operations)
         } else if let RequestKind::Gateway(request) = request {
             matches!(**request, Gateway::Claim(..) | Gateway::Begin(..) | Gateway::Write(..))

@@ -4,10 +4,10 @@ use crate::{
     raft::{Unavailable, consensus::Consensus, peer_status::refusals::Work},
 };
 use ringfence_core::{
-    Actor, ArchiveLookup, AssignmentRequest, ClientRequest, ExpiredEntries, JobRenewal, LookupKey,
-    OperationRefusal, Refusal, Request, RequestKind, Success,
+    Actor, ArchiveLookup, ClientRequest, ExpiredEntries, JobRenewal, JobRequest, LookupKey, OperationRefusal,
+    Refusal, Request, RequestKind, Success,
 };
-use ringfence_protocol::{ErrorCode, RunId, refusal::AssignmentRefusal};
+use ringfence_protocol::{ErrorCode, RunId, refusal::JobRefusal};
 use std::{ops::Range, time::Duration};
 
 /// The result of a request, and its log index.
@@ -45,7 +45,7 @@ impl Consensus {
         let (actor, mut request) = (client.actor, Request::Client(client));
         for _ in 0..MAX_JOB_LOADS {
             let proposed = self.propose_with_lookup(&mut request).await?;
-            let (Err(Refusal::Assignment(_, AssignmentRefusal::Archived(job, numbers))), _) = proposed else {
+            let (Err(Refusal::Job(_, JobRefusal::Archived(job, numbers))), _) = proposed else {
                 return Ok(proposed);
             };
             match Box::pin(self.load_job(actor, LookupKey(job), numbers)).await? {
@@ -69,7 +69,7 @@ impl Consensus {
                 Err(error) => return Ok(Some(self.reject_unreadable(&error))),
             };
 
-            let operation = RequestKind::Assignment(Box::new(AssignmentRequest::Load { job, number, bytes }));
+            let operation = RequestKind::Job(Box::new(JobRequest::Load { job, number, bytes }));
             let load = ClientRequest { actor, key: None, operation, request_id: None, lookup: None };
             if let rejection @ (Err(_), _) = self.propose_with_lookup(&mut Request::Client(load)).await? {
                 return Ok(Some(rejection));
@@ -92,7 +92,7 @@ impl Consensus {
                 return Ok(self.reject_unreadable(&error));
             }
             let (reply, index) = self.propose_with_retry(request).await?;
-            let is_outdated = matches!(&reply, Err(Refusal::Intent(refusal)) if **refusal == OperationRefusal::LookupOutdated);
+            let is_outdated = matches!(&reply, Err(Refusal::Operation(refusal)) if **refusal == OperationRefusal::LookupOutdated);
             if !is_outdated || retries == MAX_LOOKUP_RETRIES {
                 return Ok((reply, index));
             }
@@ -132,9 +132,7 @@ impl Consensus {
             Ok::<_, FindError>(self.propose_with_retry(&request).await)
         };
 
-        if let Ok((Err(Refusal::Assignment(_, AssignmentRefusal::Archived(_, numbers))), _)) =
-            propose(None).await?
-        {
+        if let Ok((Err(Refusal::Job(_, JobRefusal::Archived(_, numbers))), _)) = propose(None).await? {
             for number in numbers {
                 let (_, bytes) = self.archive().read_job(number).await?;
                 if !matches!(propose(Some((number, bytes))).await?, Ok((Ok(_), _))) {

@@ -1,10 +1,10 @@
 //! Leases with automatic renewal, and their keep-alive settings.
-mod assignment;
 mod cancel;
 mod deadline;
 mod failed_takes;
 mod freeze;
 mod held;
+mod job;
 mod keeper;
 mod outdated;
 mod renewal;
@@ -13,12 +13,12 @@ mod revocations;
 mod task;
 mod view;
 
-pub use assignment::TakenAssignment;
 pub(crate) use cancel::{CancelOnDrop, retry_rate_limited};
 pub use deadline::local_deadline;
 pub(crate) use failed_takes::FailedTakes;
 pub(crate) use freeze::FREEZE_POLL;
 pub use held::{Ending, HeldLease};
+pub use job::TakenAssignment;
 pub use keeper::{Keeper, Renewals};
 pub(crate) use outdated::{MAX_GRANT_RENEWALS, wants_newer_grant};
 pub(crate) use revocations::Revocations;

@@ -108,11 +108,11 @@ impl RequestKind {
             | Self::Cancel { .. } => Permission::HoldLease,
             Self::RevokeLease { .. } => Permission::RevokeLease,
             Self::CreateToken { .. } | Self::RevokeToken { .. } => Permission::ManageTokens,
-            Self::Intent(intent) => intent.required_permission(),
+            Self::Operation(request) => request.required_permission(),
             Self::Gateway(request) => request.required_permission(),
             Self::Receipt(_) => Permission::AddReceipt,
             Self::Session(_) => Permission::SignIn,
-            Self::Assignment(request) => request.required_permission(),
+            Self::Job(request) => request.required_permission(),
         }
     }
 }

@@ -35,8 +35,8 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
             *id = TokenId::from_bits(0);
             *secret_hash = [0; 32];
         }
-        RequestKind::Intent(intent) => intent.clear_generated_ids(),
-        RequestKind::Assignment(request) => request.clear_generated_ids(),
+        RequestKind::Operation(request) => request.clear_generated_ids(),
+        RequestKind::Job(request) => request.clear_generated_ids(),
         RequestKind::EndRun { .. }
         | RequestKind::ExtendRun { .. }
         | RequestKind::Freeze(_)

@@ -6,7 +6,7 @@ use crate::{
     ArchiveLookup, ExpiredEntries,
     access::command::SessionRequest,
     gateway::command::GatewayRequest,
-    job::command::AssignmentRequest,
+    job::command::JobRequest,
     lease::command::{BreakGlassRequest, DeadlockReport, LeaseAttributes, Terms, presence::PresenceReport},
     operation::command::{OperationRequest, retention::Retention},
 };
@@ -308,15 +308,15 @@ pub enum RequestKind {
         id: TokenId,
     },
     /// An operation, approval or policy request.
-    Intent(Box<OperationRequest>),
+    Operation(Box<OperationRequest>),
     /// Records a target's receipt. Only the audit journal stores it.
     Receipt(Box<AuditReceipt>),
     /// A request of a gateway, or about gateways.
     Gateway(Box<GatewayRequest>),
     /// A request about a session.
     Session(Box<SessionRequest>),
-    /// A request about an assignment.
-    Assignment(Box<AssignmentRequest>),
+    /// A request about a job.
+    Job(Box<JobRequest>),
 }
 
 impl RequestKind {
@@ -340,9 +340,9 @@ impl RequestKind {
             | Self::RevokeToken { .. }
             // Sessions are few, and on-call engineers must be able to sign in while a disk is nearly full.
             | Self::Session(_) => false,
-            Self::Intent(intent) => intent.grows(),
+            Self::Operation(request) => request.grows(),
             Self::Gateway(request) => request.grows(),
-            Self::Assignment(request) => request.grows(),
+            Self::Job(request) => request.grows(),
         }
     }
 }

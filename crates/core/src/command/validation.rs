@@ -2,7 +2,7 @@
 use super::RequestKind;
 use crate::{
     fields::{check_allow, check_count, check_entries, check_range, invalid},
-    job::command::AssignmentRequest,
+    job::command::JobRequest,
     lease::command::check_terms,
     limits,
     outcome::Refusal,
@@ -18,8 +18,8 @@ impl RequestKind {
     pub(crate) fn write_set(&self) -> &[WriteSetEntry] {
         if let Self::Acquire { write_set, .. } = self {
             write_set
-        } else if let Self::Assignment(request) = self
-            && let AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } = &**request
+        } else if let Self::Job(request) = self
+            && let JobRequest::Create(new) | JobRequest::CreateStrict { new, .. } = &**request
         {
             &new.write_set
         } else {
@@ -31,8 +31,8 @@ impl RequestKind {
     pub(crate) fn pool(&self) -> &[WriteSetEntry] {
         if let Self::Acquire { attributes, .. } = self {
             &attributes.pool
-        } else if let Self::Assignment(request) = self
-            && let AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } = &**request
+        } else if let Self::Job(request) = self
+            && let JobRequest::Create(new) | JobRequest::CreateStrict { new, .. } = &**request
         {
             &new.pool
         } else {
@@ -44,7 +44,7 @@ impl RequestKind {
     pub(crate) fn wait_ms(&self) -> u64 {
         if let Self::Acquire { terms, .. } = self {
             terms.wait_ms
-        } else if let Self::Assignment(request) = self {
+        } else if let Self::Job(request) = self {
             request.wait_ms()
         } else {
             0
@@ -89,10 +89,10 @@ impl RequestKind {
                  choose a tenant role"
                     .to_string(),
             )),
-            Self::Intent(intent) => intent.check(),
+            Self::Operation(request) => request.check(),
             Self::Gateway(request) => request.check(),
             Self::Session(request) => request.check(),
-            Self::Assignment(request) => request.check(),
+            Self::Job(request) => request.check(),
             Self::Heartbeat { progress, .. } => {
                 check_count("progress", progress.len(), 0..=limits::MAX_BATCH_RENEWALS)
             }

@@ -52,10 +52,10 @@ variant_layout! {
         7 => Cancel { run, key },
         8 => RevokeLease { lease, fence, reason },
         10 => RevokeToken { id },
-        11 => Intent(request),
+        11 => Operation(request),
         12 => Receipt(receipt),
         14 => Session(request),
-        15 => Assignment(request),
+        15 => Job(request),
         16 => ExtendRun { run, by_ms },
         17 => Freeze(request),
     }

@@ -6,7 +6,7 @@ use crate::{
         bases::Basis, calls::CallRecord, change_log::ChangeRecord, transparent_writes::CheckRecord,
     },
     job::{
-        command::NewAssignment,
+        command::NewJob,
         state::records::{Entry, History, JobRecord},
     },
     lease::{command::LeaseAttributes, lessor::records::LeaseRecord},
@@ -29,7 +29,7 @@ record_layout!(binary LeaseAttributes {
     tagged { 1 => pool since 16 }
 });
 
-record_layout!(binary NewAssignment {
+record_layout!(binary NewJob {
     released { id, reservation, job, write_set, workers, [allow], expires_in_ms, wait_ms, lifetime_ms }
     tagged { 1 => pool since 16 }
 });

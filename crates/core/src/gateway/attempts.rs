@@ -115,7 +115,7 @@ impl State {
 
     /// Records on a queued operation why it did not start, unless the cause passes by itself.
     fn note_stale_version(&mut self, id: OperationId, refusal: &Refusal) {
-        if matches!(refusal, Refusal::Intent(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
+        if matches!(refusal, Refusal::Operation(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
             && self.features().explains_queued_writes()
             && let Some(operation) = self.operations.get(id).filter(|operation| operation.has_not_begun())
         {

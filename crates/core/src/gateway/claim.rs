@@ -123,7 +123,7 @@ impl State {
         }
         let claimed = claimed?;
         self.record_job_claim(of_job, &claim.spec, &claimed.reply)?;
-        if let Reply::Intent(found) = &claimed.reply
+        if let Reply::Operation(found) = &claimed.reply
             && let OperationReply::Operation(operation) = &**found
         {
             if operation.outcome == Some(ClaimOutcome::Reused) {

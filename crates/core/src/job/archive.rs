@@ -5,7 +5,7 @@
 //! location, and its node then proposes the records and repeats the request, so `apply` reads no disk.
 use super::{
     Strictness,
-    command::AssignmentRequest,
+    command::JobRequest,
     state::{assignments::AssignmentRecord, records::JobRecord},
 };
 use crate::{
@@ -19,9 +19,7 @@ use crate::{
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::ops::Range;
-use ringfence_protocol::{
-    OperationId, RunId, Tenant, api::JobState, id::Incarnation, refusal::AssignmentRefusal,
-};
+use ringfence_protocol::{OperationId, RunId, Tenant, api::JobState, id::Incarnation, refusal::JobRefusal};
 use serde::{Deserialize, Serialize};
 
 /// Each part returns in one log entry.
@@ -55,15 +53,15 @@ pub struct JobLocation {
 }
 
 impl JobSummary {
-    fn refusal(&self) -> AssignmentRefusal {
+    fn refusal(&self) -> JobRefusal {
         if self.is_paused {
-            AssignmentRefusal::Paused
+            JobRefusal::Paused
         } else if self.state == JobState::Finished {
-            AssignmentRefusal::Finished
+            JobRefusal::Finished
         } else if self.state == JobState::Canceled {
-            AssignmentRefusal::Canceled
+            JobRefusal::Canceled
         } else {
-            AssignmentRefusal::Expired
+            JobRefusal::Expired
         }
     }
 }
@@ -196,24 +194,24 @@ impl State {
             return of_id(run);
         }
 
-        let RequestKind::Assignment(assignment) = &request.operation else { return None };
+        let RequestKind::Job(assignment) = &request.operation else { return None };
         match &**assignment {
-            AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } => {
+            JobRequest::Create(new) | JobRequest::CreateStrict { new, .. } => {
                 let job = job_digest(&self.subject(&request.actor).ok()?, &new.job).ok()?;
                 self.jobs.latest_assignment(job).is_none().then(|| key_of_job(job).into())
             }
-            AssignmentRequest::Take(takeover)
-            | AssignmentRequest::TakeStrict(takeover, _)
-            | AssignmentRequest::TakeNamed(takeover, ..) => of_id(&takeover.assignment),
-            AssignmentRequest::Finish(id)
-            | AssignmentRequest::FinishAndWithdraw(id)
-            | AssignmentRequest::FinishUnapplied { assignment: id, .. }
-            | AssignmentRequest::Pause(id)
-            | AssignmentRequest::PauseFor(id, _)
-            | AssignmentRequest::Resolve(id, _) => of_id(id),
-            AssignmentRequest::Continue(continuation) => of_id(&continuation.assignment),
-            AssignmentRequest::Load { job, .. } => Some(*job),
-            AssignmentRequest::Update(..) => None,
+            JobRequest::Take(takeover)
+            | JobRequest::TakeStrict(takeover, _)
+            | JobRequest::TakeNamed(takeover, ..) => of_id(&takeover.assignment),
+            JobRequest::Finish(id)
+            | JobRequest::FinishAndWithdraw(id)
+            | JobRequest::FinishUnapplied { assignment: id, .. }
+            | JobRequest::Pause(id)
+            | JobRequest::PauseFor(id, _)
+            | JobRequest::Resolve(id, _) => of_id(id),
+            JobRequest::Continue(continuation) => of_id(&continuation.assignment),
+            JobRequest::Load { job, .. } => Some(*job),
+            JobRequest::Update(..) => None,
         }
     }
 
@@ -236,18 +234,18 @@ impl State {
     }
 
     /// Returns the reason that an assignment which is not in memory cannot be used.
-    pub(super) fn archived_refusal(&self, tenant: &Tenant, id: RunId) -> AssignmentRefusal {
+    pub(super) fn archived_refusal(&self, tenant: &Tenant, id: RunId) -> JobRefusal {
         if let Some((_, earlier)) = self.continuation_of(tenant, id) {
-            return if earlier.was_paused { AssignmentRefusal::Paused } else { AssignmentRefusal::Expired };
+            return if earlier.was_paused { JobRefusal::Paused } else { JobRefusal::Expired };
         }
-        self.archived_job(tenant, id.into()).map_or(AssignmentRefusal::Unknown, |(_, job)| job.refusal())
+        self.archived_job(tenant, id.into()).map_or(JobRefusal::Unknown, |(_, job)| job.refusal())
     }
 
     /// Makes the node load an assignment if that is in the archive.
     pub(crate) fn check_job_loaded(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
         match self.locate_job(tenant, id.into()) {
             Some(JobLocation { name, numbers, is_in_memory: false }) if self.may_be_archived(id) => {
-                Err(Refusal::Assignment(id, AssignmentRefusal::Archived(name.0, numbers)))
+                Err(Refusal::Job(id, JobRefusal::Archived(name.0, numbers)))
             }
             Some(_) | None => Ok(()),
         }
@@ -263,21 +261,21 @@ impl State {
     ) -> Result<(), Refusal> {
         let key = key_of_job(job);
         if let Some((entry, summary)) = self.archived_job(tenant, key.into()) {
-            let reject = |refusal| Err(Refusal::Assignment(RunId::from_bits(entry.id.bits()), refusal));
+            let reject = |refusal| Err(Refusal::Job(RunId::from_bits(entry.id.bits()), refusal));
             match (summary.refusal(), strictness) {
-                (refusal @ AssignmentRefusal::Finished, Strictness::Lenient | Strictness::Strict)
-                | (refusal @ AssignmentRefusal::Canceled, Strictness::Strict) => return reject(refusal),
-                (_, Strictness::Lenient) => return reject(AssignmentRefusal::OtherStrictness),
+                (refusal @ JobRefusal::Finished, Strictness::Lenient | Strictness::Strict)
+                | (refusal @ JobRefusal::Canceled, Strictness::Strict) => return reject(refusal),
+                (_, Strictness::Lenient) => return reject(JobRefusal::OtherStrictness),
                 (_, Strictness::Strict | Strictness::Redo) => {}
             }
             if let Some(JobLocation { name, numbers, .. }) = self.locate_job(tenant, key.into()) {
-                return reject(AssignmentRefusal::Archived(name.0, numbers));
+                return reject(JobRefusal::Archived(name.0, numbers));
             }
         }
 
         let is_retired = self.archive_entry(key).is_some() || self.operations.archive().by_key(key).is_err();
         if is_retired && strictness == Strictness::Strict {
-            return Err(Refusal::Assignment(id, AssignmentRefusal::Retired));
+            return Err(Refusal::Job(id, JobRefusal::Retired));
         }
         Ok(())
     }

@@ -19,11 +19,11 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A request about an assignment. A variant can only be appended.
+/// A request about a job. A variant can only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AssignmentRequest {
+pub enum JobRequest {
     /// Reserves a job's write set, or returns its open assignment.
-    Create(NewAssignment),
+    Create(NewJob),
     /// Moves the write set to a new run.
     Take(Takeover),
     /// Releases the write set for good.
@@ -31,7 +31,7 @@ pub enum AssignmentRequest {
     /// Like `Create`, for a strict job.
     CreateStrict {
         /// The assignment.
-        new: NewAssignment,
+        new: NewJob,
         /// Whether to reopen a job that has ended, and to repeat its lost writes.
         redo: bool,
     },
@@ -127,7 +127,7 @@ pub struct Continuation {
 /// A [`CreateAssignment`](ringfence_protocol::api::CreateAssignment) with its defaults and generated IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are those of the API request")]
-pub struct NewAssignment {
+pub struct NewJob {
     pub id: RunId,
     pub reservation: LeaseId,
     pub job: Reason,
@@ -155,7 +155,7 @@ pub struct Takeover {
     pub terms: Terms,
 }
 
-impl AssignmentRequest {
+impl JobRequest {
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
             Self::Create(_) | Self::CreateStrict { .. } => Permission::CreateRun,
@@ -174,8 +174,8 @@ impl AssignmentRequest {
     }
 
     pub(crate) const fn wait_ms(&self) -> u64 {
-        if let Self::Create(NewAssignment { wait_ms, .. })
-        | Self::CreateStrict { new: NewAssignment { wait_ms, .. }, .. }
+        if let Self::Create(NewJob { wait_ms, .. })
+        | Self::CreateStrict { new: NewJob { wait_ms, .. }, .. }
         | Self::Continue(Continuation { wait_ms, .. }) = self
         {
             *wait_ms
@@ -322,7 +322,7 @@ fn check_send(send: &SendWrite) -> Result<(), Refusal> {
     Ok(())
 }
 
-impl NewAssignment {
+impl NewJob {
     fn check(&self) -> Result<(), Refusal> {
         if self.job.as_str().trim().is_empty() {
             return Err(invalid(

@@ -3,7 +3,7 @@
 //! Readiness is derived from the approvals whenever it is read, so a decision that precedes the pause is not missed.
 use super::{
     Strictness,
-    command::{Continuation, NewAssignment},
+    command::{Continuation, NewJob},
     state::records::JobOptions,
 };
 use crate::{
@@ -16,11 +16,11 @@ use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, Role, RunId, Tenant,
     api::{ApprovalState, AssignedJob, RunState},
-    refusal::AssignmentRefusal,
+    refusal::JobRefusal,
 };
 
 impl State {
-    pub(super) fn store_options(&mut self, new: &NewAssignment) {
+    pub(super) fn store_options(&mut self, new: &NewJob) {
         if self.features().continues_jobs() && self.jobs.history(new.id).is_some() {
             let options = JobOptions::new(new.write_set.clone(), &new.pool, new.lifetime_ms);
             self.jobs.update_history(new.id, |history| {
@@ -92,8 +92,8 @@ impl State {
         self.check_job_loaded(tenant, continuation.assignment)?;
         let latest = self.latest_id(tenant, continuation.assignment);
         match self.open_assignment(tenant, latest) {
-            Ok(_) | Err(AssignmentRefusal::Paused | AssignmentRefusal::Expired) => {}
-            Err(refusal) => return Err(Refusal::Assignment(latest, refusal)),
+            Ok(_) | Err(JobRefusal::Paused | JobRefusal::Expired) => {}
+            Err(refusal) => return Err(Refusal::Job(latest, refusal)),
         }
 
         let assigner = self.assigner_of(&context.subject, latest)?;
@@ -105,13 +105,13 @@ impl State {
     fn assigner_of(&self, caller: &Subject, id: RunId) -> Result<Subject, Refusal> {
         let (tenant, principal) =
             (caller.tenant()?, caller.principal.as_ref().ok_or(Refusal::Unauthenticated)?);
-        let run = self.lessor.run(id).ok_or(Refusal::Assignment(id, AssignmentRefusal::Unknown))?;
+        let run = self.lessor.run(id).ok_or(Refusal::Job(id, JobRefusal::Unknown))?;
         if run.created_by == *principal {
             return Ok(caller.clone());
         }
 
         if self.assigned_run(caller, id).is_none() {
-            return Err(Refusal::Assignment(id, AssignmentRefusal::NotWorker(principal.clone())));
+            return Err(Refusal::Job(id, JobRefusal::NotWorker(principal.clone())));
         }
         if !self.has_valid_token(tenant, &run.created_by) {
             let detail = format!("{} assigned {id}, and has no valid token; cancel the job", run.created_by);
@@ -122,7 +122,7 @@ impl State {
         Ok(Subject { caller: Caller::Role(Role::Orchestrator), principal, ..caller.clone() })
     }
 
-    fn next_assignment(&self, latest: RunId, continuation: Continuation) -> Result<NewAssignment, Refusal> {
+    fn next_assignment(&self, latest: RunId, continuation: Continuation) -> Result<NewJob, Refusal> {
         let options = self.jobs.history(latest).and_then(|history| history.options.as_ref());
         let (Some(options), Some(record), Some(run)) =
             (options, self.jobs.assignment(latest), self.lessor.run(latest))
@@ -134,7 +134,7 @@ impl State {
             return Err(Refusal::InvalidTransition(detail.into()));
         };
 
-        Ok(NewAssignment {
+        Ok(NewJob {
             id: continuation.id,
             reservation: continuation.reservation,
             job: run.name.clone(),

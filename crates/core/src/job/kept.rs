@@ -11,7 +11,7 @@ use crate::{
     stored::archive_entry::{ArchiveEntry, JobRenewal, LookupKey},
 };
 use alloc::{format, vec::Vec};
-use ringfence_protocol::{RunId, Tenant, refusal::AssignmentRefusal};
+use ringfence_protocol::{RunId, Tenant, refusal::JobRefusal};
 
 impl State {
     pub(crate) fn is_retained(&self, entry: &ArchiveEntry) -> bool {
@@ -44,7 +44,7 @@ impl State {
 
         match (self.with_lookup(&needed, lookup, |state| Ok(state.locate_job(&tenant, key)))?, part) {
             (Some(location), None) if !location.is_in_memory => {
-                Err(Refusal::Assignment(id, AssignmentRefusal::Archived(location.name.0, location.numbers)))
+                Err(Refusal::Job(id, JobRefusal::Archived(location.name.0, location.numbers)))
             }
             // No request waits for the job, so it returns to the archive at once.
             (Some(location), Some(part)) if !location.is_in_memory => self.add_job_part(location, part, 0),

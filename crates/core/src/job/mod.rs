@@ -32,13 +32,13 @@ use crate::{
     stored::text,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc, vec::Vec};
-use command::{AssignmentRequest, NewAssignment, Unapplied};
+use command::{JobRequest, NewJob, Unapplied};
 use ringfence_protocol::{
     ApprovalId, LeaseId, RunId, Scope, Tenant,
     api::{AttemptEnd, Authority, RunState, WriteSetEntry},
     name::Reason,
     problem::EndReason,
-    refusal::{AssignmentRefusal, HistoryRefusal},
+    refusal::{HistoryRefusal, JobRefusal},
 };
 use state::assignments::{AssignmentRecord, Phase};
 
@@ -70,7 +70,7 @@ fn reservation(id: LeaseId, write_set: Arc<[WriteSetEntry]>, terms: Terms) -> Le
     }
 }
 
-impl NewAssignment {
+impl NewJob {
     /// Returns the request for the write set. A job that has a `member` of its pool waits for it as for a fixed scope.
     fn to_reservation(&self, member: Option<&Scope>) -> Result<LeaseRequest, Refusal> {
         // A policy can require the last two limits. A reservation is not renewed, so it meets both.
@@ -111,52 +111,48 @@ impl NewAssignment {
 }
 
 impl State {
-    pub(crate) fn apply_assignment_request(
+    pub(crate) fn apply_job_request(
         &mut self,
         context: &RequestContext,
-        request: AssignmentRequest,
+        request: JobRequest,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         match request {
-            AssignmentRequest::Create(new) => self.assign(context, &new, Strictness::Lenient, apply),
-            AssignmentRequest::CreateStrict { new, redo } => {
+            JobRequest::Create(new) => self.assign(context, &new, Strictness::Lenient, apply),
+            JobRequest::CreateStrict { new, redo } => {
                 self.assign(context, &new, if redo { Strictness::Redo } else { Strictness::Strict }, apply)
             }
-            AssignmentRequest::Take(takeover) => {
-                self.take_assignment(context, takeover, false, None, None, apply)
+            JobRequest::Take(takeover) => self.take_job(context, takeover, false, None, None, apply),
+            JobRequest::TakeStrict(takeover, queue_attempt) => {
+                self.take_job(context, takeover, true, queue_attempt, None, apply)
             }
-            AssignmentRequest::TakeStrict(takeover, queue_attempt) => {
-                self.take_assignment(context, takeover, true, queue_attempt, None, apply)
+            JobRequest::TakeNamed(takeover, queue_attempt, name) => {
+                self.take_job(context, takeover, true, queue_attempt, Some(name), apply)
             }
-            AssignmentRequest::TakeNamed(takeover, queue_attempt, name) => {
-                self.take_assignment(context, takeover, true, queue_attempt, Some(name), apply)
-            }
-            AssignmentRequest::Update(id, update) => self.update_history(context, id, &update, apply),
-            AssignmentRequest::Finish(id) => self.release_assignment(
+            JobRequest::Update(id, update) => self.update_history(context, id, &update, apply),
+            JobRequest::Finish(id) => self.release_assignment(
                 context,
                 id,
                 Release::Finish { withdraws: false, unapplied: None },
                 apply,
             ),
-            AssignmentRequest::FinishAndWithdraw(id) => self.release_assignment(
+            JobRequest::FinishAndWithdraw(id) => self.release_assignment(
                 context,
                 id,
                 Release::Finish { withdraws: true, unapplied: None },
                 apply,
             ),
-            AssignmentRequest::FinishUnapplied { assignment, withdraws, unapplied } => {
+            JobRequest::FinishUnapplied { assignment, withdraws, unapplied } => {
                 let release = Release::Finish { withdraws, unapplied: Some(&unapplied) };
                 self.release_assignment(context, assignment, release, apply)
             }
-            AssignmentRequest::Pause(id) => self.release_assignment(context, id, Release::Pause(&[]), apply),
-            AssignmentRequest::PauseFor(id, approvals) => {
+            JobRequest::Pause(id) => self.release_assignment(context, id, Release::Pause(&[]), apply),
+            JobRequest::PauseFor(id, approvals) => {
                 self.release_assignment(context, id, Release::Pause(&approvals), apply)
             }
-            AssignmentRequest::Continue(continuation) => {
-                self.continue_assignment(context, continuation, apply)
-            }
-            AssignmentRequest::Resolve(id, resolution) => self.resolve_step(context, id, resolution, apply),
-            AssignmentRequest::Load { job, number, bytes } => {
+            JobRequest::Continue(continuation) => self.continue_assignment(context, continuation, apply),
+            JobRequest::Resolve(id, resolution) => self.resolve_step(context, id, resolution, apply),
+            JobRequest::Load { job, number, bytes } => {
                 self.load_job_part(context.subject.tenant()?, job, number, bytes)
             }
         }
@@ -166,7 +162,7 @@ impl State {
     fn assign(
         &mut self,
         context: &RequestContext,
-        new: &NewAssignment,
+        new: &NewJob,
         strictness: Strictness,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
@@ -176,23 +172,20 @@ impl State {
         let name = self.check_job_name(&context.subject, new, strictness)?;
 
         let (id, mut phase) = match earlier.map(|id| (id, self.open_assignment(tenant, id))) {
-            Some((id, Err(refusal @ AssignmentRefusal::Finished))) if strictness != Strictness::Redo => {
-                return Err(Refusal::Assignment(id, refusal));
+            Some((id, Err(refusal @ JobRefusal::Finished))) if strictness != Strictness::Redo => {
+                return Err(Refusal::Job(id, refusal));
             }
             Some((id, _)) if self.jobs.history(id).is_some() != is_strict => {
-                return Err(Refusal::Assignment(id, AssignmentRefusal::OtherStrictness));
+                return Err(Refusal::Job(id, JobRefusal::OtherStrictness));
             }
             Some((id, Ok(record))) if record.settings == new.settings() => (id, record.phase),
-            Some((id, Ok(_))) => return Err(Refusal::Assignment(id, AssignmentRefusal::Differs)),
+            Some((id, Ok(_))) => return Err(Refusal::Job(id, JobRefusal::Differs)),
             // An orchestrator that resends its jobs must not revive one that a person has stopped.
-            Some((id, Err(refusal @ AssignmentRefusal::Canceled))) if strictness == Strictness::Strict => {
-                return Err(Refusal::Assignment(id, refusal));
+            Some((id, Err(refusal @ JobRefusal::Canceled))) if strictness == Strictness::Strict => {
+                return Err(Refusal::Job(id, refusal));
             }
             None if is_strict && !self.has_history_memory(tenant) => {
-                return Err(Refusal::Assignment(
-                    new.id,
-                    AssignmentRefusal::History(HistoryRefusal::NoMemory),
-                ));
+                return Err(Refusal::Job(new.id, JobRefusal::History(HistoryRefusal::NoMemory)));
             }
             Some((_, Err(_))) | None => {
                 if earlier.is_none() && is_strict {
@@ -245,7 +238,7 @@ impl State {
     fn check_job_name(
         &self,
         subject: &Subject,
-        new: &NewAssignment,
+        new: &NewJob,
         strictness: Strictness,
     ) -> Result<Option<Name>, Refusal> {
         let (tenant, job) = (subject.tenant()?, job_digest(subject, &new.job)?);
@@ -264,7 +257,7 @@ impl State {
         }
         if let Some(name) = &name {
             if strictness == Strictness::Strict && self.earlier_use(name).is_some() {
-                return Err(Refusal::Assignment(new.id, AssignmentRefusal::Retired));
+                return Err(Refusal::Job(new.id, JobRefusal::Retired));
             }
             self.check_name_is_free(name)?;
         }
@@ -279,7 +272,7 @@ impl State {
         &mut self,
         context: &RequestContext,
         id: RunId,
-        new: &NewAssignment,
+        new: &NewJob,
         apply: &mut ApplyContext,
     ) -> Result<Phase, Refusal> {
         let request = new.to_reservation(self.member_of(id))?;
@@ -315,10 +308,10 @@ impl State {
         &mut self,
         context: &RequestContext,
         job: Digest,
-        new: &NewAssignment,
+        new: &NewJob,
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
-        let NewAssignment { id, job: name, workers, allow, expires_in_ms, lifetime_ms, .. } = new.clone();
+        let NewJob { id, job: name, workers, allow, expires_in_ms, lifetime_ms, .. } = new.clone();
         let request =
             RunRequest { id, name, labels: BTreeMap::new(), allow, authority: Authority::Write, lifetime_ms };
         self.create_run(context, request, apply)?;
@@ -334,18 +327,16 @@ impl State {
         Ok(())
     }
 
-    fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, AssignmentRefusal> {
+    fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, JobRefusal> {
         let run = self.lessor.run(id).filter(|run| run.tenant == *tenant);
         let (run, record) =
             run.zip(self.jobs.assignment(id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
         match run.state {
             RunState::Active => Ok(record),
-            RunState::Ended if matches!(record.phase, Phase::Finished { .. }) => {
-                Err(AssignmentRefusal::Finished)
-            }
-            RunState::Ended | RunState::Revoked => Err(AssignmentRefusal::Canceled),
-            RunState::Expired if self.is_paused(id) => Err(AssignmentRefusal::Paused),
-            RunState::Expired => Err(AssignmentRefusal::Expired),
+            RunState::Ended if matches!(record.phase, Phase::Finished { .. }) => Err(JobRefusal::Finished),
+            RunState::Ended | RunState::Revoked => Err(JobRefusal::Canceled),
+            RunState::Expired if self.is_paused(id) => Err(JobRefusal::Paused),
+            RunState::Expired => Err(JobRefusal::Expired),
         }
     }
 
@@ -357,7 +348,7 @@ impl State {
         release: Release<'_>,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let not_taken = || Refusal::Assignment(id, AssignmentRefusal::NotTaken);
+        let not_taken = || Refusal::Job(id, JobRefusal::NotTaken);
         let worker =
             context.subject.run.filter(|run| self.jobs.job_of_run(*run).is_some()).ok_or_else(not_taken)?;
         self.check_job_loaded(context.subject.tenant()?, id)?;

@@ -14,7 +14,7 @@ use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
     RunId, Tenant,
     api::{AssignedJob, JobFilter, JobState},
-    refusal::{AssignmentRefusal, ObjectKind},
+    refusal::{JobRefusal, ObjectKind},
 };
 
 /// The filters and the order of a list of jobs.
@@ -171,9 +171,9 @@ impl State {
             Ok(Phase::Taken { .. }) => JobState::Taken,
             Ok(Phase::Reserved(lease)) if self.lessor.leases().contains_key(&lease) => JobState::Reserved,
             Ok(_) => JobState::Waiting,
-            Err(AssignmentRefusal::Finished) => JobState::Finished,
-            Err(AssignmentRefusal::Canceled) => JobState::Canceled,
-            Err(AssignmentRefusal::Expired | AssignmentRefusal::Paused) => JobState::Expired,
+            Err(JobRefusal::Finished) => JobState::Finished,
+            Err(JobRefusal::Canceled) => JobState::Canceled,
+            Err(JobRefusal::Expired | JobRefusal::Paused) => JobState::Expired,
             Err(_) => return None,
         })
     }

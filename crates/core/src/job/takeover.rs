@@ -24,11 +24,11 @@ use ringfence_protocol::{
     api::{Actions, AttemptEnd, RunState, WriteSetEntry},
     name::{LabelKey, Reason},
     problem::EndReason,
-    refusal::AssignmentRefusal,
+    refusal::JobRefusal,
 };
 
 impl State {
-    pub(super) fn take_assignment(
+    pub(super) fn take_job(
         &mut self,
         context: &RequestContext,
         takeover: Takeover,
@@ -40,14 +40,14 @@ impl State {
         let Takeover { assignment: id, run, lease, reservation: next_reservation, terms } = takeover;
         let (tenant, owner) = (context.subject.tenant()?, owner_of(&context.subject));
         let worker = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
-        let reject = |refusal| Refusal::Assignment(id, refusal);
+        let reject = |refusal| Refusal::Job(id, refusal);
         // The worker's run gets what is left of the job's lifetime.
         self.credit_pause(id);
         let record = self.open_assignment(tenant, id).map_err(reject)?;
         let (phase, job) = (record.phase, record.job);
         let own = self.run_view(id, self.log_ms).expect("an open assignment has a run");
         if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
-            return Err(reject(AssignmentRefusal::NotWorker(worker.clone())));
+            return Err(reject(JobRefusal::NotWorker(worker.clone())));
         }
         // A delayed copy of this request must not fence out a later worker.
         if let Some(done) = self.replay(context, &owner)? {
@@ -64,9 +64,9 @@ impl State {
         }
 
         let (Phase::Reserved(earlier) | Phase::Taken { lease: earlier, .. }) = phase else {
-            return Err(reject(AssignmentRefusal::NotReserved));
+            return Err(reject(JobRefusal::NotReserved));
         };
-        let held = self.lessor.lease(earlier).ok_or(reject(AssignmentRefusal::NotReserved))?.clone();
+        let held = self.lessor.lease(earlier).ok_or(reject(JobRefusal::NotReserved))?.clone();
         let member = self.chosen_member(id, &held);
         let mut request = LeaseRequest {
             id: lease,
@@ -145,25 +145,25 @@ impl State {
         phase: Phase,
         records_writes: bool,
         queue_attempt: Option<u64>,
-    ) -> Result<(), AssignmentRefusal> {
+    ) -> Result<(), JobRefusal> {
         if !records_writes {
-            return Err(AssignmentRefusal::NeedsStrict);
+            return Err(JobRefusal::NeedsStrict);
         }
         let (Phase::Taken { .. }, Some(holder)) = (phase, self.latest_attempt(id)) else { return Ok(()) };
 
         // Two deliveries would keep evicting each other. A hung worker also renews, and only its queue can give up on it.
         let is_later = holder.queue_attempt.zip(queue_attempt).is_some_and(|(held, own)| own > held);
-        if is_later { Ok(()) } else { Err(AssignmentRefusal::Held(holder.number)) }
+        if is_later { Ok(()) } else { Err(JobRefusal::Held(holder.number)) }
     }
 
     /// Reserves the write sets that workers have lost, and ends what is left of the assignments that cannot continue.
-    pub(crate) fn recover_assignments(&mut self, apply: &mut ApplyContext) {
+    pub(crate) fn recover_jobs(&mut self, apply: &mut ApplyContext) {
         while let Some(id) = apply.interrupted.pop() {
-            self.recover_assignment(id, apply);
+            self.recover_job(id, apply);
         }
     }
 
-    fn recover_assignment(&mut self, id: RunId, apply: &mut ApplyContext) {
+    fn recover_job(&mut self, id: RunId, apply: &mut ApplyContext) {
         let Some((record, own)) = self.jobs.assignment(id).zip(self.lessor.run(id)) else {
             return;
         };

@@ -179,7 +179,7 @@ impl State {
         if wanted.is_empty() {
             return Reply::Lease(Box::new(granted));
         }
-        Reply::Intent(Box::new(OperationReply::Lease(granted, wanted)))
+        Reply::Operation(Box::new(OperationReply::Lease(granted, wanted)))
     }
 
     /// Adds a job's private scope to the view of a lease, because the guard must find it in the grant.

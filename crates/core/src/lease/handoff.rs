@@ -30,7 +30,7 @@ impl State {
         loop {
             // A job whose worker has lost its lease reserves its scopes again first, so that no waiter gets between two
             // attempts.
-            self.recover_assignments(apply);
+            self.recover_jobs(apply);
 
             if let Some(lease) = self.lessor.next_candidate(&mut candidates, &mut apply.rechecks, budget) {
                 self.grant_if_unblocked(lease, apply);

@@ -80,7 +80,7 @@ impl State {
         outcome: Option<ClaimOutcome>,
     ) -> Result<Reply, Refusal> {
         let place = self.locate(id, outcome).ok_or(Refusal::NotFound(ObjectKind::Operation))?;
-        Ok(Reply::Intent(Box::new(OperationReply::Archived(place))))
+        Ok(Reply::Operation(Box::new(OperationReply::Archived(place))))
     }
 
     /// Handles a claim whose idempotency key belongs to an archived operation.
@@ -141,11 +141,11 @@ impl State {
     pub(crate) fn replay_archived_outcome(
         &self,
         context: &RequestContext,
-        intent: &OperationRequest,
+        request: &OperationRequest,
     ) -> Result<Option<OperationId>, Refusal> {
         let by = context.subject.principal.as_ref();
         let end = |result: Option<&OperationResult>| outcome_digest(by, result, None);
-        let (id, said) = match intent {
+        let (id, said) = match request {
             OperationRequest::Start { operation, .. }
             | OperationRequest::Doubt { operation, .. }
             | OperationRequest::Recover { operation, .. } => (*operation, None),

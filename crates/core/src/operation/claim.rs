@@ -328,7 +328,7 @@ fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
     let mut operation = operation.as_ref().clone();
     operation.outcome = Some(outcome);
     let replayed = outcome == ClaimOutcome::Replayed;
-    Success { reply: Reply::Intent(Box::new(OperationReply::Operation(operation))), replayed }
+    Success { reply: Reply::Operation(Box::new(OperationReply::Operation(operation))), replayed }
 }
 
 impl Requirements {

@@ -65,8 +65,8 @@ fn references<'a>(
             | GatewayRequest::Deliver(_) => None,
         };
     }
-    let RequestKind::Intent(intent) = &request.operation else { return None };
-    let (named, business) = match &**intent {
+    let RequestKind::Operation(inner) = &request.operation else { return None };
+    let (named, business) = match &**inner {
         OperationRequest::Claim { spec, .. } => (
             spec.undoes.map(Id),
             spec.business_key.as_ref().map(|key| BusinessKey(key, &spec.resource, &spec.action)),

@@ -39,10 +39,10 @@ impl State {
     pub(crate) fn apply_operation_request(
         &mut self,
         context: &RequestContext,
-        intent: OperationRequest,
+        request: OperationRequest,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        match intent {
+        match request {
             // A claim's key is stored with the operation and shares its lifetime.
             OperationRequest::Claim { id, approval, fingerprint, spec } => {
                 self.check_direct_claim(context, &spec)?;
@@ -80,21 +80,21 @@ impl State {
     fn apply_transition(
         &mut self,
         context: &RequestContext,
-        intent: OperationRequest,
+        request: OperationRequest,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let owner = owner_of(&context.subject);
         if let Some(done) = self.replay(context, &owner)? {
-            if let OperationRequest::Start { operation, .. } = intent {
+            if let OperationRequest::Start { operation, .. } = request {
                 self.check_same_executor(context, operation)?;
             }
             return Ok(done);
         }
-        if let Some(operation) = self.resolve_hold(context, &intent) {
+        if let Some(operation) = self.resolve_hold(context, &request) {
             self.record_key(context, &owner, RecordedResult::Operation(operation));
             return self.recorded_reply(context, RecordedResult::Operation(operation)).map(done);
         }
-        if let Some(operation) = self.replay_archived_outcome(context, &intent)? {
+        if let Some(operation) = self.replay_archived_outcome(context, &request)? {
             let reply = self.archived_reply(operation, None)?;
             self.record_key(context, &owner, RecordedResult::Operation(operation));
             return Ok(Success { reply, replayed: true });
@@ -102,8 +102,8 @@ impl State {
         // Every transition emits an event, so no event means a replay. Marking an operation unknown again can
         // still add details, and resuming it changes only the executor.
         let events_before = apply.events.len();
-        let may_add = matches!(intent, OperationRequest::Doubt { .. } | OperationRequest::Recover { .. });
-        let made = match intent {
+        let may_add = matches!(request, OperationRequest::Doubt { .. } | OperationRequest::Recover { .. });
+        let made = match request {
             OperationRequest::Start { operation, lease } => {
                 self.check_direct(operation)?;
                 RecordedResult::Operation(self.start_operation(context, operation, lease, apply)?)
@@ -177,6 +177,6 @@ impl State {
                 unreachable!("expected an operation or approval")
             }
         };
-        Ok(Reply::Intent(Box::new(reply)))
+        Ok(Reply::Operation(Box::new(reply)))
     }
 }

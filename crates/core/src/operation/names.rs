@@ -9,7 +9,7 @@ use super::{command::OperationRequest, state::archive::business_digest};
 use crate::{
     access::{Subject, state::records::Owner},
     command::{ClientRequest, RequestKind},
-    job::command::AssignmentRequest,
+    job::command::JobRequest,
     outcome::{ArchiveRecord, Refusal, operation::OperationRefusal},
     state::{
         ApplyContext, State,
@@ -83,17 +83,16 @@ impl Name {
     }
 
     fn of_request(state: &State, request: &ClientRequest) -> Option<Self> {
-        if let RequestKind::Intent(intent) = &request.operation
-            && let OperationRequest::Claim { spec, .. } = &**intent
+        if let RequestKind::Operation(inner) = &request.operation
+            && let OperationRequest::Claim { spec, .. } = &**inner
         {
             let name =
                 Self::of_claim(&state.subject(&request.actor).ok()?, &request.key.as_ref()?.key, spec)?;
             return state.operations.by_key(name.key).is_none().then_some(name);
         }
 
-        let RequestKind::Assignment(assignment) = &request.operation else { return None };
-        let (AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. }) = &**assignment
-        else {
+        let RequestKind::Job(inner) = &request.operation else { return None };
+        let (JobRequest::Create(new) | JobRequest::CreateStrict { new, .. }) = &**inner else {
             return None;
         };
         let subject = state.subject(&request.actor).ok()?;

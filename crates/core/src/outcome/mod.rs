@@ -89,7 +89,7 @@ pub enum Reply {
     /// The token, without its secret.
     Token(Box<Token>),
     /// The response to an operation, approval or policy request.
-    Intent(Box<OperationReply>),
+    Operation(Box<OperationReply>),
     /// The result of a gateway request.
     Gateway(Box<ringfence_protocol::gateway::GatewayStatus>),
     /// The results of merged renewals, in request order.
@@ -107,12 +107,12 @@ impl Reply {
         // The two forms are part of the protocol between nodes.
         match self {
             Self::Lease(granted) => Ok((*granted, Vec::new())),
-            Self::Intent(reply) => match *reply {
+            Self::Operation(reply) => match *reply {
                 OperationReply::Lease(granted, wanted) => Ok((granted, wanted)),
                 other @ (OperationReply::Operation(_)
                 | OperationReply::Archived(_)
                 | OperationReply::Approval(_)
-                | OperationReply::Policies(..)) => Err(Self::Intent(Box::new(other))),
+                | OperationReply::Policies(..)) => Err(Self::Operation(Box::new(other))),
             },
             other @ (Self::Nothing
             | Self::Run(_)

@@ -6,7 +6,7 @@ use super::level::{
 use crate::{
     command::{Request, RequestKind},
     gateway::command::GatewayRequest,
-    job::command::AssignmentRequest,
+    job::command::JobRequest,
     limits,
     operation::command::OperationRequest,
     outcome::Refusal,
@@ -80,12 +80,12 @@ impl RequestKind {
             Self::ExtendRun { .. } => QUEUE,
             _ if self.write_set().iter().any(is_collection) => JOB_IDENTITY,
             Self::Acquire { attributes, .. } => attributes.level(),
-            Self::Intent(request) => request.level(),
+            Self::Operation(request) => request.level(),
             Self::Receipt(receipt) => JOURNAL.max(receipt.level()),
             Self::Gateway(request) => request.level(),
             Self::CreateToken { role: TokenRole::Gateway, .. } => GATEWAY,
             Self::Session(_) => CONSOLE,
-            Self::Assignment(request) => request.level(),
+            Self::Job(request) => request.level(),
             Self::CreateRun { allow: Some(allow), .. }
                 if allow
                     .iter()
@@ -219,7 +219,7 @@ impl GatewayRequest {
     }
 }
 
-impl AssignmentRequest {
+impl JobRequest {
     /// Removes a worker's name while the cluster holds a level that cannot store it.
     pub fn lower_to(&mut self, level: u32) {
         if let Self::TakeNamed(takeover, queue_attempt, _) = *self

@@ -263,7 +263,7 @@ fn an_unadmitted_run_keeps_the_wording_of_0_1_1_until_all_members_are_upgraded()
         let policies = serde_json::from_value(json!({"rules": [rule]})).unwrap();
         let put = ringfence_core::OperationRequest::PutPolicies { expected: 0, policies };
         let admin = world.token("t", "admin", "root");
-        world.ask(admin, None, RequestKind::Intent(Box::new(put))).reply.unwrap();
+        world.ask(admin, None, RequestKind::Operation(Box::new(put))).reply.unwrap();
         world.create_run(planner, 3_600_000);
         assert_eq!(State::from_bytes(&world.state.to_bytes()).as_ref(), Ok(&world.state));
 

@@ -63,7 +63,7 @@ fn a_write_that_settled_before_the_upgrade_is_archived_and_its_key_never_runs_ag
     assert_eq!((world.tick(1).archived.len(), in_memory(&world)), (1, 0));
     let retry =
         world.ask(GATEWAY, None, RequestKind::Gateway(Box::new(keyed(2).next_step()))).reply.unwrap().reply;
-    let Reply::Intent(reply) = retry else { panic!("{retry:?}") };
+    let Reply::Operation(reply) = retry else { panic!("{retry:?}") };
     assert!(matches!(*reply, OperationReply::Archived(found) if found.state == OperationState::Unknown));
     assert_eq!(world.state.check_invariants(), Ok(()));
 }

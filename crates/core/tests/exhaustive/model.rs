@@ -289,7 +289,7 @@ impl Model {
     fn approve(&mut self) -> Option<Event> {
         let (approval, fingerprint, operation) = self.undecided.take()?;
         let request = OperationRequest::Approve { approval, fingerprint, valid_for_ms: 60_000 };
-        self.world.ask(self.approver, None, RequestKind::Intent(Box::new(request))).reply.ok()?;
+        self.world.ask(self.approver, None, RequestKind::Operation(Box::new(request))).reply.ok()?;
         self.approved.push(operation);
         Some(Event::Approved)
     }

@@ -63,12 +63,12 @@ pub(super) fn check_key_in_other_clusters<R: Records>(
 
 fn completed_verdict(record: &Record, retention_ms: u64, now_unix_ms: u64) -> Verdict {
     let kept_until = record.ended_unix_ms.unwrap_or_default().saturating_add(retention_ms);
-    match &record.answer {
+    match &record.response {
         StoredResponse::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: record.state }),
-        StoredResponse::Answer(response) if now_unix_ms < kept_until => {
+        StoredResponse::Kept(response) if now_unix_ms < kept_until => {
             Verdict::Done(record.replayed(response, Outcome::Replayed))
         }
-        StoredResponse::Answer(_) | StoredResponse::Retired | StoredResponse::Nothing => {
+        StoredResponse::Kept(_) | StoredResponse::Retired | StoredResponse::Nothing => {
             Verdict::Refused(Reason::KeyRetired { state: record.state })
         }
     }
@@ -132,8 +132,8 @@ fn reuse<R: Records>(
     if first.is_unresolved() {
         return Ok(Verdict::Refused(unresolved(first, now_unix_ms)));
     }
-    Ok(match &first.answer {
-        StoredResponse::Answer(response) => {
+    Ok(match &first.response {
+        StoredResponse::Kept(response) => {
             let record = first.reused_by(attempt, now_unix_ms);
             rows.save(&record)?;
             Verdict::Done(record.replayed(response, Outcome::Reused))

@@ -47,7 +47,7 @@ pub enum Effect {
     /// In the store, committed atomically with the operation record.
     Inside,
     /// In an external system. The operation is durably claimed, then executed, then recorded.
-    Outside {
+    External {
         /// Time limit in milliseconds, after which the outcome is unknown.
         deadline_ms: u64,
         /// Whether the service can look up an unknown outcome, and may therefore claim the operation again.
@@ -141,7 +141,7 @@ impl Effect {
     const fn deadline_after(self, now_unix_ms: u64) -> Option<u64> {
         match self {
             Self::Inside => None,
-            Self::Outside { deadline_ms, .. } => {
+            Self::External { deadline_ms, .. } => {
                 // Databases store the deadline as a signed integer.
                 let deadline = now_unix_ms.saturating_add(deadline_ms);
                 Some(if deadline > MAX_TIMESTAMP_MS { MAX_TIMESTAMP_MS } else { deadline })
@@ -150,7 +150,7 @@ impl Effect {
     }
 
     const fn allows_reclaim(self) -> bool {
-        matches!(self, Self::Outside { lookup: true, .. })
+        matches!(self, Self::External { lookup: true, .. })
     }
 }
 

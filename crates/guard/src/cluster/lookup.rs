@@ -229,7 +229,7 @@ impl PendingLookup {
     fn describe(&self, guard: &Guard, record: &Record) -> LookupRecord {
         let now_unix_ms = guard.now_unix_ms();
         let stored =
-            if let StoredResponse::Answer(response) = &record.answer { Some(response) } else { None };
+            if let StoredResponse::Kept(response) = &record.response { Some(response) } else { None };
 
         let is_covered = self.grant.claims().scopes.iter().any(|it| it.s.covers(&record.request.resource));
         let is_retained = record

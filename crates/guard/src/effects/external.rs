@@ -142,7 +142,7 @@ impl Guard {
             let detail = "an external effect cannot be a protected attempt; use `GuardedRouter::effect`, or change the protected rows in a write of their own";
             return Err(Problem::new(ErrorCode::Internal, detail).into());
         }
-        let effect = Effect::Outside { deadline_ms, lookup };
+        let effect = Effect::External { deadline_ms, lookup };
         let attempt = attempt.identified(&mut transaction).await?;
         let attempt = &*attempt;
         let verdict = self.check_attempt(&mut transaction, attempt, effect).await?;
@@ -294,7 +294,7 @@ impl Guard {
         if !transaction.settle(&record).await? {
             return Err(Refusal::from(Reason::Superseded).into());
         }
-        let done = Done { outcome: Outcome::Created, state, answer: response };
+        let done = Done { outcome: Outcome::Created, state, response };
         let mut receipt = self
             .receipt(&record, attempt, Stage::Completed)
             .with_result(&done)

@@ -168,8 +168,8 @@ impl<'a> Receipt<'a> {
 
     pub(crate) fn with_result(mut self, done: &'a Done) -> Self {
         self.to_state = Some(done.state);
-        self.status = Some(done.answer.status);
-        self.resulting_etag = done.answer.header("etag");
+        self.status = Some(done.response.status);
+        self.resulting_etag = done.response.header("etag");
         self
     }
 

@@ -177,7 +177,7 @@ pub(crate) struct LeaseTombstone {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceState {
     /// The cluster's latest known incarnation.
-    pub life: KnownIncarnation,
+    pub known: KnownIncarnation,
     /// One entry per scope of the grant.
     pub entries: Vec<ScopeMarks>,
     /// The fence issued when the grant's lease ended, if recorded separately from the high-water marks.
@@ -194,7 +194,7 @@ impl FenceState {
             marks: ModeMarks::of(entry.m, grant.fence),
         };
         Self {
-            life: KnownIncarnation::of(grant),
+            known: KnownIncarnation::of(grant),
             entries: grant.scopes.iter().map(entry).collect(),
             end: None,
         }
@@ -229,7 +229,7 @@ pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
     for GrantScope { s, m, .. } in &grant.scopes {
         entries.push(ScopeMarks { scope: s.clone(), mode: *m, marks: overlapping(marks, &realm, s)? });
     }
-    Ok(FenceState { life: known, entries, end: end_of(marks, grant)? })
+    Ok(FenceState { known, entries, end: end_of(marks, grant)? })
 }
 
 /// Looks up the end of a lease by ID. Unnecessary with an exclusive scope, whose high-water mark records the

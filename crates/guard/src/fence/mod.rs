@@ -159,7 +159,7 @@ fn check_fence(grant: &GrantClaims, seen: &FenceState, written: &GrantScope) -> 
 }
 
 fn newer_incarnation(grant: &GrantClaims, seen: &FenceState) -> Option<StaleCause> {
-    (seen.life.incarnation != grant.inc).then_some(StaleCause::Life { fence: seen.life.witness })
+    (seen.known.incarnation != grant.inc).then_some(StaleCause::Incarnation { fence: seen.known.witness })
 }
 
 fn ended_lease(grant: &GrantClaims, seen: &FenceState) -> Option<StaleCause> {
@@ -211,7 +211,7 @@ mod tests {
         let marks = [a, b];
         let entries = grant().scopes.into_iter().zip(marks);
         FenceState {
-            life: KnownIncarnation { incarnation: Incarnation::from_bits(2), witness: fence(1) },
+            known: KnownIncarnation { incarnation: Incarnation::from_bits(2), witness: fence(1) },
             entries: entries
                 .map(|(entry, marks)| ScopeMarks { scope: entry.s, mode: entry.m, marks })
                 .collect(),
@@ -266,10 +266,10 @@ mod tests {
     #[test]
     fn grant_from_an_earlier_incarnation_is_stale_without_a_conflict() {
         let mut seen = seen(ModeMarks::default(), ModeMarks::default());
-        seen.life = KnownIncarnation { incarnation: Incarnation::from_bits(9), witness: fence(1 << 40) };
+        seen.known = KnownIncarnation { incarnation: Incarnation::from_bits(9), witness: fence(1 << 40) };
         assert!(matches!(
             outcome(&seen, "a/1", "update", 0),
-            Err(Reason::StaleFence { newer: StaleCause::Life { .. }, .. })
+            Err(Reason::StaleFence { newer: StaleCause::Incarnation { .. }, .. })
         ));
     }
 

@@ -155,7 +155,7 @@ pub const RETRY_HEADER: &str = "ringfence-retry";
 /// The first attempt receives the full response. Retries receive the stored part, marked as replayed.
 impl IntoResponse for Done {
     fn into_response(self) -> Response {
-        let Self { outcome, answer: reply, .. } = self;
+        let Self { outcome, response: reply, .. } = self;
         let mut response = Response::new(reply.body.into());
         let Ok(status) = StatusCode::from_u16(reply.status) else {
             return internal("the handler returned an invalid HTTP status code").into_response();

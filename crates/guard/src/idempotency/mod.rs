@@ -53,7 +53,7 @@ pub enum StoredResponse {
     /// No response exists yet.
     Nothing,
     /// The response is available for replay.
-    Answer(WriteResponse),
+    Kept(WriteResponse),
     /// The response was not stored, because it exceeded the size limit or was confidential.
     TooLarge,
     /// The response was evicted after the retention period.
@@ -93,7 +93,7 @@ pub struct Record {
     /// never stored here.
     pub changed_fields: Vec<String>,
     /// The stored response.
-    pub answer: StoredResponse,
+    pub response: StoredResponse,
     /// The completion time, in Unix milliseconds.
     pub ended_unix_ms: Option<u64>,
 }
@@ -127,7 +127,7 @@ impl Record {
             reference: None,
             made: None,
             changed_fields: Vec::new(),
-            answer: StoredResponse::Nothing,
+            response: StoredResponse::Nothing,
             ended_unix_ms: None,
         }
     }
@@ -163,7 +163,7 @@ impl Record {
             state: self.state,
             outcome: Outcome::Reused,
             reference: self.reference.clone(),
-            answer: self.answer.clone(),
+            response: self.response.clone(),
             ended_unix_ms: Some(now_unix_ms),
             ..Self::begun_by(attempt, None)
         }
@@ -188,10 +188,10 @@ impl Record {
         self.made =
             response.header("etag").filter(|_| state == OperationState::Succeeded).and_then(newest_of);
         self.ended_unix_ms = Some(now_unix_ms);
-        self.answer = if kept.body.len() > limit || kept.is_confidential() {
+        self.response = if kept.body.len() > limit || kept.is_confidential() {
             StoredResponse::TooLarge
         } else {
-            StoredResponse::Answer(kept)
+            StoredResponse::Kept(kept)
         };
     }
 
@@ -205,7 +205,7 @@ impl Record {
     }
 
     pub(crate) fn replayed(&self, response: &WriteResponse, outcome: Outcome) -> Done {
-        Done { outcome, state: self.state, answer: response.clone() }
+        Done { outcome, state: self.state, response: response.clone() }
     }
 
     /// Returns whether the operation targets this resource.

@@ -33,7 +33,7 @@ pub(crate) fn build_result<E>(
         None => None,
     };
     let response = response_of(attempt, seen, refused.as_ref())?;
-    Ok(Done { outcome: Outcome::Previewed, state: OperationState::Queued, answer: response })
+    Ok(Done { outcome: Outcome::Previewed, state: OperationState::Queued, response })
 }
 
 fn response_of(

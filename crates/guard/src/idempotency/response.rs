@@ -158,7 +158,7 @@ pub struct Done {
     /// preview.
     pub state: OperationState,
     /// The response to return to the client.
-    pub answer: WriteResponse,
+    pub response: WriteResponse,
 }
 
 #[cfg(test)]

@@ -41,8 +41,8 @@ pub(crate) fn name(method: &str, path: &str, parameters: &str) -> String {
 
 pub(crate) fn store(record: &mut Record, attempt: &Attempt) {
     // Another route can reuse the response of a business key.
-    if let (StoredResponse::Answer(response), Some(route), None) =
-        (&mut record.answer, &attempt.route, &record.business_key)
+    if let (StoredResponse::Kept(response), Some(route), None) =
+        (&mut record.response, &attempt.route, &record.business_key)
     {
         response.headers.push((HEADER.to_owned(), route.clone()));
         if attempt.origin.extracted.is_some() {
@@ -54,15 +54,15 @@ pub(crate) fn store(record: &mut Record, attempt: &Attempt) {
 /// Rejects the replay of another route's response.
 pub(crate) fn check(verdict: Verdict, attempt: &Attempt) -> Verdict {
     let Verdict::Done(mut done) = verdict else { return verdict };
-    let routes = done.answer.header(HEADER).zip(attempt.route.as_deref());
+    let routes = done.response.header(HEADER).zip(attempt.route.as_deref());
     // The extracted form of this request can be the whole of another, as when that one has `null` for an absent member.
-    let commands = done.answer.header(COMMAND_HEADER).zip(attempt.extracted_fingerprint);
+    let commands = done.response.header(COMMAND_HEADER).zip(attempt.extracted_fingerprint);
     let is_other = routes.is_some_and(|(stored, own)| stored != own)
         || commands.is_some_and(|(stored, extracted)| stored == extracted.to_string());
     if done.outcome == Outcome::Replayed && is_other {
         return Verdict::Refused(Reason::FingerprintConflict { state: done.state });
     }
-    done.answer.headers.retain(|(name, _)| !is_private(name));
+    done.response.headers.retain(|(name, _)| !is_private(name));
     Verdict::Done(done)
 }
 

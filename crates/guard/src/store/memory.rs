@@ -414,8 +414,8 @@ impl Records for Rows {
         let mut retired = 0;
         for record in self.records.values_mut().filter(|record| record.id.realm == *realm) {
             let old = record.ended_unix_ms.is_some_and(|ended| ended < ended_unix_ms);
-            if old && matches!(record.answer, StoredResponse::Answer(_)) {
-                record.answer = StoredResponse::Retired;
+            if old && matches!(record.response, StoredResponse::Kept(_)) {
+                record.response = StoredResponse::Retired;
                 retired += 1;
             }
         }

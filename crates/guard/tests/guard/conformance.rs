@@ -430,10 +430,10 @@ fn error_status_rolls_back_and_frees_the_key<S: Bench>() {
     let [older, newer] = [5, 6].map(|fence| stage.grant(fence, &[("a/b", Mode::Exclusive)]));
     let nine = attempt(&newer, "a/b", 9);
     let done = run_case(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(409))).unwrap();
-    assert_eq!((done.answer.status, stage.store.value()), (409, 0));
+    assert_eq!((done.response.status, stage.store.value()), (409, 0));
     assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
     let done = run_case(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(303))).unwrap();
-    assert_eq!((done.answer.status, stage.store.value()), (303, 9));
+    assert_eq!((done.response.status, stage.store.value()), (303, 9));
 }
 
 fn stale_version_error_lists_subsequent_changes<S: Bench>() {

@@ -77,7 +77,7 @@ fn retry_waits_for_the_first_attempt_and_replays_its_response<S: Bench>() {
     let Ok(Claimed::Done(done)) = stage.claim(&pay(&grant, "one", 100), BLIND) else {
         panic!("it was done");
     };
-    assert_eq!((done.outcome, done.answer), (Outcome::Replayed, first.answer));
+    assert_eq!((done.outcome, done.response), (Outcome::Replayed, first.response));
 }
 
 fn crash_leaves_an_unknown_outcome_that_is_not_retried<S: Bench>() {
@@ -167,7 +167,7 @@ fn an_effect_that_did_not_happen_frees_the_key<S: Bench>() {
     let Ok(Claimed::Done(done)) = stage.claim(&pay(&grant, "one", 100), BLIND) else {
         panic!("it was refused for good");
     };
-    assert_eq!((done.state, done.answer.status), (OperationState::Failed, 422));
+    assert_eq!((done.state, done.response.status), (OperationState::Failed, 422));
 }
 
 fn stale_attempt_cannot_settle_a_newer_claim_of_the_key<S: Bench>() {

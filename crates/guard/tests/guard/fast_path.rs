@@ -106,7 +106,7 @@ fn fast_path_rejects_replays_and_records_like_a_regular_write() {
                 (Outcome::Created, (value, version + 1))
             );
             let again = service.set(&guard, &attempt, (value, version), stored_response).await.unwrap();
-            assert_eq!((again.outcome, again.answer), (Outcome::Replayed, done.answer));
+            assert_eq!((again.outcome, again.response), (Outcome::Replayed, done.response));
         }
 
         let behind =
@@ -127,7 +127,7 @@ fn fast_path_rejects_replays_and_records_like_a_regular_write() {
         let nine = attempt(&grant, "docs/a", 9);
         let kept = service.set(&guard, &nine, (9, 3), never).await.unwrap();
         let again = service.set(&guard, &nine, (9, 3), stored_response).await.unwrap();
-        assert_eq!((kept.answer.status, again.answer), (422, kept.answer), "a final refusal is kept");
+        assert_eq!((kept.response.status, again.response), (422, kept.response), "a final refusal is kept");
         assert_eq!(read(&service.db, "docs/a").await, (2, 3));
     });
 }

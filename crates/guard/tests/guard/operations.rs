@@ -56,7 +56,7 @@ fn retry_replays_the_first_response_without_changes<S: Bench>() {
     stage.attempt(&write_attempt(&grant, "two", 2), 2).unwrap();
     for _ in 0..3 {
         let again = stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap();
-        assert_eq!((again.outcome, &again.answer), (Outcome::Replayed, &first.answer));
+        assert_eq!((again.outcome, &again.response), (Outcome::Replayed, &first.response));
     }
     assert_eq!(stage.store.value(), 2);
     let deliberately = stage.attempt(&write_attempt(&grant, "three", 1), 1).unwrap();
@@ -90,7 +90,10 @@ fn periodic_job_runs_once_across_successive_holders<S: Bench>() {
     stage.clock.advance_ms(3_000);
     let slow = stage.grant(6, &[("a/b", Mode::Exclusive)]);
     let second = stage.attempt(&write_attempt(&slow, "nightly:2025-01-01", 1), 2).unwrap();
-    assert_eq!((second.outcome, second.answer, stage.store.value()), (Outcome::Replayed, first.answer, 1));
+    assert_eq!(
+        (second.outcome, second.response, stage.store.value()),
+        (Outcome::Replayed, first.response, 1)
+    );
     let next = stage.attempt(&write_attempt(&slow, "nightly:2025-01-02", 1), 3).unwrap();
     assert_eq!((next.outcome, stage.store.value()), (Outcome::Created, 3));
 }
@@ -153,7 +156,7 @@ fn service_decides_whether_its_rejection_is_final<S: Bench>() {
     assert_eq!(stage.store.value(), 1);
     let again = stage.attempt(&write_attempt(&grant, "two", 2), 2).unwrap();
     assert_eq!((again.outcome, again.state), (Outcome::Replayed, OperationState::Failed));
-    assert_eq!((again.answer.status, &again.answer), (422, &for_good.answer));
+    assert_eq!((again.response.status, &again.response), (422, &for_good.response));
     assert_eq!(stage.store.value(), 1);
 }
 
@@ -166,10 +169,10 @@ fn oversized_response_is_neither_replayed_nor_executed_again<S: Bench>() {
     {
         let response = WriteResponse::new(200).with_body("text/plain", vec![b'x'; size]);
         let first = stage.ending(&write_attempt(&grant, name, 1), 1, Ok(response.clone())).unwrap();
-        assert_eq!(first.answer.body.len(), size, "the first caller gets all of it");
+        assert_eq!(first.response.body.len(), size, "the first caller gets all of it");
         let second = stage.ending(&write_attempt(&grant, name, 1), 7, Ok(response.clone()));
         assert_eq!(second.as_ref().err(), again.as_ref(), "{name}");
-        assert!(second.is_err() || second.unwrap().answer == response);
+        assert!(second.is_err() || second.unwrap().response == response);
         assert_eq!(stage.store.value(), 1);
     }
 }
@@ -178,7 +181,7 @@ fn response_with_a_credential_is_neither_replayed_nor_executed_again<S: Bench>()
     let mut stage = Stage::<S>::new();
     let attempt = write_attempt(&stage.holder(), "one", 1);
     let response = WriteResponse::new(201).with_body("application/json", r#"{"api_key": "k"}"#);
-    assert_eq!(stage.ending(&attempt, 1, Ok(response.clone())).unwrap().answer.body, response.body);
+    assert_eq!(stage.ending(&attempt, 1, Ok(response.clone())).unwrap().response.body, response.body);
     assert_eq!(stage.ending(&attempt, 7, Ok(response)).err(), Some(ErrorCode::AnswerTooLarge));
     assert_eq!(stage.store.value(), 1);
 }
@@ -217,7 +220,7 @@ fn business_key_deduplicates_differently_worded_commands<S: Bench>() {
     for _ in 0..2 {
         let second = stage.attempt(&ticket("two", "the disk is full", &["alert", "7c91"]), 2).unwrap();
         assert_ne!(second.outcome, Outcome::Created);
-        assert_eq!(second.answer, first.answer);
+        assert_eq!(second.response, first.response);
         assert_eq!(stage.store.value(), 1, "nothing is added and nothing reopened");
     }
     let other = stage.attempt(&ticket("three", "disk full", &["alert", "8d02"]), 3).unwrap();
@@ -258,7 +261,7 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
     let grant = stage.holder();
     let reported = |done: Done| {
         assert_eq!(done.outcome, Outcome::Previewed);
-        serde_json::from_slice::<serde_json::Value>(&done.answer.body).unwrap()
+        serde_json::from_slice::<serde_json::Value>(&done.response.body).unwrap()
     };
     let attempt = write_attempt(&grant, "one", 1).as_preview();
     let would = reported(stage.attempt(&attempt, 1).unwrap());

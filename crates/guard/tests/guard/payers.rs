@@ -89,7 +89,7 @@ fn run_processes<S: Bench>(processes: &[Process]) -> usize {
         let work = pay((&stage.guard, &mut stage.store), &provider, &attempt, outside);
         match wait(unless_it_dies(polls, work)) {
             None => died += 1,
-            Some(Ok(done)) => assert_eq!(done.answer.status, 201),
+            Some(Ok(done)) => assert_eq!(done.response.status, 201),
             Some(Err(error)) => {
                 assert_eq!(error.into_problem().error, ErrorCode::OutcomeUnknown);
                 assert!(!can_look_up, "whoever can look it up knows what to do");

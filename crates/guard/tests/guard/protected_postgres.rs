@@ -67,11 +67,11 @@ fn guard_compares_the_version_and_returns_the_final_one() {
             let edit = service.edit().await;
             let done = service.write(&edit, "", EDIT).await.unwrap();
             assert_eq!(
-                done.answer.header("etag").unwrap(),
+                done.response.header("etag").unwrap(),
                 format!("\"{}\"", service.version("note/1").await)
             );
             let again = service.write(&edit, "", EDIT).await.unwrap();
-            assert_eq!((again.outcome, again.answer), (Outcome::Replayed, done.answer));
+            assert_eq!((again.outcome, again.response), (Outcome::Replayed, done.response));
 
             // The person's edit comes during the first try, and so before the second.
             let stale = service.edit().await;
@@ -96,10 +96,10 @@ fn creates_and_deletes_return_the_right_versions() {
         let mut service = Service::new().await;
         let create = attempt(&service.grant, "notes/new", 0).protected();
         let done = service.write(&create, "", "INSERT INTO notes DEFAULT VALUES").await.unwrap();
-        assert_eq!(done.answer.header("etag").unwrap(), format!("\"{}\"", service.version("note/3").await));
+        assert_eq!(done.response.header("etag").unwrap(), format!("\"{}\"", service.version("note/3").await));
 
         let done = service.write(&service.edit().await, "", "DELETE FROM notes WHERE id = 1").await.unwrap();
-        assert_eq!(done.answer.header("etag"), None);
+        assert_eq!(done.response.header("etag"), None);
 
         let foreign_tag = Preconditions::parse(Some(b"\"abc\""), None).unwrap().for_write().unwrap();
         for (expected, error) in [(foreign_tag, Some(ErrorCode::StaleVersion)), (Expected::Absent, None)] {

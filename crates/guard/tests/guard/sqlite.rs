@@ -230,7 +230,7 @@ fn write_interrupted_at_any_step_has_one_effect_after_retry() {
             db.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
         };
         assert_eq!((count("ledger"), count("ringfence_outbox")), (1, 1), "cut off at step {step}");
-        assert_eq!(again.answer.status, 201);
+        assert_eq!(again.response.status, 201);
         if first.is_ok() {
             assert!(step > 100, "a guarded write has more than {step} steps");
             break;

@@ -99,15 +99,15 @@ fn version_mismatch_is_reported_through_sqlx() {
         let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
         let first = attempt(&grant, "docs/a", 1);
         let done = set(&guard, &mut db, &first, (1, 1)).await.unwrap();
-        assert_eq!(done.answer, WriteResponse::new(204).at(Version::new(2).unwrap()));
+        assert_eq!(done.response, WriteResponse::new(204).at(Version::new(2).unwrap()));
         let again = set(&guard, &mut db, &first, (1, 1)).await.unwrap();
-        assert_eq!((again.outcome, again.answer), (Outcome::Replayed, done.answer));
+        assert_eq!((again.outcome, again.response), (Outcome::Replayed, done.response));
 
         let late = attempt(&grant, "docs/a", 9);
         let refused: Problem = set(&guard, &mut db, &late, (9, 1)).await.unwrap_err().into_problem();
         assert_eq!((refused.error, refused.status), (ErrorCode::StaleVersion, 412));
         let seen = set(&guard, &mut db, &late.as_preview(), (9, 2)).await.unwrap();
-        let reported: serde_json::Value = serde_json::from_slice(&seen.answer.body).unwrap();
+        let reported: serde_json::Value = serde_json::from_slice(&seen.response.body).unwrap();
         assert_eq!((&reported["version"], &reported["refused"]), (&"2".into(), &serde_json::Value::Null));
         let value: i64 = query("SELECT value FROM docs").fetch_one(&mut db).await.unwrap().get(0);
         assert_eq!(value, 1, "neither the refused nor the previewed one was made");

@@ -2,15 +2,15 @@
 //!
 //! Nodes exchange and store these types, so a variant can only be appended, at a new feature level. Its error code
 //! is stored too. The wording is in `ringfence-messages`, which the state machine does not depend on.
-mod assignment;
 mod cause;
 mod detail;
+mod job;
 mod operation;
 mod write;
 
-pub use assignment::{AssignmentRefusal, HistoryRefusal};
 pub use cause::Cause;
 pub use detail::{Detail, Limit, Violation};
+pub use job::{HistoryRefusal, JobRefusal};
 pub use operation::{ApprovalRefusal, OperationRefusal, ReviewedVersion};
 pub use write::{BlockingWrite, Change, WriteCause, WriteRefusal};
 
@@ -113,9 +113,9 @@ pub enum Refusal {
         action: Action,
     },
     /// An operation, approval or policy error.
-    Intent(Box<OperationRefusal>),
-    /// The assignment with this ID cannot be used.
-    Assignment(RunId, AssignmentRefusal),
+    Operation(Box<OperationRefusal>),
+    /// The job with this ID cannot be used.
+    Job(RunId, JobRefusal),
     /// The form in which [`Violation::Denied`] reaches another node. It is never stored.
     Denied(String),
     /// The run holds or awaits every member of the pool itself.
@@ -183,15 +183,15 @@ impl Refusal {
             Self::StaleFence { .. } => ErrorCode::StaleFence,
             Self::OutOfScope(_) => ErrorCode::OutOfScope,
             Self::ActionNotPermitted { .. } => ErrorCode::ActionNotPermitted,
-            Self::Intent(refusal) => refusal.code(),
-            Self::Assignment(_, refusal) => refusal.code(),
+            Self::Operation(refusal) => refusal.code(),
+            Self::Job(_, refusal) => refusal.code(),
         }
     }
 
     /// Returns the operation that the rejection refers to.
     #[must_use]
     pub fn operation(&self) -> Option<OperationId> {
-        if let Self::Intent(refusal) = self { refusal.operation() } else { None }
+        if let Self::Operation(refusal) = self { refusal.operation() } else { None }
     }
 
     /// Whether a rule of the policy denies the request.

@@ -128,7 +128,7 @@ impl From<ApprovalRefusal> for Refusal {
 
 impl From<OperationRefusal> for Refusal {
     fn from(refusal: OperationRefusal) -> Self {
-        Self::Intent(Box::new(refusal))
+        Self::Operation(Box::new(refusal))
     }
 }
 

@@ -97,9 +97,9 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         | Refusal::InvalidField { detail, .. } => of_detail(detail),
         Refusal::LimitExceeded(detail) => format!("limit reached: {}", of_detail(detail)),
         Refusal::NotFound(kind) => missing(*kind).into(),
-        Refusal::Intent(refusal) => of_operation(refusal),
+        Refusal::Operation(refusal) => of_operation(refusal),
         // Level 9 has no assignments.
-        Refusal::Assignment(..) => String::new(),
+        Refusal::Job(..) => String::new(),
         // No gateway write is rejected with these.
         Refusal::Conflict { .. }
         | Refusal::Deadlock(_)

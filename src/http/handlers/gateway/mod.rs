@@ -308,7 +308,7 @@ async fn write(call: &Call, mut request: GatewayRequest) -> Result<ApiResponse<G
         Err(error) if is_explicit => return Err(name_latest_writer(call, error).await),
         result => result?,
     };
-    let mut status = if let Reply::Intent(reply) = &written.reply
+    let mut status = if let Reply::Operation(reply) = &written.reply
         && let OperationReply::Archived(location) = **reply
     {
         GatewayStatus { operation: Some(archive::read(call, location).await?), ..GatewayStatus::default() }

@@ -49,7 +49,7 @@ impl PolicyFile {
     pub(crate) fn parse(file: &Path, text: String) -> Result<Self, Failure> {
         let policies: Policies = parse_text(file, &text, json::from_slice)?;
         let put = OperationRequest::PutPolicies { expected: 0, policies: Box::new(policies.clone()) };
-        RequestKind::Intent(Box::new(put)).check().map_err(|refusal| {
+        RequestKind::Operation(Box::new(put)).check().map_err(|refusal| {
             let mut problem = Box::new(ringfence_messages::problem(refusal));
             problem.detail.extend(
                 problem

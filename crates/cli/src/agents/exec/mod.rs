@@ -1,7 +1,7 @@
 //! `ringfence exec` and `ringfence lease exec`: a command in a run, with a lease, a proxy and an operation as asked.
 mod approvals;
 pub(crate) mod args;
-mod assignment;
+mod job;
 mod once;
 mod once_keys;
 mod supervision;
@@ -81,7 +81,7 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
     let caller = target.client(target.available_role(&[Role::Orchestrator, Role::Worker]))?;
     if let Some(assignment) = &job.assignment {
         let id = assignment.id(&caller).await?;
-        return Box::pin(assignment::run(id, &job, target, &caller, signals)).await;
+        return Box::pin(job::run(id, &job, target, &caller, signals)).await;
     }
     let run = tokio::select! {
         run = enter_run(&job, target, &caller) => run?,
@@ -311,7 +311,7 @@ impl Session<'_> {
             variables.extend(lease_variables(lease, &workspace, &job.terms)?);
         }
         if self.assignment.is_some() {
-            let file = self.history.map(|job| assignment::write_history(job, &workspace)).transpose()?;
+            let file = self.history.map(|job| job::write_history(job, &workspace)).transpose()?;
             variables.push(("RINGFENCE_HISTORY_FILE", file.map(Into::into)));
         }
         let mut proxy = None;

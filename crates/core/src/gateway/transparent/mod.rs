@@ -81,7 +81,7 @@ enum NotSent<'a> {
 
 impl NotSent<'_> {
     fn cancel_reason(&self) -> CancelReason {
-        if let Self::Rejected(Refusal::Intent(refusal)) = self
+        if let Self::Rejected(Refusal::Operation(refusal)) = self
             && let OperationRefusal::Write(write) = &**refusal
             && write.cause.is_stale()
         {

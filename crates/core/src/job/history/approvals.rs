@@ -44,7 +44,7 @@ impl State {
         (claim.spec.lease, claim.spec.business_key) = (Some(worker.lease), None);
         crate::freeze::check_unfrozen(self.freeze_of_lease(worker.lease))?;
         let mut claimed = self.claim(context, &claim, apply)?;
-        let Reply::Intent(reply) = &mut claimed.reply else { return Ok(claimed) };
+        let Reply::Operation(reply) = &mut claimed.reply else { return Ok(claimed) };
         let OperationReply::Operation(shown) = &mut **reply else { return Ok(claimed) };
 
         let id = shown.id;

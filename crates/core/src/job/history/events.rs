@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use ringfence_protocol::{
     Reason, RunId,
     api::{AttentionCause, EndStep, HistoryEvent, HistoryOutcome, HistoryUpdate, UpdateHistory},
-    refusal::{AssignmentRefusal, HistoryRefusal},
+    refusal::{HistoryRefusal, JobRefusal},
 };
 
 impl History {
@@ -106,7 +106,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let found = context.subject.run.map(|run| self.strict_worker(run)).transpose()?.flatten();
         let Some((worker, history)) = found.filter(|(worker, _)| worker.assignment == id) else {
-            return Err(Refusal::Assignment(id, AssignmentRefusal::NotTaken));
+            return Err(Refusal::Job(id, JobRefusal::NotTaken));
         };
         let (event, earlier_loss) = (&request.event, history.loss);
 

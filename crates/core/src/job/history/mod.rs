@@ -20,7 +20,7 @@ use crate::{limits, outcome::Refusal, quota::SharedCapacity, state::State};
 use ringfence_protocol::{
     LeaseId, Reason, RunId, Tenant,
     api::{HistoryOutcome, ResumeJob},
-    refusal::{AssignmentRefusal, HistoryRefusal},
+    refusal::{HistoryRefusal, JobRefusal},
 };
 
 /// The attempt that holds a strict job.
@@ -38,7 +38,7 @@ pub(crate) struct Worker {
 
 impl Worker {
     const fn reject(&self, refusal: HistoryRefusal) -> Refusal {
-        Refusal::Assignment(self.assignment, AssignmentRefusal::History(refusal))
+        Refusal::Job(self.assignment, JobRefusal::History(refusal))
     }
 }
 

@@ -140,7 +140,7 @@ impl State {
         request: &CreateOperation,
         reply: &Reply,
     ) -> Result<(), Refusal> {
-        let (Some(JobClaim { worker, entry, key }), Reply::Intent(reply)) = (claim, reply) else {
+        let (Some(JobClaim { worker, entry, key }), Reply::Operation(reply)) = (claim, reply) else {
             return Ok(());
         };
         let (id, state, operation) = match &**reply {

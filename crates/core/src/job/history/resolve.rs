@@ -18,7 +18,7 @@ use alloc::{format, string::String};
 use ringfence_protocol::{
     OperationState, Reason, RunId, Timestamp,
     api::{AttentionCause, HistoryOutcome, JobAttention, Json, ResolveStep, RunState, StepResolution},
-    refusal::{AssignmentRefusal, HistoryRefusal, OperationRefusal},
+    refusal::{HistoryRefusal, JobRefusal, OperationRefusal},
 };
 
 impl History {
@@ -146,8 +146,7 @@ impl State {
         }
 
         let number = self.resolvable_entry(id, &resolution, apply.wall);
-        let number =
-            number.map_err(|refusal| Refusal::Assignment(id, AssignmentRefusal::History(refusal)))?;
+        let number = number.map_err(|refusal| Refusal::Job(id, JobRefusal::History(refusal)))?;
         self.resolve_operation_of(context, (id, number), &resolution, apply);
         self.jobs.update_history(id, |history| history.resolve(number, resolution));
         self.settle_approval(id, number, apply);

@@ -219,7 +219,7 @@ impl State {
         if self.features().announces_policies() {
             self.announce_policies(&tenant, apply);
         }
-        Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
+        Ok(Success { reply: Reply::Operation(Box::new(reply)), replayed: is_again })
     }
 }
 
@@ -458,7 +458,7 @@ fn name_rule<'a>(
                 Detail::Text(text) => format!("{name}: {text}").into(),
                 Detail::Typed(violation) => Violation::InRule(name, violation.clone()).into(),
             };
-        } else if let Refusal::Intent(cause) = &refusal
+        } else if let Refusal::Operation(cause) = &refusal
             && checks_fully
         {
             return OperationRefusal::Rule(name, cause.clone()).into();

@@ -39,14 +39,14 @@ impl Pair {
         let mut request =
             CreateOperation::new(RESOURCES[place].parse().unwrap(), "deploy".parse().unwrap(), command);
         request.lease = lease.map(LeaseId::from_bits);
-        let intent = OperationRequest::Claim {
+        let request = OperationRequest::Claim {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(place * 2 + usize::from(meaning)),
             spec: Box::new(request),
         };
         let request_key = Some(key(&format!("op-{name}"), 0));
-        let outcome = self.ask(actor, request_key, RequestKind::Intent(Box::new(intent)));
+        let outcome = self.ask(actor, request_key, RequestKind::Operation(Box::new(request)));
         let claim = Claim { id, key: name, meaning: (RESOURCES[place], meaning), lease };
         let expected = self.model.claim(who, claim);
         self.compare_work(outcome, expected);
@@ -69,11 +69,11 @@ impl Pair {
         let lease = self.lease(lease);
         let run = self.model.leases.iter().find(|other| other.id == lease).map_or(run, |lease| lease.run);
         let (who, actor) = self.by(by, run);
-        let intent = OperationRequest::Start {
+        let request = OperationRequest::Start {
             operation: OperationId::from_bits(id),
             lease: Some(LeaseId::from_bits(lease)),
         };
-        let outcome = self.ask(actor, None, RequestKind::Intent(Box::new(intent)));
+        let outcome = self.ask(actor, None, RequestKind::Operation(Box::new(request)));
         let expected = self.model.start(who, id, lease);
         self.compare_work(outcome, expected);
     }
@@ -89,7 +89,7 @@ impl Pair {
         let evidence = Json::from(&json!("seen at the target"));
         let found = self.world.state.read_operation(&self.anybody(id), operation);
         let found = found.is_ok_and(|found| here(Ok(found)).evidence.is_some());
-        let (intent, expected): (OperationRequest, Made) = match how {
+        let (request, expected): (OperationRequest, Made) = match how {
             How::Succeeded => {
                 (complete(Ending::Succeeded), self.model.say(who, id, OperationState::Succeeded))
             }
@@ -105,7 +105,7 @@ impl Pair {
                 (OperationRequest::Resolve { operation, resolution: Box::new(resolution) }, expected)
             }
         };
-        let outcome = self.ask(actor, None, RequestKind::Intent(Box::new(intent)));
+        let outcome = self.ask(actor, None, RequestKind::Operation(Box::new(request)));
         self.compare_work(outcome, expected);
     }
 

@@ -27,12 +27,12 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
         Refusal::InvalidTransition(_) => No::Transition,
         Refusal::OutOfScope(_) => No::OutOfScope,
         Refusal::ActionNotPermitted { .. } => No::NotPermitted,
-        Refusal::Intent(refusal) => intent_refusal(refusal),
+        Refusal::Operation(refusal) => operation_refusal(refusal),
         Refusal::NotReady
         | Refusal::AlreadyBegun
         | Refusal::InvalidField { .. }
         | Refusal::ScopeTooBroad(_)
-        | Refusal::Assignment(..)
+        | Refusal::Job(..)
         | Refusal::IdTaken
         | Refusal::Denied(_)
         | Refusal::Frozen(_)
@@ -42,7 +42,7 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
     }
 }
 
-fn intent_refusal(refusal: &OperationRefusal) -> No {
+fn operation_refusal(refusal: &OperationRefusal) -> No {
     match refusal {
         OperationRefusal::OtherMeaning { .. } => No::Fingerprint,
         OperationRefusal::InProgress { .. } => No::InProgress,
@@ -69,7 +69,7 @@ fn intent_refusal(refusal: &OperationRefusal) -> No {
 }
 
 pub(super) fn operation(reply: &Reply) -> (u128, OperationState) {
-    let Reply::Intent(reply) = reply else { panic!("{reply:?}") };
+    let Reply::Operation(reply) = reply else { panic!("{reply:?}") };
     let OperationReply::Operation(operation) = reply.as_ref() else { panic!("{reply:?}") };
     (operation.id.bits(), operation.state)
 }

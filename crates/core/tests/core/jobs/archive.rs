@@ -21,12 +21,9 @@ fn a_finished_job_is_known_for_its_retention_and_its_name_then_retires() {
     job.archive();
 
     job.tick(7 * DAY_MS - 1);
-    assert_eq!(
-        (job.assign(false), job.take(None)),
-        (Err(AssignmentRefusal::Finished), Err(AssignmentRefusal::Finished))
-    );
+    assert_eq!((job.assign(false), job.take(None)), (Err(JobRefusal::Finished), Err(JobRefusal::Finished)));
     job.tick(1);
-    assert_eq!(job.assign(false), Err(AssignmentRefusal::Retired));
+    assert_eq!(job.assign(false), Err(JobRefusal::Retired));
 
     job.assign(true).unwrap();
     assert!(job.view().may_be_incomplete);
@@ -42,7 +39,7 @@ fn a_history_of_several_parts_returns_whole_and_takes_no_memory_meanwhile() {
     job.pause().unwrap();
     job.archive();
     assert!(job.disk.len() > 2 && job.world.state.to_bytes().len() < 5000);
-    assert_eq!((job.take(None), job.world.state.job_counts().paused), (Err(AssignmentRefusal::Paused), 1));
+    assert_eq!((job.take(None), job.world.state.job_counts().paused), (Err(JobRefusal::Paused), 1));
 
     job.assign(false).unwrap();
     job.retry();
@@ -77,7 +74,7 @@ fn a_job_that_ended_at_level_11_moves_to_the_archive() {
 
     job.world.apply(Request::RaiseLevel(level::JOBS));
     job.tick(1);
-    assert_eq!((job.disk.len(), job.assign(false)), (1, Err(AssignmentRefusal::Finished)));
+    assert_eq!((job.disk.len(), job.assign(false)), (1, Err(JobRefusal::Finished)));
     job.assign(true).unwrap();
     job.retry();
     assert_eq!(job.replay("pay").unwrap(), "41");
@@ -101,5 +98,5 @@ fn a_name_whose_history_a_restore_has_left_out_is_not_new() {
     let mut job = Job::taken();
     job.archive();
     job.world.state.discard_archive();
-    assert_eq!(job.assign(false), Err(AssignmentRefusal::Retired));
+    assert_eq!(job.assign(false), Err(JobRefusal::Retired));
 }

@@ -13,11 +13,11 @@ impl Job {
         self.ask_loaded(self.planner, Some(key), request).unwrap();
     }
 
-    fn named_takeover(&mut self) -> AssignmentRequest {
+    fn named_takeover(&mut self) -> JobRequest {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
         let takeover = Takeover { assignment: self.id, run, lease, reservation, terms: self.terms };
-        AssignmentRequest::TakeNamed(takeover, Some(3), "host:7".parse().unwrap())
+        JobRequest::TakeNamed(takeover, Some(3), "host:7".parse().unwrap())
     }
 }
 

@@ -17,15 +17,15 @@ impl Job {
 
         job.pause().unwrap();
         let (workers, allow) = (vec!["worker-*".to_owned()], Some(vec!["orders/7".parse().unwrap()]));
-        let new = NewAssignment { workers, allow, ..job.request() };
+        let new = NewJob { workers, allow, ..job.request() };
         job.id = new.id;
-        job.ask(job.planner, AssignmentRequest::CreateStrict { new, redo: false }).unwrap();
+        job.ask(job.planner, JobRequest::CreateStrict { new, redo: false }).unwrap();
         job.retry();
         job
     }
 
     pub(super) fn operate(&mut self, actor: Actor, key: Option<RequestKey>, request: OperationRequest) {
-        self.ask_loaded(actor, key, RequestKind::Intent(Box::new(request))).unwrap();
+        self.ask_loaded(actor, key, RequestKind::Operation(Box::new(request))).unwrap();
     }
 
     /// Runs a step whose run-once function awaits approval.
@@ -54,14 +54,13 @@ impl Job {
     }
 
     pub(super) fn pause_for(&mut self, approvals: &[ApprovalId]) {
-        self.ask(Actor::Run(self.worker), AssignmentRequest::PauseFor(self.id, approvals.to_vec())).unwrap();
+        self.ask(Actor::Run(self.worker), JobRequest::PauseFor(self.id, approvals.to_vec())).unwrap();
     }
 
     pub(super) fn continue_as(&mut self, actor: Actor, assignment: RunId) -> Result<RunId, Refusal> {
         let (id, reservation) = (RunId::from_bits(self.world.id()), LeaseId::from_bits(self.world.id()));
-        let request = AssignmentRequest::Continue(Continuation { assignment, id, reservation, wait_ms: 0 });
-        let Reply::Run(run) = self.ask_loaded(actor, None, RequestKind::Assignment(Box::new(request)))?
-        else {
+        let request = JobRequest::Continue(Continuation { assignment, id, reservation, wait_ms: 0 });
+        let Reply::Run(run) = self.ask_loaded(actor, None, RequestKind::Job(Box::new(request)))? else {
             panic!("no run")
         };
         self.id = run.id;
@@ -141,10 +140,7 @@ fn a_job_stays_ready_until_it_is_taken_and_is_ready_again_if_it_expires() {
     job.retry();
     job.finish().unwrap();
     assert_eq!((job.is_ready(), job.view().waits_for), (false, Vec::new()));
-    assert_eq!(
-        job.continue_as(job.planner, first),
-        Err(Refusal::Assignment(job.id, AssignmentRefusal::Finished))
-    );
+    assert_eq!(job.continue_as(job.planner, first), Err(Refusal::Job(job.id, JobRefusal::Finished)));
 }
 
 #[test]
@@ -156,10 +152,7 @@ fn a_canceled_job_is_not_ready_and_does_not_continue() {
     job.ask_loaded(job.planner, None, cancel).unwrap();
 
     assert!(!job.is_ready());
-    assert_eq!(
-        job.continue_as(job.planner, job.id),
-        Err(Refusal::Assignment(job.id, AssignmentRefusal::Canceled))
-    );
+    assert_eq!(job.continue_as(job.planner, job.id), Err(Refusal::Job(job.id, JobRefusal::Canceled)));
 }
 
 #[test]
@@ -168,7 +161,7 @@ fn only_the_assigner_or_a_listed_worker_continues_a_job_and_it_keeps_its_options
     job.pause().unwrap();
     let [worker, other] = ["worker-1", "other"].map(|name| job.world.token("default", "orchestrator", name));
     let refusal = job.continue_as(other, job.id);
-    assert!(matches!(refusal, Err(Refusal::Assignment(_, AssignmentRefusal::NotWorker(_)))), "{refusal:?}");
+    assert!(matches!(refusal, Err(Refusal::Job(_, JobRefusal::NotWorker(_)))), "{refusal:?}");
 
     let id = job.continue_as(worker, job.id).unwrap();
     assert_eq!(
@@ -176,10 +169,10 @@ fn only_the_assigner_or_a_listed_worker_continues_a_job_and_it_keeps_its_options
         ("orchestrator:planner", job.request().write_set)
     );
     // An open job accepts only an assignment with equal settings.
-    assert_eq!(job.assign(false), Err(AssignmentRefusal::Differs));
+    assert_eq!(job.assign(false), Err(JobRefusal::Differs));
     let (workers, allow) = (vec!["worker-*".to_owned()], Some(vec!["orders/7".parse().unwrap()]));
-    let new = NewAssignment { workers, allow, ..job.request() };
-    let reply = job.ask(job.planner, AssignmentRequest::CreateStrict { new, redo: false });
+    let new = NewJob { workers, allow, ..job.request() };
+    let reply = job.ask(job.planner, JobRequest::CreateStrict { new, redo: false });
     assert!(matches!(reply, Ok(Reply::Run(run)) if run.id == id));
 }
 
@@ -201,12 +194,15 @@ fn a_finish_withdraws_the_request_of_a_run_once_function_only_if_asked_to() {
     for withdraws in [false, true] {
         let mut job = Job::supervised();
         let approval = job.request_approval("pay");
-        let finish = if withdraws { AssignmentRequest::FinishAndWithdraw } else { AssignmentRequest::Finish };
+        let finish = if withdraws { JobRequest::FinishAndWithdraw } else { JobRequest::Finish };
         job.ask(Actor::Run(job.worker), finish(job.id)).unwrap();
 
         let approver = job.world.token("default", "approver", "ann");
         let deny = OperationRequest::Deny { approval, reason: "no".parse().unwrap() };
-        assert_eq!(job.ask_loaded(approver, None, RequestKind::Intent(Box::new(deny))).is_err(), withdraws);
+        assert_eq!(
+            job.ask_loaded(approver, None, RequestKind::Operation(Box::new(deny))).is_err(),
+            withdraws
+        );
     }
 }
 

@@ -125,7 +125,7 @@ fn each_attempt_must_resume_before_it_writes_without_steps() {
 fn only_a_later_attempt_of_the_queue_replaces_a_holder() {
     let mut job = Job::taken();
     for number in [None, Some(1), Some(2)] {
-        assert_eq!(job.take(number), Err(AssignmentRefusal::Held(1)));
+        assert_eq!(job.take(number), Err(JobRefusal::Held(1)));
     }
     job.take(Some(3)).unwrap();
     job.world.tick(1000);
@@ -145,22 +145,22 @@ fn at_level_11_a_history_stays_in_memory_for_the_retention_of_operations() {
     let mut job = Job::at_level(level::HISTORY);
     job.step("pay", None, Some("done"));
     (0..3).for_each(|_| drop(job.world.tick(DAY_MS)));
-    let lenient = AssignmentRequest::Create(job.request());
-    assert_eq!(job.ask(job.planner, lenient), Err(AssignmentRefusal::OtherStrictness));
+    let lenient = JobRequest::Create(job.request());
+    assert_eq!(job.ask(job.planner, lenient), Err(JobRefusal::OtherStrictness));
     job.assign(false).unwrap();
 
     let cancel = RequestKind::EndRun { run: job.id, revoke: false, reason: "test".parse().unwrap() };
     job.world.ask(job.planner, None, cancel).reply.unwrap();
-    assert_eq!(job.assign(false), Err(AssignmentRefusal::Canceled));
+    assert_eq!(job.assign(false), Err(JobRefusal::Canceled));
     job.assign(true).unwrap();
     job.retry();
     assert!(job.event(&begin("pay", 0, None)).unwrap().result.is_some());
     job.finish().unwrap();
 
     job.world.tick(6 * DAY_MS);
-    assert_eq!(job.take(None), Err(AssignmentRefusal::Finished));
+    assert_eq!(job.take(None), Err(JobRefusal::Finished));
     job.world.tick(2 * DAY_MS);
-    assert_eq!(job.take(None), Err(AssignmentRefusal::Unknown));
+    assert_eq!(job.take(None), Err(JobRefusal::Unknown));
     assert_eq!(job.world.state.next_deadline_ms(), None);
 }
 
@@ -170,7 +170,7 @@ fn an_expired_job_can_still_be_stopped() {
     job.world.tick(DAY_MS);
     let revoke = RequestKind::EndRun { run: job.id, revoke: true, reason: "test".parse().unwrap() };
     job.world.ask(job.planner, None, revoke).reply.unwrap();
-    assert_eq!(job.assign(false), Err(AssignmentRefusal::Canceled));
+    assert_eq!(job.assign(false), Err(JobRefusal::Canceled));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn only_a_new_step_can_begin_with_its_first_event() {
     let end = |job: &mut Job, step: &str| {
         let event = json!({"end": {"step": step, "result": "7"}});
         let update = json!({"sequence": 1, "event": event, "begin": begin(step, 1, None)["begin"]});
-        job.ask(Actor::Run(job.worker), AssignmentRequest::Update(job.id, from_value(update).unwrap()))
+        job.ask(Actor::Run(job.worker), JobRequest::Update(job.id, from_value(update).unwrap()))
     };
     let mut job = Job::taken();
     assert_eq!(end(&mut job, "count").unwrap(), end(&mut job, "count").unwrap());

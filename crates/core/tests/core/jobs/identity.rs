@@ -26,9 +26,7 @@ impl Job {
         let request =
             |part| Request::RenewArchivedJob(Box::new(JobRenewal { id, lookup: lookup.clone(), part }));
         let reply = self.world.apply(request(None)).reply;
-        let Err(Refusal::Assignment(_, AssignmentRefusal::Archived(_, numbers))) = reply else {
-            panic!("{reply:?}")
-        };
+        let Err(Refusal::Job(_, JobRefusal::Archived(_, numbers))) = reply else { panic!("{reply:?}") };
         for number in numbers {
             let bytes = self.disk[usize::try_from(number).unwrap() - 1].bytes.clone();
             self.world.apply(request(Some((number, bytes)))).reply.unwrap();
@@ -134,7 +132,7 @@ fn a_stuck_job_stays_listed_until_it_is_canceled() {
     job.archive();
     job.tick(31 * DAY_MS);
     assert_eq!((job.world.state.job_counts().stuck, job.world.state.job_to_renew()), (0, None));
-    assert_eq!(job.assign(false), Err(AssignmentRefusal::Retired));
+    assert_eq!(job.assign(false), Err(JobRefusal::Retired));
 }
 
 #[test]

@@ -1,14 +1,13 @@
 //! Strict jobs, with a worker and a node that the tests stand in for.
 use crate::world::{World, entry, key};
 use ringfence_core::{
-    Actor, ArchiveLookup, ArchiveRecord, ArchivedJob, AssignmentRequest, ClientRequest, ExpiredEntries,
-    LookupKey, NewAssignment, Refusal, Reply, Request, RequestKey, RequestKind, Takeover, Terms, level,
-    limits,
+    Actor, ArchiveLookup, ArchiveRecord, ArchivedJob, ClientRequest, ExpiredEntries, JobRequest, LookupKey,
+    NewJob, Refusal, Reply, Request, RequestKey, RequestKind, Takeover, Terms, level, limits,
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId,
     api::{AssignedJob, AttentionCause, HistoryEntry, HistoryOutcome, HistoryUpdate},
-    refusal::{AssignmentRefusal, HistoryRefusal},
+    refusal::{HistoryRefusal, JobRefusal},
 };
 use serde_json::{Value, from_value, json};
 
@@ -24,15 +23,12 @@ struct Job {
     terms: Terms,
 }
 
-type Outcome<T> = Result<T, AssignmentRefusal>;
+type Outcome<T> = Result<T, JobRefusal>;
 
 macro_rules! assert_refused {
     ($result:expr, $variant:ident) => {
         let result = $result;
-        assert!(
-            matches!(result, Err(AssignmentRefusal::History(HistoryRefusal::$variant { .. }))),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(JobRefusal::History(HistoryRefusal::$variant { .. }))), "{result:?}");
     };
 }
 
@@ -113,18 +109,17 @@ impl Job {
     fn resolve(&mut self, step: &str, outcome: &str) -> Outcome<()> {
         let resolution =
             from_value(json!({"step": step, "outcome": outcome, "evidence": "checked"})).unwrap();
-        self.ask(self.planner, AssignmentRequest::Resolve(self.id, resolution)).map(drop)
+        self.ask(self.planner, JobRequest::Resolve(self.id, resolution)).map(drop)
     }
 
     fn pause(&mut self) -> Outcome<()> {
-        self.ask(Actor::Run(self.worker), AssignmentRequest::Pause(self.id)).map(drop)
+        self.ask(Actor::Run(self.worker), JobRequest::Pause(self.id)).map(drop)
     }
 
-    fn ask(&mut self, actor: Actor, request: AssignmentRequest) -> Outcome<Reply> {
-        let key =
-            matches!(request, AssignmentRequest::Resolve(..)).then(|| key(&self.world.id().to_string(), 0));
-        self.ask_loaded(actor, key, RequestKind::Assignment(Box::new(request))).map_err(|refusal| {
-            let Refusal::Assignment(_, refusal) = refusal else { panic!("{refusal:?}") };
+    fn ask(&mut self, actor: Actor, request: JobRequest) -> Outcome<Reply> {
+        let key = matches!(request, JobRequest::Resolve(..)).then(|| key(&self.world.id().to_string(), 0));
+        self.ask_loaded(actor, key, RequestKind::Job(Box::new(request))).map_err(|refusal| {
+            let Refusal::Job(_, refusal) = refusal else { panic!("{refusal:?}") };
             refusal
         })
     }
@@ -146,12 +141,12 @@ impl Job {
         let keys = self.world.state.lookups_for(&command);
         command.lookup = (!keys.is_empty()).then(|| Box::new(self.lookup(keys)));
         match self.world.apply(Request::Client(command)).reply {
-            Err(Refusal::Assignment(_, AssignmentRefusal::Archived(job, numbers))) => {
+            Err(Refusal::Job(_, JobRefusal::Archived(job, numbers))) => {
                 // Each part arrives twice, as from two nodes.
                 for number in numbers.flat_map(|number| [number; 2]) {
                     let bytes = self.disk[usize::try_from(number).unwrap() - 1].bytes.clone();
-                    let load = Box::new(AssignmentRequest::Load { job: LookupKey(job), number, bytes });
-                    match self.ask_loaded(actor, None, RequestKind::Assignment(load)) {
+                    let load = Box::new(JobRequest::Load { job: LookupKey(job), number, bytes });
+                    match self.ask_loaded(actor, None, RequestKind::Job(load)) {
                         // A record that is past its retention counts only until its job has returned.
                         Err(Refusal::NotFound(_)) if self.world.state.missing_job_key(self.id).is_none() => {}
                         loaded => drop(loaded.unwrap()),
@@ -163,8 +158,8 @@ impl Job {
         }
     }
 
-    fn request(&mut self) -> NewAssignment {
-        NewAssignment {
+    fn request(&mut self) -> NewJob {
+        NewJob {
             id: RunId::from_bits(self.world.id()),
             reservation: LeaseId::from_bits(self.world.id()),
             job: "ship".parse().unwrap(),
@@ -179,7 +174,7 @@ impl Job {
     }
 
     fn assign(&mut self, redo: bool) -> Outcome<()> {
-        let request = AssignmentRequest::CreateStrict { new: self.request(), redo };
+        let request = JobRequest::CreateStrict { new: self.request(), redo };
         let Reply::Run(run) = self.ask(self.planner, request)? else { panic!("no run") };
         self.id = run.id;
         Ok(())
@@ -189,8 +184,7 @@ impl Job {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
         let takeover = Takeover { assignment: self.id, run, lease, reservation, terms: self.terms };
-        self.ask(self.planner, AssignmentRequest::TakeStrict(takeover, queue_attempt))
-            .map(|_| self.worker = run)
+        self.ask(self.planner, JobRequest::TakeStrict(takeover, queue_attempt)).map(|_| self.worker = run)
     }
 
     /// The next worker finds the history in a snapshot.
@@ -204,7 +198,7 @@ impl Job {
         self.sequence += 1;
         let update = from_value(json!({"sequence": self.sequence, "event": event})).unwrap();
         let Reply::History(update) =
-            self.ask(Actor::Run(self.worker), AssignmentRequest::Update(self.id, update))?
+            self.ask(Actor::Run(self.worker), JobRequest::Update(self.id, update))?
         else {
             panic!("no update")
         };
@@ -241,6 +235,6 @@ impl Job {
     }
 
     fn finish(&mut self) -> Outcome<()> {
-        self.ask(Actor::Run(self.worker), AssignmentRequest::Finish(self.id)).map(drop)
+        self.ask(Actor::Run(self.worker), JobRequest::Finish(self.id)).map(drop)
     }
 }

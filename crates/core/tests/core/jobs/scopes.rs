@@ -3,15 +3,15 @@ use super::*;
 
 impl Job {
     fn assign_collection(&mut self, name: &str, mode: Mode) -> Result<(), Refusal> {
-        let new = NewAssignment {
+        let new = NewJob {
             job: name.parse().unwrap(),
             write_set: vec![entry("product/**", mode)],
             allow: Some(vec!["product/**".parse().unwrap()]),
             ..self.request()
         };
         self.id = new.id;
-        let request = Box::new(AssignmentRequest::CreateStrict { new, redo: false });
-        self.ask_loaded(self.planner, None, RequestKind::Assignment(request)).map(drop)
+        let request = Box::new(JobRequest::CreateStrict { new, redo: false });
+        self.ask_loaded(self.planner, None, RequestKind::Job(request)).map(drop)
     }
 
     /// Starts an attempt, and returns the exclusive scope of its grant.
@@ -20,7 +20,7 @@ impl Job {
         self.worker = RunId::from_bits(self.world.id());
         let takeover =
             Takeover { assignment: self.id, run: self.worker, lease, reservation, terms: self.terms };
-        self.ask(self.planner, AssignmentRequest::TakeStrict(takeover, None)).unwrap();
+        self.ask(self.planner, JobRequest::TakeStrict(takeover, None)).unwrap();
 
         let renewal =
             self.world.ask(Actor::Run(self.worker), None, RequestKind::Renew { lease, progress: None });
@@ -65,11 +65,10 @@ fn a_job_keeps_its_member_of_a_pool_in_the_archive() {
     let mut job = Job::at_level(level::QUEUE);
     let assign = |job: &mut Job, members: [&str; 2]| {
         let pool = members.map(|member| entry(member, Mode::Exclusive)).to_vec().into();
-        let new =
-            NewAssignment { job: "deploy".parse().unwrap(), write_set: Vec::new(), pool, ..job.request() };
+        let new = NewJob { job: "deploy".parse().unwrap(), write_set: Vec::new(), pool, ..job.request() };
         job.id = new.id;
-        let request = Box::new(AssignmentRequest::CreateStrict { new, redo: false });
-        job.ask_loaded(job.planner, None, RequestKind::Assignment(request))
+        let request = Box::new(JobRequest::CreateStrict { new, redo: false });
+        job.ask_loaded(job.planner, None, RequestKind::Job(request))
     };
     assign(&mut job, ["staging/a", "staging/b"]).unwrap();
     job.take(None).unwrap();

@@ -29,9 +29,9 @@ impl Job {
     }
 
     fn reserve(&mut self) {
-        let new = NewAssignment { expires_in_ms: HOUR_MS, lifetime_ms: DAY_MS, ..self.request() };
+        let new = NewJob { expires_in_ms: HOUR_MS, lifetime_ms: DAY_MS, ..self.request() };
         self.id = new.id;
-        self.ask(self.planner, AssignmentRequest::CreateStrict { new, redo: false }).unwrap();
+        self.ask(self.planner, JobRequest::CreateStrict { new, redo: false }).unwrap();
     }
 
     fn pass(&mut self, ms: u64) {

@@ -9,9 +9,9 @@ impl Job {
         let mut job = Self::at_level(level::HANDOFF);
         job.step("pay", None, Some("done"));
         job.pause().unwrap();
-        let new = NewAssignment { workers: vec!["pool-*".to_owned()], ..job.request() };
+        let new = NewJob { workers: vec!["pool-*".to_owned()], ..job.request() };
         job.id = new.id;
-        job.ask(job.planner, AssignmentRequest::CreateStrict { new, redo: false }).unwrap();
+        job.ask(job.planner, JobRequest::CreateStrict { new, redo: false }).unwrap();
         job
     }
 
@@ -28,7 +28,7 @@ impl Job {
     }
 
     fn operate_as(&mut self, actor: Actor, name: &str, request: OperationRequest) -> Result<Reply, Refusal> {
-        self.ask_loaded(actor, Some(key(name, 0)), RequestKind::Intent(Box::new(request)))
+        self.ask_loaded(actor, Some(key(name, 0)), RequestKind::Operation(Box::new(request)))
     }
 }
 
@@ -48,7 +48,7 @@ fn a_listed_worker_and_one_with_the_assigners_name_take_continue_and_cancel_the_
         job.pause().unwrap();
         job.continue_as(worker, job.id).unwrap();
         job.cancel_as(worker).unwrap();
-        assert_eq!(job.take_as(worker), Err(AssignmentRefusal::Canceled));
+        assert_eq!(job.take_as(worker), Err(JobRefusal::Canceled));
     }
 }
 
@@ -57,29 +57,29 @@ fn another_worker_can_neither_take_the_job_nor_cancel_it_nor_read_its_history() 
     let mut job = Job::for_a_pool();
     let stranger = job.world.token("default", "worker", "other");
 
-    assert!(matches!(job.take_as(stranger), Err(AssignmentRefusal::NotWorker(_))));
+    assert!(matches!(job.take_as(stranger), Err(JobRefusal::NotWorker(_))));
     let continued = job.continue_as(stranger, job.id);
-    assert!(matches!(continued, Err(Refusal::Assignment(_, AssignmentRefusal::NotWorker(_)))));
+    assert!(matches!(continued, Err(Refusal::Job(_, JobRefusal::NotWorker(_)))));
     assert!(matches!(job.cancel_as(stranger), Err(Refusal::Forbidden(_))));
     let subject = job.world.state.subject(&stranger).unwrap();
     assert!(job.world.state.read_job(&subject, job.id).unwrap().history.is_empty());
 
     let foreigner = job.world.token("other", "worker", "planner");
-    assert_eq!(job.take_as(foreigner), Err(AssignmentRefusal::Unknown));
+    assert_eq!(job.take_as(foreigner), Err(JobRefusal::Unknown));
 }
 
 #[test]
 fn a_worker_cannot_take_a_job_without_a_history() {
     let mut job = Job::for_a_pool();
     let write_set = vec![entry("orders/8", Mode::Exclusive)];
-    let new = NewAssignment { job: "old".parse().unwrap(), write_set, ..job.request() };
+    let new = NewJob { job: "old".parse().unwrap(), write_set, ..job.request() };
     let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(job.world.id()));
     let run = RunId::from_bits(job.world.id());
     let takeover = Takeover { assignment: new.id, run, lease, reservation, terms: job.terms };
-    job.ask(job.planner, AssignmentRequest::Create(new)).unwrap();
+    job.ask(job.planner, JobRequest::Create(new)).unwrap();
 
     let worker = job.world.token("default", "worker", "planner");
-    let take = || RequestKind::Assignment(Box::new(AssignmentRequest::Take(takeover)));
+    let take = || RequestKind::Job(Box::new(JobRequest::Take(takeover)));
     assert!(matches!(job.ask_loaded(worker, None, take()), Err(Refusal::Forbidden(_))));
     job.ask_loaded(job.planner, None, take()).unwrap();
 }

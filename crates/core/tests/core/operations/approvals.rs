@@ -1,5 +1,5 @@
 //! Approval and allowance rules.
-use super::{Stage, approval, command, deploy, intent_refusal, operation, operation_spec, with};
+use super::{Stage, approval, command, deploy, operation, operation_refusal, operation_spec, with};
 use ringfence_core::{
     Actor, ApprovalRefusal, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, ReviewedVersion,
 };
@@ -33,7 +33,7 @@ impl Stage {
 }
 
 fn why<T: std::fmt::Debug>(result: Result<T, Refusal>) -> ApprovalRefusal {
-    let OperationRefusal::Approval(why) = intent_refusal(result) else { panic!() };
+    let OperationRefusal::Approval(why) = operation_refusal(result) else { panic!() };
     why
 }
 

@@ -1,5 +1,5 @@
 //! Archived operations: requests have the same outcomes as before, and results come from the archive.
-use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, operation_spec, with};
+use super::{HOUR, Stage, WEEK_MS, deploy, operation, operation_refusal, operation_spec, with};
 use crate::{histories::fingerprint, world::key};
 use ringfence_core::{
     Actor, Archived, OperationFilter, OperationRefusal, OperationReply, OperationRequest, Refusal, Reply,
@@ -27,8 +27,8 @@ pub(super) fn push_out(stage: &mut Stage) -> Vec<api::Operation> {
         let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(number), spec };
         let name = key(&format!("other-{id}"), 0);
         let cancel = OperationRequest::Cancel { operation: id };
-        for (name, intent) in [(Some(name), claim), (None, cancel)] {
-            let outcome = stage.world.ask(stage.other, name, RequestKind::Intent(Box::new(intent)));
+        for (name, request) in [(Some(name), claim), (None, cancel)] {
+            let outcome = stage.world.ask(stage.other, name, RequestKind::Operation(Box::new(request)));
             outcome.reply.unwrap();
             gone.extend(outcome.archived);
         }
@@ -67,7 +67,7 @@ fn claim_again(
     let claim = stage.claiming(request);
     let done = stage.ask(actor, Some(name), claim)?;
     let replayed = done.replayed;
-    let Reply::Intent(reply) = done.reply else { panic!("{replayed}") };
+    let Reply::Operation(reply) = done.reply else { panic!("{replayed}") };
     let OperationReply::Archived(place) = *reply else { panic!("{reply:?}") };
     Ok((place.operation, place.outcome, replayed))
 }
@@ -109,13 +109,13 @@ fn key_of_an_archived_operation_replays_its_result() {
     let planner = stage.planner;
     let again = claim_again(&mut stage, planner, "k", deploy("a"));
     assert_eq!(again, Ok((first.id, Some(ClaimOutcome::Replayed), true)));
-    let changed = intent_refusal(stage.claim(stage.planner, "k", deploy("b")));
+    let changed = operation_refusal(stage.claim(stage.planner, "k", deploy("b")));
     let state = OperationState::Succeeded;
     assert_eq!(changed, OperationRefusal::OtherMeaning { operation: first.id, state });
     let stranger = stage.claim(stage.other, "k", deploy("b")).unwrap();
     assert_eq!(stranger.outcome, Some(ClaimOutcome::Created), "a key belongs to its principal");
     // The key cannot be used for a different request either.
-    let run = RequestKind::Intent(Box::new(complete(first.id, Ending::Succeeded, "dep-1")));
+    let run = RequestKind::Operation(Box::new(complete(first.id, Ending::Succeeded, "dep-1")));
     let used = stage.world.ask(stage.planner, Some(key("k", 0)), run).reply;
     assert_eq!(used, Err(Refusal::FingerprintConflict));
 }
@@ -181,7 +181,7 @@ fn archived_operation_accepts_only_a_retry_of_its_final_report() {
             (run, OperationRequest::Start { operation: done, lease: None }),
             (run, doubt),
         ]
-        .map(|(actor, intent)| stage.ask(actor, None, intent).is_ok())
+        .map(|(actor, request)| stage.ask(actor, None, request).is_ok())
     };
     let before = said(&mut stage);
     assert_eq!(push_out(&mut stage).len(), 3);
@@ -212,7 +212,7 @@ fn archived_operation_expires_and_its_key_never_runs_again() {
     assert_eq!(stage.world.state.evicted_operations(), 1);
     let subject = stage.world.state.subject(&stage.admin).unwrap();
     assert!(stage.world.state.read_operation(&subject, id).is_err());
-    assert_eq!(intent_refusal(stage.claim(stage.planner, "k", deploy("a"))), OperationRefusal::KeyRetired);
+    assert_eq!(operation_refusal(stage.claim(stage.planner, "k", deploy("a"))), OperationRefusal::KeyRetired);
     stage.world.tick(limits::RETIRED_KEY_RETENTION_MS + 1);
     stage.claim(stage.planner, "k", deploy("a")).unwrap();
 }
@@ -272,7 +272,7 @@ fn restore_without_the_archive_drops_results_but_never_reruns_them() {
     assert!(stage.world.state.read_operation(&subject, id).is_err());
     let all = stage.world.state.read_operations(&subject, &OperationFilter::default(), None, 10).unwrap();
     assert!(all.archived.is_empty(), "{:?}", all.archived);
-    assert_eq!(intent_refusal(stage.claim(stage.planner, "k", deploy("a"))), OperationRefusal::KeyRetired);
+    assert_eq!(operation_refusal(stage.claim(stage.planner, "k", deploy("a"))), OperationRefusal::KeyRetired);
     // The new incarnation's archive restarts its numbering.
     let gone = push_out(&mut stage);
     let found = stage.world.state.read_operation(&subject, gone[0].id).unwrap();
@@ -335,7 +335,7 @@ fn business_key_deduplicates_after_its_operation_is_evicted() {
     stage.start(run, done.id).unwrap();
     stage.complete(run, done.id, Ending::Succeeded).unwrap();
     stage.world.tick(WEEK_MS + 1);
-    let again = intent_refusal(stage.claim(stage.other, "k2", pay()));
+    let again = operation_refusal(stage.claim(stage.other, "k2", pay()));
     assert_eq!(again, OperationRefusal::KeyRetired);
     stage.world.tick(limits::RETIRED_KEY_RETENTION_MS + 1);
     assert_eq!(stage.claim(stage.other, "k2", pay()).unwrap().outcome, Some(ClaimOutcome::Created));

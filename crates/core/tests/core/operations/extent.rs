@@ -99,7 +99,10 @@ fn a_key_is_bound_to_its_extent_also_after_a_snapshot() {
     for other in
         [json!({"covers": ["account/**"]}), json!({"covers": ["account/2"], "further_actions": ["note"]})]
     {
-        assert!(matches!(intent_refusal(claim(&mut stage, &other)), OperationRefusal::OtherMeaning { .. }));
+        assert!(matches!(
+            operation_refusal(claim(&mut stage, &other)),
+            OperationRefusal::OtherMeaning { .. }
+        ));
     }
 }
 

@@ -1,5 +1,5 @@
 //! Operation lifecycle.
-use super::{HOUR, Stage, WEEK_MS, deploy, here, intent_refusal, operation, operation_spec, releases};
+use super::{HOUR, Stage, WEEK_MS, deploy, here, operation, operation_refusal, operation_spec, releases};
 use crate::world::{acquire_operation, entry, key, lease_of};
 use ringfence_core::{
     Actor, Now, OperationFilter, OperationRefusal, OperationRequest, Refusal, Restore, State, limits,
@@ -31,7 +31,7 @@ fn key_identifies_one_operation_across_runs_of_a_principal() {
         let again = stage.claim(actor, "k", deploy("a")).unwrap();
         assert_eq!((again.id, again.outcome), (first.id, Some(ClaimOutcome::Replayed)));
     }
-    let changed = intent_refusal(stage.claim(planner, "k", deploy("b")));
+    let changed = operation_refusal(stage.claim(planner, "k", deploy("b")));
     let state = OperationState::Queued;
     assert_eq!(changed, OperationRefusal::OtherMeaning { operation: first.id, state });
     let stranger = stage.claim(stage.other, "k", deploy("b")).unwrap();
@@ -48,7 +48,7 @@ fn only_one_of_two_runs_starts_an_operation_with_the_same_key() {
     for _ in 0..2 {
         stage.ask(first, Some("start"), start.clone()).unwrap();
     }
-    let late = intent_refusal(stage.ask(second, Some("start"), start));
+    let late = operation_refusal(stage.ask(second, Some("start"), start));
     assert!(matches!(late, OperationRefusal::InProgress { .. }), "{late:?}");
 }
 
@@ -108,7 +108,7 @@ fn operation_has_one_executor_and_becomes_unknown_when_its_lease_ends() {
     let claimed = stage.claim(run, "k", deploy("a")).unwrap();
     assert!(stage.complete(run, claimed.id, Ending::Succeeded).is_err(), "nobody has begun it");
     stage.start(run, claimed.id).unwrap();
-    let second = intent_refusal(stage.start(run, claimed.id));
+    let second = operation_refusal(stage.start(run, claimed.id));
     assert!(
         matches!(second, OperationRefusal::InProgress { .. }),
         "not even the same run begins twice: {second:?}"
@@ -118,7 +118,7 @@ fn operation_has_one_executor_and_becomes_unknown_when_its_lease_ends() {
     let released = stage.world.ask(run, None, ringfence_core::RequestKind::Release { lease });
     assert_eq!(stage.operation(claimed.id).state, OperationState::Unknown);
     assert!(released.events.iter().any(|event| matches!(event, ringfence_core::Event::Operation { .. })));
-    assert_eq!(intent_refusal(stage.start(run, claimed.id)), OperationRefusal::OutcomeUnknown(claimed.id));
+    assert_eq!(operation_refusal(stage.start(run, claimed.id)), OperationRefusal::OutcomeUnknown(claimed.id));
     // The executor can still report the outcome. The report is idempotent.
     let done = stage.complete(run, claimed.id, Ending::Succeeded).unwrap();
     assert_eq!(done.state, OperationState::Succeeded);
@@ -230,7 +230,10 @@ fn ended_operation_is_evicted_and_its_key_never_runs_again() {
     let subject = stage.world.state.subject(&stage.planner).unwrap();
     assert!(stage.world.state.read_operation(&subject, over).is_err());
     assert_eq!(stage.operation(open).state, OperationState::Queued, "what isn't over is never forgotten");
-    assert_eq!(intent_refusal(stage.claim(stage.planner, "over", deploy("a"))), OperationRefusal::KeyRetired);
+    assert_eq!(
+        operation_refusal(stage.claim(stage.planner, "over", deploy("a"))),
+        OperationRefusal::KeyRetired
+    );
     stage.world.tick(limits::RETIRED_KEY_RETENTION_MS + 1);
     stage.claim(stage.planner, "over", deploy("a")).unwrap();
 }

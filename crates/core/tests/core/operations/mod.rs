@@ -61,10 +61,10 @@ impl Stage {
         &mut self,
         actor: Actor,
         name: Option<&str>,
-        intent: OperationRequest,
+        request: OperationRequest,
     ) -> Result<Success, Refusal> {
         let request_key = name.map(|name| key(name, 0));
-        let done = self.world.ask(actor, request_key, RequestKind::Intent(Box::new(intent))).reply;
+        let done = self.world.ask(actor, request_key, RequestKind::Operation(Box::new(request))).reply;
         self.world.state.check_invariants().unwrap();
         done
     }
@@ -122,12 +122,12 @@ impl Stage {
     }
 
     pub(super) fn approve(&mut self, actor: Actor, operation: &api::Operation) -> Result<Approval, Refusal> {
-        let intent = OperationRequest::Approve {
+        let request = OperationRequest::Approve {
             approval: operation.approval.unwrap(),
             fingerprint: operation.fingerprint,
             valid_for_ms: 600_000,
         };
-        self.ask(actor, None, intent).map(approval)
+        self.ask(actor, None, request).map(approval)
     }
 
     pub(super) fn put(&mut self, expected: u64, policies: &Value) -> Result<Success, Refusal> {
@@ -152,13 +152,13 @@ pub(super) fn releases() -> [WriteSetEntry; 4] {
 }
 
 pub(super) fn operation(done: Success) -> api::Operation {
-    let Reply::Intent(reply) = done.reply else { panic!("{done:?}") };
+    let Reply::Operation(reply) = done.reply else { panic!("{done:?}") };
     let OperationReply::Operation(operation) = *reply else { panic!("{reply:?}") };
     operation
 }
 
 pub(super) fn approval(done: Success) -> Approval {
-    let Reply::Intent(reply) = done.reply else { panic!("{done:?}") };
+    let Reply::Operation(reply) = done.reply else { panic!("{done:?}") };
     let OperationReply::Approval(approval) = *reply else { panic!("{reply:?}") };
     approval
 }
@@ -180,8 +180,8 @@ fn with(mut spec: CreateOperation, change: impl FnOnce(&mut CreateOperation)) ->
     spec
 }
 
-pub(super) fn intent_refusal<T: std::fmt::Debug>(result: Result<T, Refusal>) -> OperationRefusal {
-    let Err(Refusal::Intent(refusal)) = result else { panic!("{result:?}") };
+pub(super) fn operation_refusal<T: std::fmt::Debug>(result: Result<T, Refusal>) -> OperationRefusal {
+    let Err(Refusal::Operation(refusal)) = result else { panic!("{result:?}") };
     if let OperationRefusal::Rule(_, cause) = *refusal { *cause } else { *refusal }
 }
 

@@ -1,15 +1,15 @@
 //! Slots, commands' keys and jobs' names: each has one owner, and outlasts every retention.
-use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, operation_spec, with};
+use super::{HOUR, Stage, WEEK_MS, deploy, operation, operation_refusal, operation_spec, with};
 use crate::world::{entry, key};
 use ringfence_core::{
-    Actor, ArchiveLookup, ArchiveRecord, AssignmentRequest, ClientRequest, NewAssignment, OperationRefusal,
+    Actor, ArchiveLookup, ArchiveRecord, ClientRequest, JobRequest, NewJob, OperationRefusal,
     OperationRequest, PermanentKey, PermanentLookup, Refusal, Reply, Request, RequestKind, State, Success,
     level, limits,
 };
 use ringfence_protocol::{
     LeaseId, Mode, OperationState, RunId,
     api::{ClaimOutcome, CreateOperation, Ending},
-    refusal::AssignmentRefusal,
+    refusal::JobRefusal,
 };
 use serde_json::json;
 
@@ -79,7 +79,7 @@ impl Node {
     }
 
     fn claim_request(&mut self, actor: Actor, name: &str, spec: CreateOperation) -> ClientRequest {
-        request(actor, Some(name), RequestKind::Intent(Box::new(self.stage.claiming(spec))))
+        request(actor, Some(name), RequestKind::Operation(Box::new(self.stage.claiming(spec))))
     }
 
     fn claim(&mut self, actor: Actor, name: &str, spec: CreateOperation) -> Result<Success, Refusal> {
@@ -96,12 +96,12 @@ impl Node {
 
     fn cancel(&mut self, name: &str, spec: CreateOperation) {
         let operation = operation(self.claim(self.stage.planner, name, spec).unwrap()).id;
-        let cancel = RequestKind::Intent(Box::new(OperationRequest::Cancel { operation }));
+        let cancel = RequestKind::Operation(Box::new(OperationRequest::Cancel { operation }));
         self.send(request(self.stage.planner, None, cancel)).unwrap();
     }
 
     fn assign(&mut self, actor: Actor, redo: bool) -> Result<Reply, Refusal> {
-        let new = NewAssignment {
+        let new = NewJob {
             id: RunId::from_bits(self.stage.world.id()),
             reservation: LeaseId::from_bits(self.stage.world.id()),
             job: "ship".parse().unwrap(),
@@ -113,7 +113,7 @@ impl Node {
             wait_ms: 0,
             lifetime_ms: 20_000,
         };
-        let assignment = RequestKind::Assignment(Box::new(AssignmentRequest::CreateStrict { new, redo }));
+        let assignment = RequestKind::Job(Box::new(JobRequest::CreateStrict { new, redo }));
         self.send(request(actor, None, assignment)).map(|done| done.reply)
     }
 
@@ -167,19 +167,25 @@ fn names_outlast_their_retirement_on_disk_and_other_keys_do_not() {
     assert_eq!(node.state().uncached_permanent_keys(), 3);
     let retired =
         |is_same_command| OperationRefusal::NameRetired { state: OperationState::Succeeded, is_same_command };
-    assert_eq!(intent_refusal(node.claim(planner, SLOT, alert())), retired(true));
-    assert_eq!(intent_refusal(node.claim(planner, SLOT, deploy("b"))), retired(false));
-    assert_eq!(intent_refusal(node.claim(planner, "nightly", command())), retired(true));
-    assert_eq!(intent_refusal(node.claim(other, "once-same-alert", alert())), OperationRefusal::KeyRetired);
-    assert_eq!(intent_refusal(node.claim(other, SLOT, deploy("a"))), owned_by_planner());
-    assert!(matches!(node.assign(planner, false), Err(Refusal::Assignment(_, AssignmentRefusal::Retired))));
-    assert_eq!(intent_refusal(node.assign(other, false)), owned_by_planner());
+    assert_eq!(operation_refusal(node.claim(planner, SLOT, alert())), retired(true));
+    assert_eq!(operation_refusal(node.claim(planner, SLOT, deploy("b"))), retired(false));
+    assert_eq!(operation_refusal(node.claim(planner, "nightly", command())), retired(true));
+    assert_eq!(
+        operation_refusal(node.claim(other, "once-same-alert", alert())),
+        OperationRefusal::KeyRetired
+    );
+    assert_eq!(operation_refusal(node.claim(other, SLOT, deploy("a"))), owned_by_planner());
+    assert!(matches!(node.assign(planner, false), Err(Refusal::Job(_, JobRefusal::Retired))));
+    assert_eq!(operation_refusal(node.assign(other, false)), owned_by_planner());
 
     // A search that is missing or incomplete must not make a name look new.
     let retry = node.claim_request(planner, SLOT, alert());
     let complete = PermanentLookup { found: Vec::new(), ..node.lookup(&retry) };
     for lookup in [PermanentLookup::default(), PermanentLookup { through: 2, ..complete }] {
-        assert_eq!(intent_refusal(node.send_with(retry.clone(), lookup)), OperationRefusal::LookupOutdated);
+        assert_eq!(
+            operation_refusal(node.send_with(retry.clone(), lookup)),
+            OperationRefusal::LookupOutdated
+        );
     }
 
     node.claim(planner, "ordinary", deploy("a")).unwrap();
@@ -193,9 +199,9 @@ fn another_principal_cannot_use_a_name_unless_a_business_key_shares_it() {
     let (planner, other) = (node.stage.planner, node.stage.other);
     node.claim(planner, SLOT, deploy("a")).unwrap();
     node.assign(planner, false).unwrap();
-    assert_eq!(intent_refusal(node.claim(other, SLOT, deploy("a"))), owned_by_planner());
-    assert_eq!(intent_refusal(node.claim(other, SLOT, alert())), owned_by_planner());
-    assert_eq!(intent_refusal(node.assign(other, false)), owned_by_planner());
+    assert_eq!(operation_refusal(node.claim(other, SLOT, deploy("a"))), owned_by_planner());
+    assert_eq!(operation_refusal(node.claim(other, SLOT, alert())), owned_by_planner());
+    assert_eq!(operation_refusal(node.assign(other, false)), owned_by_planner());
 
     // The business key is free after a cancellation, and then leads to the second operation.
     node.cancel("once-alert", alert());
@@ -231,12 +237,15 @@ fn names_from_the_previous_level_keep_their_principals_and_become_permanent() {
         assert!(node.claim(actor, SLOT, deploy("a")).unwrap().replayed);
     }
     let third = node.stage.world.token("default", "orchestrator", "third");
-    assert!(matches!(intent_refusal(node.claim(third, SLOT, deploy("a"))), OperationRefusal::OtherOwner(_)));
+    assert!(matches!(
+        operation_refusal(node.claim(third, SLOT, deploy("a"))),
+        OperationRefusal::OtherOwner(_)
+    ));
 
     node.cancel("later", deploy("a"));
     node.outlast_retirement();
     assert_eq!(
-        intent_refusal(node.claim(planner, "once-retired", deploy("a"))),
+        operation_refusal(node.claim(planner, "once-retired", deploy("a"))),
         OperationRefusal::KeyRetired
     );
     assert_eq!(node.disk.len(), 1, "an ordinary key from after the upgrade is not kept");

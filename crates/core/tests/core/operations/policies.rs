@@ -1,5 +1,5 @@
 //! Policy enforcement for leases and operations.
-use super::{Stage, deploy, intent_refusal, operation_spec, with};
+use super::{Stage, deploy, operation_refusal, operation_spec, with};
 use crate::world::entry;
 use ringfence_core::{
     Actor, BreakGlassRequest, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, Terms,
@@ -36,13 +36,13 @@ fn policy_update_checks_the_version_and_is_idempotent() {
     let mut stage = Stage::new();
     let (first, second) = (json!({"rules": []}), json!({"rules": [], "registered": []}));
     assert_eq!(
-        intent_refusal(stage.put(1, &first)),
+        operation_refusal(stage.put(1, &first)),
         OperationRefusal::StalePolicies { expected: 1, current: 0 }
     );
     assert!(!stage.put(0, &first).unwrap().replayed);
     assert!(stage.put(0, &first).unwrap().replayed);
     assert_eq!(
-        intent_refusal(stage.put(0, &second)),
+        operation_refusal(stage.put(0, &second)),
         OperationRefusal::StalePolicies { expected: 0, current: 1 }
     );
     stage.put(1, &second).unwrap();
@@ -88,7 +88,7 @@ fn broad_scope_does_not_bypass_a_narrow_rule() {
         {"scope": "docs/**", "min_segments": 2},
     ]));
     let broad = entry("docs/eu/**", Mode::Exclusive);
-    let refused = intent_refusal(lease(&mut stage, std::slice::from_ref(&broad), Terms::ttl(1000)));
+    let refused = operation_refusal(lease(&mut stage, std::slice::from_ref(&broad), Terms::ttl(1000)));
     assert!(matches!(refused, OperationRefusal::LeaseForbidden(_)), "{refused:?}");
     // Non-blocking leases and scopes outside the rule are still granted.
     lease(&mut stage, &[entry("docs/eu/**", Mode::Optimistic)], Terms::ttl(1000)).unwrap();
@@ -113,12 +113,12 @@ fn policy_enforces_required_lease_fields_and_registered_scopes() {
     assert_eq!(field(lease(&mut stage, &entries, stalls)), "max_hold_ms");
     let all = Terms { max_hold_ms: Some(1000), ..stalls };
     lease(&mut stage, &entries, all).unwrap();
-    let broad = intent_refusal(lease(&mut stage, &[entry("svc/us", Mode::Exclusive)], all));
+    let broad = operation_refusal(lease(&mut stage, &[entry("svc/us", Mode::Exclusive)], all));
     assert!(matches!(broad, OperationRefusal::TooBroad { least: 3, .. }), "{broad:?}");
-    let unknown = intent_refusal(lease(&mut stage, &[entry("srv/us", Mode::Exclusive)], all));
+    let unknown = operation_refusal(lease(&mut stage, &[entry("srv/us", Mode::Exclusive)], all));
     assert!(matches!(unknown, OperationRefusal::ScopeUnknown(_)), "{unknown:?}");
     let claim = operation_spec(&json!({"resource": "srv/us", "action": "x", "command": 1}));
-    let unknown = intent_refusal(stage.claim(stage.planner, "k", claim));
+    let unknown = operation_refusal(stage.claim(stage.planner, "k", claim));
     assert!(matches!(unknown, OperationRefusal::ScopeUnknown(_)), "{unknown:?}");
 }
 
@@ -128,7 +128,7 @@ fn policy_enforces_exact_fields_immutable_fields_and_expected_version() {
         {"scope": "release/**", "immutable": ["/artifact"]},
         {"scope": "payments/**", "exact": ["/amount"], "show": ["/payee"], "business_key": "required"},
     ]));
-    let mutable = intent_refusal(stage.claim(stage.planner, "k", deploy("main")));
+    let mutable = operation_refusal(stage.claim(stage.planner, "k", deploy("main")));
     assert_eq!(mutable, OperationRefusal::MutableReference { field: "command.artifact".to_owned() });
     stage.claim(stage.planner, "k", deploy(&format!("sha256:{}", "a".repeat(64)))).unwrap();
     let pay = |command: Value, business_key: Option<&str>| {
@@ -137,7 +137,7 @@ fn policy_enforces_exact_fields_immutable_fields_and_expected_version() {
         )
     };
     let good = json!({"amount": 1010, "payee": "ACME"});
-    let float = intent_refusal(stage.claim(
+    let float = operation_refusal(stage.claim(
         stage.planner,
         "p",
         pay(json!({"amount": 10.1, "payee": "ACME"}), Some("i")),
@@ -162,7 +162,7 @@ fn one_at_a_time_blocks_until_the_first_outcome_is_known() {
     let run = Actor::Run(stage.run);
     let first = stage.claim(run, "dep-118", deploy("a")).unwrap().id;
     let expect_refused = |stage: &mut Stage, expected: OperationState| {
-        let refused = intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
+        let refused = operation_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
         let OperationRefusal::InProgress { operation, state, .. } = refused else { panic!("{refused:?}") };
         assert_eq!((operation, state), (first, expected));
     };
@@ -175,7 +175,7 @@ fn one_at_a_time_blocks_until_the_first_outcome_is_known() {
     let rollback = with(deploy("before"), |spec| spec.undoes = Some(first));
     let rollback = stage.claim(stage.other, "rollback", rollback).unwrap();
     stage.complete(run, first, Ending::Succeeded).unwrap();
-    intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
+    operation_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
     stage.ask(stage.other, None, OperationRequest::Cancel { operation: rollback.id }).unwrap();
     stage
         .claim(
@@ -195,7 +195,7 @@ fn pending_approval_without_a_lease_blocks_others_until_it_expires() {
     let parked = stage.claim(run, "dep-118", deploy("a")).unwrap().id;
     stage.world.release(run, stage.lease).unwrap();
     stage.world.tick(599_999);
-    let refused = intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
+    let refused = operation_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
     let OperationRefusal::InProgress { operation, state, .. } = refused else { panic!("{refused:?}") };
     assert_eq!((operation, state), (parked, OperationState::AwaitingApproval));
     stage.world.tick(1);

@@ -1,5 +1,5 @@
 //! Requeueing, resuming and preempting operations.
-use super::{HOUR, Stage, deploy, intent_refusal, operation, releases, with};
+use super::{HOUR, Stage, deploy, operation, operation_refusal, releases, with};
 use crate::world::World;
 use ringfence_core::{
     Actor, ApprovalRefusal, GatewayRequest, OperationRefusal, OperationRequest, Recovery, Refusal, Request,
@@ -119,7 +119,7 @@ fn delayed_copy_of_a_requeue_leaves_the_next_attempt_running() {
     let (run, id) = (Actor::Run(stage.run), stage.running().id);
     let request =
         OperationRequest::Recover { operation: id, lease: stage.lease, recovery: Recovery::Requeue };
-    assert_eq!(intent_refusal(stage.ask(run, None, request.clone())), OperationRefusal::KeyMissing);
+    assert_eq!(operation_refusal(stage.ask(run, None, request.clone())), OperationRefusal::KeyMissing);
     stage.ask(run, Some("requeue"), request.clone()).unwrap();
     stage.start(run, id).unwrap();
     assert!(stage.ask(run, Some("requeue"), request).unwrap().replayed);
@@ -165,7 +165,7 @@ fn resuming_must_satisfy_the_current_policy() {
     let id = stage.leave_in_doubt();
     stage.require_approval();
     let second = stage.new_executor(stage.planner);
-    let refusal = intent_refusal(stage.recover(Recovery::Resume, second, id));
+    let refusal = operation_refusal(stage.recover(Recovery::Resume, second, id));
     assert_eq!(refusal, OperationRefusal::Approval(ApprovalRefusal::Required));
 }
 

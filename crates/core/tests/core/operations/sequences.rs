@@ -128,9 +128,9 @@ impl World {
         let other = self.kept.iter().find(|other| other.body == body).map(|other| other.id);
         let fingerprint = self.stage.operation(other.unwrap_or(kept.id)).fingerprint;
         let is_shown = fingerprint == shown.fingerprint;
-        let intent =
+        let request =
             OperationRequest::Approve { approval: shown.approval.unwrap(), fingerprint, valid_for_ms };
-        let approved = self.stage.ask(self.approvers[approver], None, intent);
+        let approved = self.stage.ask(self.approvers[approver], None, request);
         let until = self.stage.world.log_ms + valid_for_ms;
         let may = is_shown && !self.revoked[approver];
         if may && matches!(kept.yes, Yes::Awaited { .. }) {
@@ -153,8 +153,8 @@ impl World {
         } else {
             let run = self.stage.world.create_run(self.stage.other, 100_000);
             let lease = Some(self.stage.world.acquire(run, &super::releases(), 3_600_000).unwrap().id);
-            let intent = OperationRequest::Start { operation: kept.id, lease };
-            self.stage.ask(self.stage.other, None, intent).map(super::operation)
+            let request = OperationRequest::Start { operation: kept.id, lease };
+            self.stage.ask(self.stage.other, None, request).map(super::operation)
         };
         let holds = matches!(kept.yes, Yes::Given { by, .. } if !self.revoked[by]);
         assert_eq!(started.is_ok(), holds && kept.principal == principal, "{kept:?}: {started:?}");

@@ -1,5 +1,5 @@
 //! Approvals for a resource version that has been replaced.
-use super::{Stage, deploy, intent_refusal, operation_spec, with};
+use super::{Stage, deploy, operation_refusal, operation_spec, with};
 use ringfence_core::{
     Actor, ApprovalRefusal, OperationRefusal, Request, RequestKind, ReviewedVersion, level,
 };
@@ -46,7 +46,7 @@ impl Stage {
 
     /// Returns the reason why an operation cannot start.
     fn in_the_way(&mut self, id: OperationId) -> ApprovalRefusal {
-        let OperationRefusal::Approval(why) = intent_refusal(self.start(Actor::Run(self.run), id)) else {
+        let OperationRefusal::Approval(why) = operation_refusal(self.start(Actor::Run(self.run), id)) else {
             panic!()
         };
         why
@@ -197,7 +197,7 @@ fn step_whose_resource_changed_requires_a_new_approval() {
     let again = stage.claim(run, "k", seen_of_steps("41", "8")).unwrap();
     assert_eq!((again.id, again.state), (first.id, OperationState::AwaitingApproval));
     assert_eq!(again.steps[1].expected_version, "8".parse().ok(), "what is approved is for this version");
-    let refused = intent_refusal(stage.approve(stage.approver, &first));
+    let refused = operation_refusal(stage.approve(stage.approver, &first));
     let reported = ApprovalRefusal::Superseded(Some(of(&first, "release/b", "7")));
     assert_eq!(refused, OperationRefusal::Approval(reported));
     stage.approve(stage.approver, &again).unwrap();
@@ -225,7 +225,7 @@ fn superseded_operation_blocks_others_only_for_the_approval_timeout() {
     stage.world.tick(50_000);
     stage.tell(&json!({}));
     stage.world.tick(59_999);
-    let refused = intent_refusal(stage.claim(run, "k2", seen("42")));
+    let refused = operation_refusal(stage.claim(run, "k2", seen("42")));
     assert!(matches!(refused, OperationRefusal::InProgress { operation, .. } if operation == given_up.id));
     stage.world.tick(1);
     assert_eq!(stage.operation(given_up.id).state, OperationState::Canceled);

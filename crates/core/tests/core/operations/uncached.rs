@@ -1,5 +1,5 @@
 //! Operations that have left the cache: decisions use the lookup in the command, and never guess without one.
-use super::{HOUR, Stage, WEEK_MS, approval, deploy, intent_refusal, operation, with};
+use super::{HOUR, Stage, WEEK_MS, approval, deploy, operation, operation_refusal, with};
 use crate::world::key;
 use ringfence_core::{
     Actor, ArchiveEntry, ArchiveLookup, ClientRequest, ExpiredEntries, OperationRefusal, OperationReply,
@@ -22,7 +22,7 @@ fn request(actor: Actor, name: &str, request: OperationRequest) -> ClientRequest
     ClientRequest {
         actor,
         key: Some(key(name, 0)),
-        operation: RequestKind::Intent(Box::new(request)),
+        operation: RequestKind::Operation(Box::new(request)),
         request_id: None,
         lookup: None,
     }
@@ -40,7 +40,7 @@ fn complete(operation: OperationId) -> OperationRequest {
 }
 
 fn location(result: Result<Success, Refusal>) -> (OperationId, u64) {
-    let Ok(Success { reply: Reply::Intent(reply), .. }) = result else { panic!("{result:?}") };
+    let Ok(Success { reply: Reply::Operation(reply), .. }) = result else { panic!("{result:?}") };
     let OperationReply::Archived(archived) = *reply else { panic!("{reply:?}") };
     (archived.operation, archived.number)
 }
@@ -159,7 +159,10 @@ fn keys_keep_their_meaning_and_the_state_stops_growing() {
 
     assert_eq!(location(node.claim("pay", payment())), (paid.id, 1));
     assert_eq!(location(node.claim("another key", payment())), (paid.id, 1));
-    assert!(matches!(intent_refusal(node.claim("pay", deploy("b"))), OperationRefusal::OtherMeaning { .. }));
+    assert!(matches!(
+        operation_refusal(node.claim("pay", deploy("b"))),
+        OperationRefusal::OtherMeaning { .. }
+    ));
     let done = request(node.stage.planner, "done", complete(paid.id));
     assert_eq!(location(node.send(done.clone())), (paid.id, 1));
     assert_eq!(
@@ -191,7 +194,7 @@ fn a_missing_or_outdated_lookup_never_creates_a_duplicate() {
         let command = lookup.map_or(Request::Client(retry.clone()), |lookup| {
             Request::Client(ClientRequest { lookup: Some(Box::new(lookup)), ..retry.clone() })
         });
-        assert_eq!(intent_refusal(node.apply(command)), OperationRefusal::LookupOutdated);
+        assert_eq!(operation_refusal(node.apply(command)), OperationRefusal::LookupOutdated);
     }
     node.send(retry).unwrap();
     assert!(*node.state() == before);
@@ -208,7 +211,7 @@ fn a_longer_tenant_retention_delays_expiry_and_keys_are_then_retired() {
     node.expire_payment();
     assert_eq!(node.state().evicted_operations(), 1);
     for name in ["pay", "another key"] {
-        assert_eq!(intent_refusal(node.claim(name, payment())), OperationRefusal::KeyRetired);
+        assert_eq!(operation_refusal(node.claim(name, payment())), OperationRefusal::KeyRetired);
     }
 }
 
@@ -223,7 +226,7 @@ fn a_shorter_tenant_retention_hides_operations_that_are_still_on_disk() {
     node.advance(24 * HOUR);
     node.expire_payment();
     assert_eq!(node.state().evicted_operations(), 0);
-    assert_eq!(intent_refusal(node.claim("pay", payment())), OperationRefusal::KeyRetired);
+    assert_eq!(operation_refusal(node.claim("pay", payment())), OperationRefusal::KeyRetired);
     assert_eq!(location(node.send(claim)).0, theirs);
 }
 
@@ -286,5 +289,5 @@ fn operations_archived_below_the_level_keep_their_summaries() {
     assert_eq!(node.state().uncached_numbers().start, 2);
     assert_eq!(location(node.claim("old", deploy("a"))), (old, 1));
     node.advance(WEEK_MS);
-    assert_eq!(intent_refusal(node.claim("old", deploy("a"))), OperationRefusal::KeyRetired);
+    assert_eq!(operation_refusal(node.claim("old", deploy("a"))), OperationRefusal::KeyRetired);
 }

@@ -25,10 +25,10 @@ fn fill(stage: &mut Stage, count: u64) -> Vec<OperationId> {
             spec: Box::new(operation_spec(&body)),
         };
         let name = key(&format!("key-{number}"), 0);
-        let claimed = stage.world.ask(actor, Some(name), RequestKind::Intent(Box::new(claim))).reply;
+        let claimed = stage.world.ask(actor, Some(name), RequestKind::Operation(Box::new(claim))).reply;
         let id = operation(claimed.unwrap()).id;
         if number % 100 != 0 {
-            let cancel = RequestKind::Intent(Box::new(OperationRequest::Cancel { operation: id }));
+            let cancel = RequestKind::Operation(Box::new(OperationRequest::Cancel { operation: id }));
             stage.world.ask(actor, None, cancel).reply.unwrap();
         }
         ids.push(id);

@@ -63,11 +63,11 @@ fn start_of_an_operation_collects_its_lease() {
     };
     stage
         .world
-        .ask(run, Some(crate::world::key("edit", 2)), RequestKind::Intent(Box::new(claim)))
+        .ask(run, Some(crate::world::key("edit", 2)), RequestKind::Operation(Box::new(claim)))
         .reply
         .unwrap();
     let start = OperationRequest::Start { operation, lease: Some(lease) };
-    stage.world.ask(run, None, RequestKind::Intent(Box::new(start))).reply.unwrap();
+    stage.world.ask(run, None, RequestKind::Operation(Box::new(start))).reply.unwrap();
     assert!(!stage.world.state.is_uncollected(lease));
     assert_eq!(stage.read(lease).expires_in_ms, LONG.ttl_ms);
 }

@@ -1,6 +1,6 @@
 //! More than a day of queued jobs that share a pool, with the API's default durations, in simulated time.
 use super::{support::*, *};
-use ringfence_core::{AssignmentRequest, NewAssignment, State};
+use ringfence_core::{JobRequest, NewJob, State};
 use std::collections::VecDeque;
 
 const JOBS: u64 = 500;
@@ -21,7 +21,7 @@ struct Day {
     stage: Stage,
     /// `None` while the orchestrator has no node.
     node: Option<Node>,
-    waiting: VecDeque<NewAssignment>,
+    waiting: VecDeque<NewJob>,
     workers: Vec<Worker>,
     started: u64,
 }
@@ -50,7 +50,7 @@ impl Day {
         workers.retain(|Worker { job, lease, done_at_ms }| {
             let is_done = stage.world.log_ms >= *done_at_ms;
             if is_done {
-                stage.job_request(Actor::Run(lease.run), AssignmentRequest::Finish(*job)).unwrap();
+                stage.job_request(Actor::Run(lease.run), JobRequest::Finish(*job)).unwrap();
             } else if stage.world.log_ms.is_multiple_of(3000) {
                 stage.world.renew(Actor::Run(lease.run), lease.id).unwrap();
             }

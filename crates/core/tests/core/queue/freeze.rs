@@ -1,6 +1,6 @@
 //! Leases, waits and jobs during a freeze.
 use super::{support::*, *};
-use ringfence_core::{GatewayRequest, NewAssignment, level};
+use ringfence_core::{GatewayRequest, NewJob, level};
 use ringfence_protocol::{ErrorCode, api::SetFreeze};
 
 fn freeze_request(frozen: bool, scopes: &[&str]) -> RequestKind {
@@ -125,7 +125,7 @@ fn waiters_keep_their_positions_also_behind_a_frozen_holder() {
 #[test]
 fn a_job_keeps_its_reservation_and_its_lifetime() {
     let mut stage = current_stage(0);
-    let job = NewAssignment { lifetime_ms: HOUR, ..stage.new_job("refund", &["svc/a"], &[], 0) };
+    let job = NewJob { lifetime_ms: HOUR, ..stage.new_job("refund", &["svc/a"], &[], 0) };
     stage.assign_strict(&job).unwrap();
     stage.set_freeze(true, &["svc/**"]);
 

@@ -1,5 +1,4 @@
 //! Wait queue and lease termination rules, tested with a manual clock.
-mod assignments;
 mod backlog;
 mod bounds;
 mod break_glass;
@@ -8,6 +7,7 @@ mod day;
 mod deadlocks;
 mod extension;
 mod freeze;
+mod jobs;
 mod judged;
 mod keys;
 mod leaders;

@@ -1,6 +1,6 @@
 //! Requests for any one member of a pool.
 use super::{support::*, *};
-use ringfence_core::{AssignmentRequest, Continuation, State, level};
+use ringfence_core::{Continuation, JobRequest, State, level};
 use ringfence_protocol::ErrorCode;
 use serde_json::json;
 
@@ -218,7 +218,7 @@ fn a_job_keeps_its_member_from_its_first_attempt_and_waits_for_it_as_a_fixed_sco
     stage.world.tick(1000);
     let retry = stage.take_strict(job.id, 1000);
     assert_eq!(chosen(&retry), "staging/b");
-    stage.job_request(Actor::Run(retry.run), AssignmentRequest::Pause(job.id)).unwrap();
+    stage.job_request(Actor::Run(retry.run), JobRequest::Pause(job.id)).unwrap();
 
     let without = stage.new_job("deploy", &[], &["staging/a", "staging/c"], 0);
     assert_eq!(invalid_field(stage.assign_strict(&without).unwrap_err()), "pool");
@@ -227,8 +227,7 @@ fn a_job_keeps_its_member_from_its_first_attempt_and_waits_for_it_as_a_fixed_sco
     let next = stage.new_job("deploy", &[], &[], 0);
     let continuation =
         Continuation { assignment: job.id, id: next.id, reservation: next.reservation, wait_ms: HOUR };
-    let reservation =
-        waiting(stage.job_request(stage.planner, AssignmentRequest::Continue(continuation)).unwrap());
+    let reservation = waiting(stage.job_request(stage.planner, JobRequest::Continue(continuation)).unwrap());
     assert_eq!((reservation.write_set, reservation.pool), (exclusive(&["staging/b"]), Vec::new()));
     stage.release(1, holder.id);
     assert_eq!(chosen(&stage.take_strict(next.id, 1000)), "staging/b");

@@ -1,7 +1,7 @@
 //! Helpers for the tests of long waits, pools and extensions.
 use super::*;
 use ringfence_core::{
-    AssignmentRequest, LeaseAttributes, NewAssignment, Presence, PresenceReport, ReporterId, Takeover, level,
+    JobRequest, LeaseAttributes, NewJob, Presence, PresenceReport, ReporterId, Takeover, level,
 };
 
 pub(super) const DAY: u64 = 24 * HOUR;
@@ -91,14 +91,8 @@ impl Stage {
     }
 
     /// Returns an assignment with the API's default durations.
-    pub(super) fn new_job(
-        &mut self,
-        name: &str,
-        fixed: &[&str],
-        pool: &[&str],
-        wait_ms: u64,
-    ) -> NewAssignment {
-        NewAssignment {
+    pub(super) fn new_job(&mut self, name: &str, fixed: &[&str], pool: &[&str], wait_ms: u64) -> NewJob {
+        NewJob {
             id: RunId::from_bits(self.world.id()),
             reservation: LeaseId::from_bits(self.world.id()),
             job: name.parse().unwrap(),
@@ -112,29 +106,25 @@ impl Stage {
         }
     }
 
-    pub(super) fn job_request(
-        &mut self,
-        actor: Actor,
-        request: AssignmentRequest,
-    ) -> Result<Success, Refusal> {
-        self.world.ask(actor, None, RequestKind::Assignment(Box::new(request))).reply
+    pub(super) fn job_request(&mut self, actor: Actor, request: JobRequest) -> Result<Success, Refusal> {
+        self.world.ask(actor, None, RequestKind::Job(Box::new(request))).reply
     }
 
-    pub(super) fn assign_strict(&mut self, new: &NewAssignment) -> Result<Success, Refusal> {
-        self.job_request(self.planner, AssignmentRequest::CreateStrict { new: new.clone(), redo: false })
+    pub(super) fn assign_strict(&mut self, new: &NewJob) -> Result<Success, Refusal> {
+        self.job_request(self.planner, JobRequest::CreateStrict { new: new.clone(), redo: false })
     }
 
     pub(super) fn take_strict(&mut self, assignment: RunId, ttl_ms: u64) -> Lease {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
         let takeover = Takeover { assignment, run, lease, reservation, terms: Terms::ttl(ttl_ms) };
-        held(self.job_request(self.planner, AssignmentRequest::TakeStrict(takeover, None)).unwrap())
+        held(self.job_request(self.planner, JobRequest::TakeStrict(takeover, None)).unwrap())
     }
 
     pub(super) fn put_rule(&mut self, version: u64, rule: &serde_json::Value) {
         let policies = Box::new(serde_json::from_value(serde_json::json!({"rules": [rule]})).unwrap());
         let request = ringfence_core::OperationRequest::PutPolicies { expected: version, policies };
-        self.world.ask(self.admin, None, RequestKind::Intent(Box::new(request))).reply.unwrap();
+        self.world.ask(self.admin, None, RequestKind::Operation(Box::new(request))).reply.unwrap();
     }
 
     pub(super) fn run_expires_in_ms(&self, run: RunId) -> u64 {

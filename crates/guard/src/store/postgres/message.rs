@@ -35,7 +35,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
     });
     let (deadline_ms, lookup) = match admission.effect {
         Effect::Inside => (None, false),
-        Effect::Outside { deadline_ms, lookup } => (Some(deadline_ms.min(MAX_DURATION_MS)), lookup),
+        Effect::External { deadline_ms, lookup } => (Some(deadline_ms.min(MAX_DURATION_MS)), lookup),
     };
     let leeway_ms = match admission.expiry {
         Expiry::Leeway { ms } => Some(ms.min(MAX_DURATION_MS)),
@@ -164,8 +164,8 @@ fn begun(record: &Record) -> Value {
 }
 
 fn response_of(record: &Record) -> [Value; 3] {
-    let response = match &record.answer {
-        StoredResponse::Answer(response) => Some(response),
+    let response = match &record.response {
+        StoredResponse::Kept(response) => Some(response),
         StoredResponse::Nothing | StoredResponse::TooLarge | StoredResponse::Retired => None,
     };
     [
@@ -274,9 +274,8 @@ enum SqlStaleCause {
         #[serde(default)]
         duplicate: bool,
     },
-    Life {
-        fence: Fence,
-    },
+    #[serde(rename = "life")]
+    Incarnation { fence: Fence },
 }
 
 fn letter<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mode, D::Error> {
@@ -299,7 +298,7 @@ pub(super) fn verdict(json: Json, admission: &Admission<'_>) -> Result<Verdict, 
         }
         SqlVerdict::Done(SqlReplay { outcome, state, status, headers, body }) => {
             let response = WriteResponse { status, headers, body: rows::decoded(&body)? };
-            Verdict::Done(Done { outcome, state, answer: response })
+            Verdict::Done(Done { outcome, state, response })
         }
         SqlVerdict::Refused(refused) => Verdict::Refused(refused.reason(admission)?),
     })
@@ -351,7 +350,7 @@ impl From<SqlStaleCause> for StaleCause {
             SqlStaleCause::Grant { scope, mode, fence } => Self::Grant { scope, mode, fence },
             SqlStaleCause::End { fence, duplicate: true } => Self::Duplicate { fence },
             SqlStaleCause::End { fence, duplicate: false } => Self::End { fence },
-            SqlStaleCause::Life { fence } => Self::Life { fence },
+            SqlStaleCause::Incarnation { fence } => Self::Incarnation { fence },
         }
     }
 }

@@ -180,7 +180,7 @@ pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Err
     let response = match (row.status, row.without_answer.as_deref()) {
         (Some(status), _) => {
             let (headers, body) = (row.headers.unwrap_or_default(), decoded(&row.body.unwrap_or_default())?);
-            StoredResponse::Answer(WriteResponse { status, headers, body })
+            StoredResponse::Kept(WriteResponse { status, headers, body })
         }
         (None, Some("too_large")) => StoredResponse::TooLarge,
         (None, Some(_)) => StoredResponse::Retired,
@@ -200,7 +200,7 @@ pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Err
         deadline_unix_ms: row.deadline_unix_ms,
         approval: row.approval,
         reference: row.reference,
-        answer: response,
+        response,
         ended_unix_ms: row.ended_unix_ms,
     })
 }

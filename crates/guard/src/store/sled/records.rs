@@ -60,8 +60,8 @@ impl Row {
             reference: record.reference,
             version: record.made.map(Version::get),
             changed_fields: record.changed_fields,
-            response: match record.answer {
-                StoredResponse::Answer(WriteResponse { status, headers, body }) => {
+            response: match record.response {
+                StoredResponse::Kept(WriteResponse { status, headers, body }) => {
                     Response::Stored { status, headers, base64: BASE64_STANDARD.encode(body) }
                 }
                 StoredResponse::TooLarge => Response::TooLarge,
@@ -87,12 +87,12 @@ impl Row {
             reference: self.reference,
             made: self.version.and_then(Version::new),
             changed_fields: self.changed_fields,
-            answer: match self.response {
+            response: match self.response {
                 Response::Stored { status, headers, base64 } => {
                     let body = BASE64_STANDARD
                         .decode(base64)
                         .map_err(|error| io::Error::other(error.to_string()))?;
-                    StoredResponse::Answer(WriteResponse { status, headers, body })
+                    StoredResponse::Kept(WriteResponse { status, headers, body })
                 }
                 Response::TooLarge => StoredResponse::TooLarge,
                 Response::Retired => StoredResponse::Retired,
@@ -112,7 +112,7 @@ fn index_keys(record: &Record) -> impl Iterator<Item = String> {
     let (RecordId { realm, principal, key }, Request { resource, action }) = (&record.id, &record.request);
     let business = record.business_key.as_ref().filter(|_| record.holds_business_key());
     let version = record.made.filter(|_| !record.changed_fields.is_empty());
-    let ended = record.ended_unix_ms.filter(|_| matches!(record.answer, StoredResponse::Answer(_)));
+    let ended = record.ended_unix_ms.filter(|_| matches!(record.response, StoredResponse::Kept(_)));
     [
         business.map(|business| realm_key("business", realm, &[resource, action, business])),
         record.approval.map(|approval| realm_key("approvals", realm, &[&approval, key])),
@@ -231,7 +231,7 @@ impl Records for Rows {
         let due = self.due(&realm_key("responses", realm, &[]), ended_unix_ms)?;
         for (_, key) in &due {
             if let Some(record) = self.record_at(realm, key)? {
-                self.save(&Record { answer: StoredResponse::Retired, ..record })?;
+                self.save(&Record { response: StoredResponse::Retired, ..record })?;
             }
         }
         Ok(due.len() as u64)

@@ -153,8 +153,8 @@ impl Records for Rows<'_> {
 
     fn save(&mut self, record: &Record) -> rusqlite::Result<()> {
         let RecordId { realm, principal, key } = &record.id;
-        let (response, without_answer) = match &record.answer {
-            StoredResponse::Answer(response) => (Some(response), None),
+        let (response, without_answer) = match &record.response {
+            StoredResponse::Kept(response) => (Some(response), None),
             StoredResponse::TooLarge => (None, Some("too_large")),
             StoredResponse::Retired => (None, Some("retired")),
             StoredResponse::Nothing => (None, None),
@@ -223,7 +223,7 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Record> {
         deadline_unix_ms: row.get::<_, Option<i64>>(14)?.map(i64::cast_unsigned),
         approval: parsed_option(row, 15)?,
         reference: row.get(16)?,
-        answer: response_of(row)?,
+        response: response_of(row)?,
         ended_unix_ms: row.get::<_, Option<i64>>(21)?.map(i64::cast_unsigned),
         made: row.get(22)?,
         changed_fields: changed_fields(row)?,
@@ -240,7 +240,7 @@ fn response_of(row: &Row<'_>) -> rusqlite::Result<StoredResponse> {
     if let Some(status) = row.get(17)? {
         let headers: String = row.get(18)?;
         let headers = serde_json::from_str(&headers).map_err(|error| corrupt_column(18, error))?;
-        return Ok(StoredResponse::Answer(WriteResponse { status, headers, body: row.get(19)? }));
+        return Ok(StoredResponse::Kept(WriteResponse { status, headers, body: row.get(19)? }));
     }
     Ok(match row.get::<_, Option<String>>(20)?.as_deref() {
         Some("too_large") => StoredResponse::TooLarge,

@@ -1,31 +1,31 @@
 //! The records of requests about assignments. Each names the assignment in `run`.
 use super::{blank, http_record, set_resources};
-use ringfence_core::AssignmentRequest;
+use ringfence_core::JobRequest;
 use ringfence_protocol::{
     RunId, Timestamp,
     api::{AuditRecord, HistoryEvent, JobAttention, Stage, StepResolution},
 };
 
-pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord {
+pub(super) fn record(at: Timestamp, request: &JobRequest) -> AuditRecord {
     let post = |event, route, run| AuditRecord { run, ..http_record(at, event, "POST", route) };
     match request {
-        AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } => {
+        JobRequest::Create(new) | JobRequest::CreateStrict { new, .. } => {
             let mut record = post("assignment.create", "/v1/assignments", None);
             set_resources(&mut record, &new.write_set);
-            if matches!(request, AssignmentRequest::CreateStrict { redo: true, .. }) {
+            if matches!(request, JobRequest::CreateStrict { redo: true, .. }) {
                 "assignment.redo".clone_into(&mut record.event);
             }
             AuditRecord { reason: Some(new.job.to_string()), ..record }
         }
-        AssignmentRequest::Take(takeover) | AssignmentRequest::TakeStrict(takeover, _) => {
+        JobRequest::Take(takeover) | JobRequest::TakeStrict(takeover, _) => {
             post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.assignment))
         }
-        AssignmentRequest::TakeNamed(takeover, _, worker) => {
+        JobRequest::TakeNamed(takeover, _, worker) => {
             let record =
                 post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.assignment));
             AuditRecord { reason: Some(worker.to_string()), ..record }
         }
-        AssignmentRequest::Update(id, update) => {
+        JobRequest::Update(id, update) => {
             let (event, name) = match &update.event {
                 HistoryEvent::Begin(begin) => ("assignment.begin_step", Some(&begin.step)),
                 HistoryEvent::Send(send) => ("assignment.send", send.step.as_ref().or(send.name.as_ref())),
@@ -39,15 +39,15 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
             let record = post(event, "/v1/assignments/{assignment}/history", Some(*id));
             AuditRecord { reason: name.map(ToString::to_string), ..record }
         }
-        AssignmentRequest::Continue(continuation) => post(
+        JobRequest::Continue(continuation) => post(
             "assignment.continue",
             "/v1/assignments/{assignment}/continue",
             Some(continuation.assignment),
         ),
-        AssignmentRequest::Pause(id) | AssignmentRequest::PauseFor(id, _) => {
+        JobRequest::Pause(id) | JobRequest::PauseFor(id, _) => {
             post("assignment.pause", "/v1/assignments/{assignment}/pause", Some(*id))
         }
-        AssignmentRequest::Resolve(id, resolution) => {
+        JobRequest::Resolve(id, resolution) => {
             let outcome = match resolution.outcome {
                 StepResolution::Done if resolution.result.is_some() => "done, with a result",
                 StepResolution::Done => "done",
@@ -59,10 +59,10 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
                 ..record
             }
         }
-        AssignmentRequest::Load { .. } => blank(at, Stage::Accepted, "assignment.load"),
-        AssignmentRequest::Finish(id)
-        | AssignmentRequest::FinishAndWithdraw(id)
-        | AssignmentRequest::FinishUnapplied { assignment: id, .. } => {
+        JobRequest::Load { .. } => blank(at, Stage::Accepted, "assignment.load"),
+        JobRequest::Finish(id)
+        | JobRequest::FinishAndWithdraw(id)
+        | JobRequest::FinishUnapplied { assignment: id, .. } => {
             post("assignment.finish", "/v1/assignments/{assignment}/finish", Some(*id))
         }
     }

@@ -19,8 +19,8 @@ use crate::{
     raft::WaiterHandle,
 };
 use ringfence_core::{
-    AssignmentRequest, Continuation, JobQuery, NewAssignment, OperationRefusal, Reply, RequestKind, Takeover,
-    Terms, Unapplied,
+    Continuation, JobQuery, JobRequest, NewJob, OperationRefusal, Reply, RequestKind, Takeover, Terms,
+    Unapplied,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, Reason, RunId,
@@ -48,7 +48,7 @@ pub(crate) async fn create(
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     upgrade::reject_non_strict_assignment(&body)?;
     let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
-    let new = NewAssignment {
+    let new = NewJob {
         id: RunId::from_bits(ids::ulid_bits()),
         reservation,
         job: body.job.clone(),
@@ -60,7 +60,7 @@ pub(crate) async fn create(
         wait_ms,
         lifetime_ms: body.lifetime_ms.unwrap_or(DEFAULT_LIFETIME_MS),
     };
-    let request = AssignmentRequest::CreateStrict { new, redo: body.redo };
+    let request = JobRequest::CreateStrict { new, redo: body.redo };
     reserve(call, request, (wait_ms > 0).then_some(reservation), Some(body.job)).await
 }
 
@@ -81,13 +81,13 @@ pub(crate) async fn continue_job(
     let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
     let continuation =
         Continuation { assignment, id: RunId::from_bits(ids::ulid_bits()), reservation, wait_ms };
-    reserve(call, AssignmentRequest::Continue(continuation), (wait_ms > 0).then_some(reservation), None).await
+    reserve(call, JobRequest::Continue(continuation), (wait_ms > 0).then_some(reservation), None).await
 }
 
 /// Proposes a request that assigns a job, and waits for its write set. `waiter` is the reservation, if that may wait.
 async fn reserve(
     mut call: Call,
-    request: AssignmentRequest,
+    request: JobRequest,
     waiter: Option<LeaseId>,
     name: Option<Reason>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
@@ -148,9 +148,9 @@ pub(crate) async fn take(
     };
 
     let mut request = match worker_name {
-        _ if !strict => AssignmentRequest::Take(takeover),
-        Some(name) => AssignmentRequest::TakeNamed(takeover, queue_attempt, name),
-        None => AssignmentRequest::TakeStrict(takeover, queue_attempt),
+        _ if !strict => JobRequest::Take(takeover),
+        Some(name) => JobRequest::TakeNamed(takeover, queue_attempt, name),
+        None => JobRequest::TakeStrict(takeover, queue_attempt),
     };
     request.lower_to(call.app.consensus.read(|state, _| state.level()));
 
@@ -179,11 +179,11 @@ pub(crate) async fn finish(
     let listed = body.unapplied_calls.iter().filter(|call| !call.is_written_later).count() as u64;
     let unapplied = Unapplied { count: body.unapplied_count.unwrap_or(listed), calls: body.unapplied_calls };
     let request = if unapplied != Unapplied::default() {
-        AssignmentRequest::FinishUnapplied { assignment, withdraws: body.withdraw, unapplied }
+        JobRequest::FinishUnapplied { assignment, withdraws: body.withdraw, unapplied }
     } else if body.withdraw {
-        AssignmentRequest::FinishAndWithdraw(assignment)
+        JobRequest::FinishAndWithdraw(assignment)
     } else {
-        AssignmentRequest::Finish(assignment)
+        JobRequest::Finish(assignment)
     };
     let (run, index, _) = run_of(write(&call, request).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
@@ -203,9 +203,9 @@ pub(crate) async fn pause(
     OptionalJson(body): OptionalJson<PauseAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     let request = if body.approvals.is_empty() {
-        AssignmentRequest::Pause(assignment)
+        JobRequest::Pause(assignment)
     } else {
-        AssignmentRequest::PauseFor(assignment, body.approvals)
+        JobRequest::PauseFor(assignment, body.approvals)
     };
     let (run, index, _) = run_of(write(&call, request).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
@@ -224,7 +224,7 @@ pub(crate) async fn resolve(
     path::Id(assignment): path::Id<RunId>,
     Json(body): Json<ResolveStep>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
-    let (run, index, replayed) = run_of(write(&call, AssignmentRequest::Resolve(assignment, body)).await?)?;
+    let (run, index, replayed) = run_of(write(&call, JobRequest::Resolve(assignment, body)).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index).replayed(replayed))
 }
 
@@ -240,7 +240,7 @@ pub(crate) async fn update_history(
     path::Id(assignment): path::Id<RunId>,
     Json(body): Json<UpdateHistory>,
 ) -> Result<ApiResponse<HistoryUpdate>, ApiError> {
-    let written = write(&call, AssignmentRequest::Update(assignment, body)).await?;
+    let written = write(&call, JobRequest::Update(assignment, body)).await?;
     let Reply::History(update) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     Ok(ApiResponse::ok(*update, written.index))
 }
@@ -308,6 +308,6 @@ async fn applied_run(call: &Call, id: RunId, index: u64) -> Result<Run, ApiError
     Ok(call.read(Consistency::Stale, |state, subject, now| state.read_run(subject, id, now)).await?.0)
 }
 
-async fn write(call: &Call, request: AssignmentRequest) -> Result<WriteOutcome, ApiError> {
-    call.write(RequestKind::Assignment(Box::new(request))).await
+async fn write(call: &Call, request: JobRequest) -> Result<WriteOutcome, ApiError> {
+    call.write(RequestKind::Job(Box::new(request))).await
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The reason that an assignment cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AssignmentRefusal {
+pub enum JobRefusal {
     /// The caller's tenant has no such assignment.
     Unknown,
     /// This principal is not among the workers.
@@ -103,7 +103,7 @@ impl HistoryRefusal {
     }
 }
 
-impl AssignmentRefusal {
+impl JobRefusal {
     pub(super) const fn code(&self) -> ErrorCode {
         match self {
             Self::Unknown | Self::NotWorker(_) | Self::NotTaken => ErrorCode::ForeignAssignment,

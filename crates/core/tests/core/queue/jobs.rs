@@ -1,6 +1,6 @@
 //! A write set that stays reserved for a job while it passes from worker to worker.
 use super::*;
-use ringfence_core::{AssignmentRequest, NewAssignment, Takeover};
+use ringfence_core::{JobRequest, NewJob, Takeover};
 use ringfence_protocol::ErrorCode;
 
 const ORDERS: &[&str] = &["svc/orders"];
@@ -12,20 +12,15 @@ fn stage(runs: usize) -> Stage {
 }
 
 impl Stage {
-    fn send(
-        &mut self,
-        actor: Actor,
-        key: Option<&str>,
-        request: AssignmentRequest,
-    ) -> Result<Success, ErrorCode> {
+    fn send(&mut self, actor: Actor, key: Option<&str>, request: JobRequest) -> Result<Success, ErrorCode> {
         let key = key.map(|key| crate::world::key(key, 1));
-        let reply = self.world.ask(actor, key, RequestKind::Assignment(Box::new(request))).reply;
+        let reply = self.world.ask(actor, key, RequestKind::Job(Box::new(request))).reply;
         self.world.state.check_invariants().unwrap();
         reply.map_err(|refusal| refusal.code())
     }
 
     fn request_assignment(&mut self, scopes: &[&str], wait_ms: u64) -> Result<Success, ErrorCode> {
-        let new = NewAssignment {
+        let new = NewJob {
             id: RunId::from_bits(self.world.id()),
             reservation: LeaseId::from_bits(self.world.id()),
             job: "refund".parse().unwrap(),
@@ -37,7 +32,7 @@ impl Stage {
             wait_ms,
             lifetime_ms: 20_000,
         };
-        self.send(self.planner, None, AssignmentRequest::Create(new))
+        self.send(self.planner, None, JobRequest::Create(new))
     }
 
     fn assign(&mut self) -> RunId {
@@ -54,7 +49,7 @@ impl Stage {
             reservation,
             terms: Terms::ttl(1000),
         };
-        self.send(actor, key, AssignmentRequest::Take(takeover)).map(held)
+        self.send(actor, key, JobRequest::Take(takeover)).map(held)
     }
 
     fn take(&mut self, assignment: RunId) -> Result<Lease, ErrorCode> {
@@ -62,7 +57,7 @@ impl Stage {
     }
 
     fn finish(&mut self, run: RunId, assignment: RunId) -> Result<(), ErrorCode> {
-        self.send(Actor::Run(run), None, AssignmentRequest::Finish(assignment)).map(drop)
+        self.send(Actor::Run(run), None, JobRequest::Finish(assignment)).map(drop)
     }
 
     fn ends(&mut self, actor: Actor, run: RunId) -> bool {
