@@ -45,7 +45,7 @@ pub use handlers::metrics::describe as describe_metrics;
 pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 
 use handlers::{
-    approvals, assignments, audit, cluster, cluster_health, gateway, health, jwks, leases, metrics, openapi,
+    approvals, audit, cluster, cluster_health, gateway, health, jobs, jwks, leases, metrics, openapi,
     operations, overview, plan, policies, polls, problems, renewals, resources, runs, sessions, stream,
     tokens, undo, verify, why,
 };

@@ -161,7 +161,7 @@ fn decisions(count: usize) -> Result<()> {
     };
     let marks = ModeMarks::of(Mode::Exclusive, fence);
     let seen = FenceState {
-        life: KnownIncarnation { incarnation: grant.inc, witness: fence },
+        known: KnownIncarnation { incarnation: grant.inc, witness: fence },
         entries: vec![ScopeMarks { scope: scope.s, mode: Mode::Exclusive, marks }],
         end: None,
     };

@@ -67,7 +67,7 @@ impl State {
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
             Request::RenewArchivedJob(renewal) => self.renew_archived_job(*renewal),
             Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
-            Request::Retain(retention) => Ok(self.set_retention(retention)),
+            Request::Retain(retention) => Ok(self.operations.set_retention(retention)),
         };
 
         self.finish_entry(is_tick, &mut apply);

@@ -134,7 +134,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{auth::Subject, command::Terms, permission::Caller};
+    use crate::{access::Subject, lease::command::Terms, permission::Caller};
     use alloc::sync::Arc;
     use ringfence_protocol::{LeaseId, Role, Timestamp};
 

@@ -345,7 +345,7 @@ impl State {
         let of = subject.tenant.as_ref().or(tenant);
         let tokens = self.access.tokens().range((start_after(after), Bound::Unbounded));
         let live = tokens.filter(|(_, token)| !token.revoked && of.is_none_or(|of| token.tenant == *of));
-        Ok(live.take(limit).filter_map(|(id, _)| self.token_view(*id)).collect())
+        Ok(live.take(limit).filter_map(|(id, _)| self.access.token_view(*id)).collect())
     }
 
     /// Checks that a grant currently permits a write. The caller must have verified its signature.

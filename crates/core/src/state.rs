@@ -1,7 +1,8 @@
 //! The replicated state, which consists of one part for each owner. `format/` decides how their tables are stored.
 //!
 //! A part's fields are private. Its methods keep its tables and their indexes consistent, and its `check_invariants`
-//! states what that means. A transition that concerns several parts is a method of [`State`].
+//! states what that means. A transition that needs one part is a method of that part, and so cannot reach the others.
+//! One that concerns several is a method of [`State`].
 
 pub(crate) use crate::stored::digest;
 pub use crate::time::Now;
@@ -72,7 +73,7 @@ pub(crate) struct ApplyContext {
     pub(crate) wall: Timestamp,
     pub(crate) events: Vec<Event>,
     pub(crate) rechecks: Rechecks,
-    /// Assignments that may have lost their lease or their run.
+    /// Jobs that may have lost their lease or their run.
     pub(crate) interrupted: Vec<RunId>,
     /// Operations and jobs to archive.
     pub(crate) archived: Vec<ArchiveRecord>,

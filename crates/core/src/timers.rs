@@ -84,7 +84,7 @@ impl State {
             && let Some(lease) = self.lessor.pop_due_lease(self.log_ms)
         {
             left -= 1;
-            if self.is_in_doubt(lease) {
+            if self.operations.is_in_doubt(lease) {
                 self.lessor.retain_again(lease, self.log_ms);
             } else {
                 self.evict_lease(lease);

@@ -122,7 +122,8 @@ impl Guard {
 
     /// Enables receipts, signed with the service's key and stored in the same transaction as each decision.
     ///
-    /// The service must deliver them from the [`RECEIPTS`] topic of the [`outbox`](crate::effects::outbox).
+    /// A guard that is connected to the cluster delivers them. Otherwise the service must, from the [`RECEIPTS`] topic
+    /// of the [`outbox`](crate::effects::outbox).
     /// Convert each with [`receipt_for_cluster`](crate::receipt_for_cluster), send it with `Client::add_receipt`, then
     /// call [`Guard::sent`].
     #[must_use]

@@ -94,7 +94,7 @@ pub fn in_memory() -> [Cost; 4] {
     let known = timed("cached verification of a grant", || guard.authenticate_cached(&token).unwrap());
     let claims = cluster.claims(5, &[("docs/1", Mode::Exclusive)]);
     let seen = FenceState {
-        life: KnownIncarnation { incarnation: claims.inc, witness: claims.fence },
+        known: KnownIncarnation { incarnation: claims.inc, witness: claims.fence },
         entries: vec![ScopeMarks {
             scope: claims.scopes[0].s.clone(),
             mode: Mode::Exclusive,

@@ -1,5 +1,5 @@
 //! The records of an entry's events. An event that the request itself describes is merged into that record.
-use super::{RECEIPT, assignment, blank, set_resources, set_scopes};
+use super::{RECEIPT, blank, job, set_resources, set_scopes};
 use ringfence_core::{Event, Features, JobChange, WaitEnd};
 use ringfence_protocol::{
     Fence, LeaseId, ResourceId, RunId, Timestamp,

@@ -35,23 +35,38 @@ def paths(source):
     return [path.split("::") for path in re.findall(r"\b(?:\w+::)+[\w*]+", source)]
 
 
-def imports(root):
-    """Map each top-level module to the others that its non-test code names, with one such file for each."""
-    modules = {entry.stem: entry.stem for entry in root.iterdir()}
+# The concepts of the state machine have layers. `State` imports the tables, and the transitions import `State`.
+CONCEPTS = ("lease", "access", "operation", "job", "gateway", "freeze")
+LAYERS = {f"{concept}/{layer}" for concept in CONCEPTS for layer in ("state", "command")}
+LAYERS |= {"lease/lessor", "operation/approval", "operation/policy", "upgrade/features", "upgrade/level"}
+
+
+def imports(root, layers=()):
+    """Map each top-level module to the others that its non-test code names, with one such file for each.
+
+    A child that is named in `layers` counts as a module of its own, such as `job/state`.
+    """
+
+    def unit(path):
+        return child if (child := "/".join(path[:2])) in layers else path[0]
+
+    modules = {entry.stem: [entry.stem] for entry in root.iterdir()}
     reexports = paths(re.sub(r"crate::|\w+ as ", "", code(root / "lib.rs")))
-    crates = {alias: alias for alias in re.findall(r"use \w+ as (\w+);", code(root / "lib.rs"))}
-    owners = {path[-1]: path[0] for path in reexports} | crates | modules
+    crates = {alias: [alias] for alias in re.findall(r"use \w+ as (\w+);", code(root / "lib.rs"))}
+    owners = {path[-1]: path for path in reexports} | crates | modules
     graph = defaultdict(dict)
     for file in root.rglob("*.rs"):
         module = [part for part in file.relative_to(root).with_suffix("").parts if part != "mod"]
         if "tests" in module or module[0] in ("lib", "bin"):
             continue
         for path in paths(TEST_ITEM.sub("", code(file))):
-            if path[0] == "crate" or path.count("super") >= len(module):
-                name = next(part for part in path if part not in ("crate", "super"))
-                assert name in owners, f"{file}: cannot resolve {'::'.join(path)}"
-                if owners[name] != module[0]:
-                    graph[module[0]][owners[name]] = str(file.relative_to(root))
+            if path[0] not in ("crate", "super") and "/".join([*module, path[0]]) not in layers:
+                continue
+            start = [] if path[0] == "crate" else module[: max(0, len(module) - path.count("super"))]
+            name, *rest = start + [part for part in path if part not in ("crate", "super")]
+            assert name in owners, f"{file}: cannot resolve {'::'.join(path)}"
+            if (imported := unit(owners[name] + rest)) != unit(module):
+                graph[unit(module)][imported] = str(file.relative_to(root))
     return graph
 
 
@@ -65,10 +80,11 @@ def test_module_directories_use_mod_rs():
 
 
 @pytest.mark.parametrize(
-    ("crate", "module", "imported"), [("core", "lease", "state"), ("gateway", "write", "upstream")]
+    ("crate", "layers", "module", "imported"),
+    [("core", LAYERS, "lease", "lease/lessor"), ("gateway", (), "write", "upstream")],
 )
-def test_imports_are_acyclic(crate, module, imported):
-    graph = imports(REPOSITORY / "crates" / crate / "src")
+def test_imports_are_acyclic(crate, layers, module, imported):
+    graph = imports(REPOSITORY / "crates" / crate / "src", layers)
     assert imported in graph[module]
     try:
         TopologicalSorter(graph).prepare()
@@ -82,13 +98,14 @@ CORE = REPOSITORY / "crates/core/src"
 
 def test_the_lessor_imports_no_feature_that_is_built_on_leases():
     # Without `state`, it also cannot call a method that another module has added to `State`.
-    assert imports(CORE)["lessor"].keys() == {"collections", "command", "limits", "outcome", "stored", "time"}
+    shared = {"collections", "limits", "outcome", "stored", "time"}
+    assert imports(CORE, LAYERS)["lease/lessor"].keys() == {*shared, "lease/command"}
 
 
 def test_the_lessor_names_no_feature_that_is_built_on_leases():
-    # `command`, `outcome` and `time` have the types of all features, so the imports alone do not show this.
+    # `outcome` and `time` have the types of all features, so the imports alone do not show this.
     feature = re.compile(r"(?i)job|assignment|approv|polic|gateway|ticket|settle")
-    sources = list((CORE / "lessor").rglob("*.rs"))
+    sources = list((CORE / "lease/lessor").rglob("*.rs"))
     assert sources
     assert [file for file in sources if feature.search(code(file))] == []
 

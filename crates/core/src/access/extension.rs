@@ -22,7 +22,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         // A job can get a new ID between a request and its retry, so the key belongs to the ID in the request.
         let owner = Owner::Run(run);
-        let (run, worker) = self.runs_to_extend(context.subject.tenant()?, run);
+        let (run, worker) = self.jobs.runs_to_extend(context.subject.tenant()?, run);
         let record = self.accessible_run(&context.subject, run)?;
         let (state, lifetime_ms) = (record.state, record.expires_at.unix_ms() - record.created_at.unix_ms());
         if let Some(done) = self.replay(context, &owner)? {

@@ -240,7 +240,7 @@ impl State {
             }
             RecordedResult::LeaseOver(lease, reason) => return Err(Refusal::LeaseEnded { lease, reason }),
             RecordedResult::Token(token) => {
-                self.token_reply(token).ok_or(Refusal::NotFound(ObjectKind::Token))?
+                self.access.token_reply(token).ok_or(Refusal::NotFound(ObjectKind::Token))?
             }
             RecordedResult::Operation(_) | RecordedResult::Approval(_) => {
                 self.recorded_reply(context, made)?

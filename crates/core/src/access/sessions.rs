@@ -2,7 +2,7 @@
 use super::{
     RequestContext,
     command::{NewSession, SessionHash, SessionRequest},
-    state::sessions::SessionRecord,
+    state::{Access, sessions::SessionRecord},
 };
 use crate::{
     command::Actor,
@@ -117,7 +117,7 @@ impl State {
             created_at: context.wall,
             expires_at: context.wall.plus_ms(ttl_ms),
         };
-        for hash in self.displaced_sessions(&record, new.redeems)? {
+        for hash in self.access.displaced_sessions(&record, new.redeems)? {
             self.access.sessions_mut().remove(&hash);
         }
         self.access.sessions_mut().insert(new.hash, record);
@@ -151,7 +151,9 @@ impl State {
         tokens.dedup();
         Ok(tokens)
     }
+}
 
+impl Access {
     /// Returns the sessions to remove for a new one: the redeemed code, the tenant's invalid sessions, and the
     /// oldest session of a credential that is at its limit.
     fn displaced_sessions(
@@ -162,10 +164,10 @@ impl State {
         let is_valid = |(hash, record): &(SessionHash, &SessionRecord)| {
             Some(*hash) != redeemed
                 && record.expires_at > new.created_at
-                && record.tokens.iter().all(|id| self.access.token(*id).is_some_and(|token| !token.revoked))
+                && record.tokens.iter().all(|id| self.token(*id).is_some_and(|token| !token.revoked))
         };
         let (valid, mut displaced): (Vec<_>, Vec<_>) =
-            self.access.sessions().of_tenant(new.tenant.as_ref()).partition(is_valid);
+            self.sessions().of_tenant(new.tenant.as_ref()).partition(is_valid);
         let mut own = valid.iter().filter(|(_, record)| record.tokens.first() == new.tokens.first());
         if own.clone().count() >= limits::MAX_SESSIONS_PER_CREDENTIAL {
             displaced.extend(own.next().copied());

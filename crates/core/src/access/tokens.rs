@@ -1,7 +1,10 @@
 //! Role tokens. Only hashes of their secrets are stored.
 use super::{
     RequestContext, done, owner_of,
-    state::records::{RecordedResult, TokenRecord},
+    state::{
+        Access,
+        records::{RecordedResult, TokenRecord},
+    },
 };
 use crate::{
     limits,
@@ -59,7 +62,7 @@ impl State {
         };
         self.access.insert_token(request.id, record);
         self.record_key(context, &owner, RecordedResult::Token(request.id));
-        Ok(self.token_reply(request.id).map(done).expect("the token was just created"))
+        Ok(self.access.token_reply(request.id).map(done).expect("the token was just created"))
     }
 
     /// Revokes a token and schedules its eviction in one day. Idempotent.
@@ -88,9 +91,11 @@ impl State {
     pub fn token_by_hash(&self, secret_hash: &[u8; 32]) -> Option<TokenId> {
         self.access.token_by_hash(secret_hash)
     }
+}
 
+impl Access {
     pub(crate) fn token_view(&self, id: TokenId) -> Option<Token> {
-        let record = self.access.token(id)?;
+        let record = self.token(id)?;
         Some(Token::of(id, record.tenant.clone(), record.role, record.name.clone(), record.created_at))
     }
 

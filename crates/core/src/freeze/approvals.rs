@@ -43,7 +43,7 @@ impl State {
         let mut operation = operation.as_ref().clone();
         let superseded =
             |record| ApprovalRecord { state: ApprovalState::Superseded, freeze: Some(freeze), ..record };
-        self.change_approval_of(&operation, superseded, apply);
+        self.operations.change_approval_of(&operation, superseded, apply, self.features(), self.log_ms);
         operation.state = OperationState::AwaitingApproval;
         self.store_operation(operation, apply);
     }

@@ -1,4 +1,4 @@
-//! The freezes in force, and the runs whose limits they pause. `freeze/` decides their transitions.
+//! The freezes in force, and the runs whose limits they pause.
 use crate::{collections::OrdMap, lease::lessor::Lessor, stored::tables::stored_tables};
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{Reason, RunId, Scope, Tenant, Timestamp, api::Freeze};

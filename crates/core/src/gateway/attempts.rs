@@ -1,5 +1,9 @@
 //! Attempts to send a gateway operation: start, resend, report and deadline.
-use super::{ordering::in_progress, results::reply, state::transparent_writes::WriteRecord};
+use super::{
+    ordering::in_progress,
+    results::reply,
+    state::{Gateway, transparent_writes::WriteRecord},
+};
 use crate::{
     access::RequestContext,
     limits,
@@ -37,7 +41,7 @@ impl State {
         let executor =
             status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
         let lease = executor.and_then(|executor| self.lessor.lease(executor.lease));
-        let read_positions = lease.and_then(|_| self.captured_positions(id));
+        let read_positions = lease.and_then(|_| self.gateway.captured_positions(id));
         let guard = lease.and_then(|_| self.guarded_attempt(id));
         GatewayStatus { fence: lease.map(|lease| lease.fence), read_positions, guard, ..status }
     }
@@ -153,7 +157,11 @@ impl State {
         self.check_may_write(&operation, lease)?;
         self.check_order(&operation)?;
         if is_resend {
-            if context.subject.run.is_some_and(|run| self.uses_other_runs_allowance(&operation, run)) {
+            if context
+                .subject
+                .run
+                .is_some_and(|run| self.operations.uses_other_runs_allowance(&operation, run))
+            {
                 return Err(OperationRefusal::OutcomeUnknown(id).into());
             }
             operation.state = Running;
@@ -229,7 +237,7 @@ impl State {
             self.record_written_positions(&operation, header);
         }
         let resource = operation.resource.clone();
-        let was_sending = is_latest && self.finish_sending(id);
+        let was_sending = is_latest && self.gateway.finish_sending(id);
         let was_unknown = operation.state == Unknown;
         operation.set_detail(None);
         if !report.changes.is_empty() {
@@ -243,7 +251,7 @@ impl State {
             .is_some_and(|demand| self.take_demand(&mut operation, demand, is_only || is_rejected, apply));
         // The same request begins again, so the write keeps its operation.
         let effect = if is_demanded { Some(AttemptEffect::Deferred) } else { report.effect };
-        self.update_check(id, |record| record.effect = effect.filter(|_| !has_ended));
+        self.gateway.update_check(id, |record| record.effect = effect.filter(|_| !has_ended));
         match report.outcome {
             AttemptOutcome::Succeeded => {
                 self.end_operation(operation, Succeeded, Some(report.result), apply);
@@ -270,7 +278,7 @@ impl State {
             }
             AttemptOutcome::Failed | AttemptOutcome::NoEffect | AttemptOutcome::Unknown => {}
         }
-        self.update_check(id, |record| record.effect = None);
+        self.gateway.update_check(id, |record| record.effect = None);
         Ok(reply(GatewayStatus {
             version: Some(self.current_tag(tenant, &resource)),
             ..self.status_of(id, apply.wall)
@@ -292,7 +300,7 @@ impl State {
             self.refund_budgets(id, executor.run);
         }
         self.return_to_queue(operation, apply);
-        if self.write_record(id).is_some()
+        if self.gateway.write_record(id).is_some()
             || self.features().requeues_direct_operations() && !self.is_gateway_call(id)
         {
             return self.gateway.calls_mut().clear_attempts(id);
@@ -310,7 +318,7 @@ impl State {
             return;
         }
         if operation.state == Running || matches!(before, Some(Running | Unknown)) {
-            self.advance_versions(operation);
+            self.gateway.advance_versions(operation);
         }
         if operation.state.is_terminal() {
             self.gateway.calls_mut().remove(operation.id);
@@ -319,13 +327,6 @@ impl State {
                 .then_some(self.log_ms.saturating_add(limits::RECORD_RETENTION_MS));
             self.gateway.calls_mut().update(operation.id, |call| call.deadline_ms = deadline_ms);
         }
-    }
-
-    pub(super) fn advance_versions(&mut self, operation: &Operation) {
-        let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
-        operation
-            .resources()
-            .for_each(|resource| self.gateway.versions_mut().advance(&operation.tenant, resource, creates));
     }
 
     pub(crate) fn expire_gateway_calls(&mut self, apply: &mut ApplyContext) {
@@ -346,9 +347,18 @@ impl State {
             } else if operation.is_settled {
                 self.archive_settled(id, apply);
             } else {
-                self.supersede_approval_of(&operation, None, apply);
+                self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
                 self.mark_canceled(operation, CancelReason::NotResent, None, apply);
             }
         }
+    }
+}
+
+impl Gateway {
+    pub(super) fn advance_versions(&mut self, operation: &Operation) {
+        let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
+        operation
+            .resources()
+            .for_each(|resource| self.versions_mut().advance(&operation.tenant, resource, creates));
     }
 }

@@ -109,7 +109,7 @@ impl State {
                 call.undo_plan = undo_plan;
             }
         });
-        self.note_guarded_route(known.unwrap_or(id), guarded_route, known.is_none());
+        self.gateway.note_guarded_route(known.unwrap_or(id), guarded_route, known.is_none());
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });
         let claimed = match bound {
             None => self.claim(&context, &claim, apply),
@@ -168,7 +168,8 @@ impl State {
         claim: &Claim,
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
-        let Some(first) = self.find_by_business_key(subject.tenant()?, &claim.spec).cloned() else {
+        let Some(first) = self.operations.find_by_business_key(subject.tenant()?, &claim.spec).cloned()
+        else {
             return Ok(());
         };
         let is_active =
@@ -185,7 +186,7 @@ impl State {
             && self.is_gateway_call(first.id)
             && !(is_active && (is_identical || (first.approval.is_some() && !is_revised)))
         {
-            self.supersede_approval_of(&first, None, apply);
+            self.operations.supersede_approval_of(&first, None, apply, self.features(), self.log_ms);
             self.mark_canceled(first.as_ref().clone(), CancelReason::Replaced, None, apply);
         }
         Ok(())

@@ -79,11 +79,12 @@ impl State {
 
     /// Returns the first overlapping write that may still land, or that is ahead in the queue of transparent writes.
     fn earlier_write<'a>(&'a self, operation: &'a Operation) -> Option<(&'a ResourceId, &'a Arc<Operation>)> {
-        let (record, is_direct) = (self.write_record(operation.id), !self.is_gateway_call(operation.id));
+        let (record, is_direct) =
+            (self.gateway.write_record(operation.id), !self.is_gateway_call(operation.id));
         // The resend of a write that has not settled is what the others wait for.
         let is_queued = record.is_some() && (operation.has_not_begun() || operation.is_settled);
         let position = self.write_position(operation.id).unwrap_or(u64::MAX);
-        let creates = |id| self.write_record(id).is_some_and(WriteRecord::creates);
+        let creates = |id| self.gateway.write_record(id).is_some_and(WriteRecord::creates);
         operation.ordered_resources().find_map(|resource| {
             let conflicts = |other: &&Arc<Operation>| {
                 let is_earlier = !other.has_not_begun()
@@ -109,7 +110,9 @@ impl State {
     /// Whether a repeatable write of unknown outcome is the same request of the same run as a new one, as when a client
     /// retries under a new key. A late copy then changes nothing.
     pub(super) fn is_unknown_twin(&self, earlier: &Operation, new: &Operation) -> bool {
-        let Some((first, second)) = self.write_record(earlier.id).zip(self.write_record(new.id)) else {
+        let Some((first, second)) =
+            self.gateway.write_record(earlier.id).zip(self.gateway.write_record(new.id))
+        else {
             return false;
         };
         self.features().recognizes_twin_writes()
@@ -124,7 +127,7 @@ impl State {
 
     /// Whether a gateway write is made by the process that `outer` stands for. It would otherwise wait forever.
     fn contains_write(&self, outer: &Operation, write: &Operation) -> bool {
-        let run = self.write_record(write.id).map(|record| record.run).or(write.run);
+        let run = self.gateway.write_record(write.id).map(|record| record.run).or(write.run);
         self.features().nests_writes_in_commands()
             && outer.state == OperationState::Running
             && outer.kind() == OperationKind::Exec
@@ -158,7 +161,7 @@ impl State {
     }
 
     fn hold_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
-        let record = self.write_record(operation.id);
+        let record = self.gateway.write_record(operation.id);
         operation.ordered_resources().find_map(|resource| {
             // A late copy of an identical write changes nothing.
             let (id, hold) = self.overlapping_holds(&operation.tenant, resource).find(|(_, hold)| {
@@ -239,7 +242,7 @@ impl State {
             .filter(|_| self.features().checks_objects())
             .map(|run| self.sample_basis(tenant, run, resource));
         let read_version = match check {
-            Some(_) => Some(self.sample_version(tenant)),
+            Some(_) => Some(self.gateway.sample_version(tenant)),
             None => run.and_then(|run| self.sample_read(tenant, run, resource)),
         };
         Ok(GatewayStatus {

@@ -1,5 +1,8 @@
 //! The locks and the MCP sessions of active runs, which every gateway replica must see.
-use super::{results::reply, state::locks::LockRecord};
+use super::{
+    results::reply,
+    state::{Gateway, locks::LockRecord},
+};
 use crate::{
     access::RequestContext,
     lease::command::{LeaseAttributes, LeaseRequest, Terms},
@@ -17,15 +20,6 @@ use ringfence_protocol::{
 };
 
 impl State {
-    fn lock_of(
-        &self,
-        (tenant, run): (&Tenant, RunId),
-        resource: &ResourceId,
-        name: &Reason,
-    ) -> Option<&LockRecord> {
-        self.gateway.lock(tenant, resource).filter(|lock| lock.run == run && lock.name == *name)
-    }
-
     /// `new_lease` is the ID for a lease that is acquired again.
     pub(super) fn change_lock(
         &mut self,
@@ -36,7 +30,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let (GatewayLock { resource, name, change }, tenant) = (request, context.subject.tenant()?);
-        let known = self.lock_of((tenant, run), &resource, &name).cloned();
+        let known = self.gateway.lock_of((tenant, run), &resource, &name).cloned();
         let lock = match change {
             LockChange::Take { lease, is_resumable, writes, approved } => {
                 let held = self.lessor.lease(lease).filter(|record| record.run == run && record.is_held());
@@ -120,20 +114,6 @@ impl State {
         }
     }
 
-    /// Lets a write that is about to be claimed as `id` use the approval of the lock that it names.
-    pub(super) fn note_locked_write(
-        &mut self,
-        owner: (&Tenant, RunId),
-        write: &GatewayWrite,
-        id: OperationId,
-    ) {
-        let resource = &write.claim.resource;
-        if let Some(lock) = write.lock.as_ref().and_then(|name| self.lock_of(owner, resource, name)).cloned()
-        {
-            self.gateway.put_lock(owner.0, resource.clone(), LockRecord { write: Some(id), ..lock });
-        }
-    }
-
     /// Returns the approval that a new operation has from its lock.
     pub(crate) fn lock_approval(
         &self,
@@ -164,5 +144,30 @@ impl State {
             self.gateway.set_upstream_session(run, &request.upstream, request.new);
         }
         reply(GatewayStatus::default())
+    }
+}
+
+impl Gateway {
+    fn lock_of(
+        &self,
+        (tenant, run): (&Tenant, RunId),
+        resource: &ResourceId,
+        name: &Reason,
+    ) -> Option<&LockRecord> {
+        self.lock(tenant, resource).filter(|lock| lock.run == run && lock.name == *name)
+    }
+
+    /// Lets a write that is about to be claimed as `id` use the approval of the lock that it names.
+    pub(super) fn note_locked_write(
+        &mut self,
+        owner: (&Tenant, RunId),
+        write: &GatewayWrite,
+        id: OperationId,
+    ) {
+        let resource = &write.claim.resource;
+        if let Some(lock) = write.lock.as_ref().and_then(|name| self.lock_of(owner, resource, name)).cloned()
+        {
+            self.put_lock(owner.0, resource.clone(), LockRecord { write: Some(id), ..lock });
+        }
     }
 }

@@ -144,7 +144,7 @@ impl State {
         };
         self.evict_run(id);
         let name = Name::of_job(&tenant, &view.created_by, &view.job, stored.assignment.job);
-        self.keep_name(name, None, apply);
+        self.operations.keep_name(name, None, apply, self.features());
 
         let (job, bytes) = (stored.assignment.job, postcard::to_allocvec(&stored).ok()?);
         let (leading, last) = bytes.split_at(if bytes.len() > MAX_INLINE_BYTES { bytes.len() } else { 0 });
@@ -235,7 +235,7 @@ impl State {
 
     /// Returns the reason that an assignment which is not in memory cannot be used.
     pub(super) fn archived_refusal(&self, tenant: &Tenant, id: RunId) -> JobRefusal {
-        if let Some((_, earlier)) = self.continuation_of(tenant, id) {
+        if let Some((_, earlier)) = self.jobs.continuation_of(tenant, id) {
             return if earlier.was_paused { JobRefusal::Paused } else { JobRefusal::Expired };
         }
         self.archived_job(tenant, id.into()).map_or(JobRefusal::Unknown, |(_, job)| job.refusal())
@@ -352,7 +352,7 @@ impl State {
         }
         self.jobs.index_earlier_ids(id);
 
-        self.refresh_job_entries(id);
+        self.jobs.refresh_job_entries(id);
         self.index_job(id, None);
         Ok(id)
     }

@@ -86,7 +86,7 @@ impl State {
         let change = if self.is_paused(id) { JobChange::Paused } else { JobChange::Ended(state) };
         if state != JobState::Expired {
             self.clear_attention(id, |_| true);
-            self.close_job(id);
+            self.jobs.close_job(id, self.features());
         } else if change != JobChange::Paused && self.jobs.history(id).is_some_and(History::is_half_done) {
             self.raise_attention(id, AttentionCause::Expired, None, apply);
         }

@@ -1,4 +1,4 @@
-//! Requests about assignments.
+//! Requests about jobs.
 use crate::{
     fields::{check_allow, check_count, check_entries, check_range, invalid},
     lease::command::{Pool, Terms, check_terms},

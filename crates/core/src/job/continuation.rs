@@ -4,13 +4,14 @@
 use super::{
     Strictness,
     command::{Continuation, NewJob},
-    state::records::JobOptions,
+    state::{Jobs, records::JobOptions},
 };
 use crate::{
     access::{RequestContext, Subject},
     outcome::{Refusal, Success},
     permission::Caller,
     state::{ApplyContext, State},
+    upgrade::features::Features,
 };
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -20,27 +21,6 @@ use ringfence_protocol::{
 };
 
 impl State {
-    pub(super) fn store_options(&mut self, new: &NewJob) {
-        if self.features().continues_jobs() && self.jobs.history(new.id).is_some() {
-            let options = JobOptions::new(new.write_set.clone(), &new.pool, new.lifetime_ms);
-            self.jobs.update_history(new.id, |history| {
-                (history.options, history.pool) = (Some(Arc::new(options)), new.pool.clone());
-                // A job that is redone is no longer finished.
-                history.unapplied = None;
-            });
-        }
-    }
-
-    /// Drops what only a job that can continue needs.
-    pub(super) fn close_job(&mut self, id: RunId) {
-        if self.features().continues_jobs() {
-            self.jobs.end_wait(id);
-            self.jobs.update_history(id, |history| {
-                (history.options, history.pool, history.idle_attempts) = Default::default();
-            });
-        }
-    }
-
     /// Whether a job has paused for approvals, and no worker will get it unless it is continued.
     pub(super) fn awaits_continuation(&self, id: RunId) -> bool {
         // A job that is archived with a wait has paused or expired.
@@ -90,7 +70,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?;
         self.check_job_loaded(tenant, continuation.assignment)?;
-        let latest = self.latest_id(tenant, continuation.assignment);
+        let latest = self.jobs.latest_id(tenant, continuation.assignment);
         match self.open_assignment(tenant, latest) {
             Ok(_) | Err(JobRefusal::Paused | JobRefusal::Expired) => {}
             Err(refusal) => return Err(Refusal::Job(latest, refusal)),
@@ -146,5 +126,28 @@ impl State {
             wait_ms: continuation.wait_ms,
             lifetime_ms: options.lifetime_ms,
         })
+    }
+}
+
+impl Jobs {
+    pub(super) fn store_options(&mut self, new: &NewJob, features: Features) {
+        if features.continues_jobs() && self.history(new.id).is_some() {
+            let options = JobOptions::new(new.write_set.clone(), &new.pool, new.lifetime_ms);
+            self.update_history(new.id, |history| {
+                (history.options, history.pool) = (Some(Arc::new(options)), new.pool.clone());
+                // A job that is redone is no longer finished.
+                history.unapplied = None;
+            });
+        }
+    }
+
+    /// Drops what only a job that can continue needs.
+    pub(super) fn close_job(&mut self, id: RunId, features: Features) {
+        if features.continues_jobs() {
+            self.end_wait(id);
+            self.update_history(id, |history| {
+                (history.options, history.pool, history.idle_attempts) = Default::default();
+            });
+        }
     }
 }

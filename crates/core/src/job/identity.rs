@@ -2,8 +2,8 @@
 //!
 //! Each assignment of a job has its own ID. The history lists the earlier ones, which lead to the job in memory and in
 //! the archive. A redo ends that list, so that a late cancellation of the old work cannot stop the new.
-use super::state::records::EarlierId;
-use crate::{limits, outcome::Refusal, state::State};
+use super::state::{Jobs, records::EarlierId};
+use crate::{limits, outcome::Refusal, state::State, upgrade::features::Features};
 use alloc::{collections::BTreeSet, format};
 use ringfence_protocol::{RunId, Tenant};
 
@@ -17,21 +17,10 @@ pub struct JobRuns {
 }
 
 impl State {
-    /// Returns the latest assignment of the job in memory for which `id` is an earlier ID.
-    pub(super) fn continuation_of(&self, tenant: &Tenant, id: RunId) -> Option<(RunId, EarlierId)> {
-        let latest = self.jobs.latest_assignment(self.jobs.job_of_earlier_id(id)?)?;
-        let history = self.jobs.record(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
-        Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
-    }
-
-    pub(crate) fn latest_id(&self, tenant: &Tenant, id: RunId) -> RunId {
-        self.continuation_of(tenant, id).map_or(id, |(latest, _)| latest)
-    }
-
     /// Returns the run that a request to end or revoke `id` acts on.
     pub(crate) fn run_to_end(&self, tenant: &Tenant, id: RunId, revoke: bool) -> Result<RunId, Refusal> {
         self.check_job_loaded(tenant, id)?;
-        match self.continuation_of(tenant, id) {
+        match self.jobs.continuation_of(tenant, id) {
             None => Ok(id),
             Some((latest, earlier)) if revoke || earlier.was_paused => Ok(latest),
             // A queue's worker ends the ID of each delivery that has failed, which includes a late one after the expiry.
@@ -49,7 +38,7 @@ impl State {
     /// # Errors
     /// [`Refusal::InvalidTransition`] if the job was redone since.
     pub fn job_runs(&self, tenant: &Tenant, id: RunId) -> Result<Option<JobRuns>, Refusal> {
-        let id = self.latest_id(tenant, id);
+        let id = self.jobs.latest_id(tenant, id);
         if !self.jobs.is_assignment(id) || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant) {
             return Ok(None);
         }
@@ -76,15 +65,6 @@ impl State {
         reader == run || self.jobs.assignment_of(reader).is_some_and(is_attempt)
     }
 
-    /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
-    pub(super) fn note_writer(&mut self, id: RunId, run: RunId) {
-        if self.features().links_assignments()
-            && self.jobs.history(id).is_some_and(|it| !it.writers.contains(&run))
-        {
-            self.jobs.update_history(id, |history| history.writers.insert(run));
-        }
-    }
-
     /// Makes `earlier` lead to the job that `id` continues. After a redo, no earlier ID does, and its budgets start again.
     pub(crate) fn continue_job(&mut self, earlier: RunId, id: RunId, is_redo: bool) {
         self.jobs.unindex_earlier_ids(id);
@@ -100,5 +80,25 @@ impl State {
             history.earlier_ids.push(earlier);
         });
         self.jobs.index_earlier_ids(id);
+    }
+}
+
+impl Jobs {
+    /// Returns the latest assignment of the job in memory for which `id` is an earlier ID.
+    pub(super) fn continuation_of(&self, tenant: &Tenant, id: RunId) -> Option<(RunId, EarlierId)> {
+        let latest = self.latest_assignment(self.job_of_earlier_id(id)?)?;
+        let history = self.record(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
+        Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
+    }
+
+    pub(crate) fn latest_id(&self, tenant: &Tenant, id: RunId) -> RunId {
+        self.continuation_of(tenant, id).map_or(id, |(latest, _)| latest)
+    }
+
+    /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
+    pub(super) fn note_writer(&mut self, id: RunId, run: RunId, features: Features) {
+        if features.links_assignments() && self.history(id).is_some_and(|it| !it.writers.contains(&run)) {
+            self.update_history(id, |history| history.writers.insert(run));
+        }
     }
 }

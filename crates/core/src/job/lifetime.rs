@@ -2,7 +2,7 @@
 //!
 //! While the reservation waits, the job's run lasts for the whole wait and the lifetime. The grant then subtracts the
 //! part of the wait that was not used. That keeps any extension, and needs no further field.
-use super::state::assignments::Phase;
+use super::state::{Jobs, assignments::Phase};
 use crate::{lease::lessor::records::WaiterRecord, state::State};
 use ringfence_protocol::{LeaseId, RunId, Tenant};
 
@@ -56,16 +56,18 @@ impl State {
             );
         }
     }
+}
 
+impl Jobs {
     /// Returns the run that a request to extend `id` acts on, and the run of its worker if that is a job's.
     pub(crate) fn runs_to_extend(&self, tenant: &Tenant, id: RunId) -> (RunId, Option<RunId>) {
         let worker_of = |job: RunId| {
-            let Phase::Taken { run, .. } = self.jobs.assignment(job)?.phase else {
+            let Phase::Taken { run, .. } = self.assignment(job)?.phase else {
                 return None;
             };
             Some(run)
         };
-        let job = self.jobs.assignment_of(id).filter(|job| worker_of(*job) == Some(id));
+        let job = self.assignment_of(id).filter(|job| worker_of(*job) == Some(id));
         let run = job.unwrap_or_else(|| self.latest_id(tenant, id));
         (run, worker_of(run))
     }

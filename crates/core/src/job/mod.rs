@@ -1,4 +1,7 @@
-//! Assignments: a write set that stays reserved for a job while it passes from worker to worker.
+//! Jobs: a write set that stays reserved while it passes from worker to worker.
+//!
+//! A job that has paused or expired can be assigned again. It then gets a new ID, and keeps its history. The time under
+//! one ID is an *assignment*.
 //!
 //! The job has a run of its own, whose lease is the reservation. Each worker gets a new run and a new lease, so the
 //! credential and the fence of its predecessor both stop working. Those runs act for the principal that assigned the job,
@@ -40,7 +43,10 @@ use ringfence_protocol::{
     problem::EndReason,
     refusal::{HistoryRefusal, JobRefusal},
 };
-use state::assignments::{AssignmentRecord, Phase};
+use state::{
+    Jobs,
+    assignments::{AssignmentRecord, Phase},
+};
 
 /// The way in which a job is assigned.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -184,7 +190,7 @@ impl State {
             Some((id, Err(refusal @ JobRefusal::Canceled))) if strictness == Strictness::Strict => {
                 return Err(Refusal::Job(id, refusal));
             }
-            None if is_strict && !self.has_history_memory(tenant) => {
+            None if is_strict && !self.jobs.has_history_memory(tenant) => {
                 return Err(Refusal::Job(new.id, JobRefusal::History(HistoryRefusal::NoMemory)));
             }
             Some((_, Err(_))) | None => {
@@ -194,15 +200,15 @@ impl State {
                 self.check_reservation(
                     tenant,
                     new.id,
-                    &new.to_reservation(earlier.and_then(|id| self.member_of(id)))?,
+                    &new.to_reservation(earlier.and_then(|id| self.jobs.member_of(id)))?,
                 )?;
                 self.create_assignment(context, job, new, apply)?;
                 if let Some(name) = name {
-                    self.begin_name(name);
+                    self.operations.begin_name(name);
                 }
                 self.jobs.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
-                self.store_options(new);
+                self.jobs.store_options(new, self.features());
                 if self.features().links_assignments()
                     && let Some(earlier) = earlier
                 {
@@ -256,16 +262,12 @@ impl State {
             self.check_name_is_new(tenant, job, new.id, strictness)?;
         }
         if let Some(name) = &name {
-            if strictness == Strictness::Strict && self.earlier_use(name).is_some() {
+            if strictness == Strictness::Strict && self.operations.earlier_use(name).is_some() {
                 return Err(Refusal::Job(new.id, JobRefusal::Retired));
             }
-            self.check_name_is_free(name)?;
+            self.operations.check_name_is_free(name)?;
         }
         Ok(name)
-    }
-
-    fn member_of(&self, id: RunId) -> Option<&Scope> {
-        self.jobs.record(id)?.member.as_ref()
     }
 
     fn request_reservation(
@@ -275,7 +277,7 @@ impl State {
         new: &NewJob,
         apply: &mut ApplyContext,
     ) -> Result<Phase, Refusal> {
-        let request = new.to_reservation(self.member_of(id))?;
+        let request = new.to_reservation(self.jobs.member_of(id))?;
         if self.features().starts_lifetime_at_reservation() {
             // After an admission, the request can still be rejected, and must then change nothing.
             self.check_reservation(context.subject.tenant()?, id, &request)?;
@@ -411,5 +413,11 @@ impl State {
         if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
             self.terminate_run(run, state, Some(&Reason::shortened(reason)), apply);
         }
+    }
+}
+
+impl Jobs {
+    fn member_of(&self, id: RunId) -> Option<&Scope> {
+        self.record(id)?.member.as_ref()
     }
 }

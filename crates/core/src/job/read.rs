@@ -82,7 +82,7 @@ impl State {
     pub fn read_job(&self, subject: &Subject, id: RunId) -> Result<AssignedJob, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         // Each of a job's IDs shows its present state.
-        let (requested, id) = (id, self.latest_id(tenant, id));
+        let (requested, id) = (id, self.jobs.latest_id(tenant, id));
         let mut job = self.job_view(tenant, id).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         // Programs find the latest ID in `continued_by`, for as long as the earlier assignment has its own record.
         if requested != id && self.lessor.runs().contains_key(&requested) {

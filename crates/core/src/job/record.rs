@@ -1,5 +1,6 @@
 //! The record of a job, which passes from each of its assignments to the next.
 use super::state::{
+    Jobs,
     assignments::Phase,
     records::{History, JobRecord},
 };
@@ -81,14 +82,6 @@ impl State {
         self.jobs.update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
     }
 
-    pub(super) fn latest_attempt(&self, id: RunId) -> Option<&JobAttempt> {
-        self.jobs.record(id)?.attempts.last()
-    }
-
-    pub(super) fn next_attempt(&self, id: RunId) -> u64 {
-        self.latest_attempt(id).map_or(1, |attempt| attempt.number + 1)
-    }
-
     /// Records the attempt of the worker that has just taken an assignment.
     pub(super) fn record_attempt(
         &mut self,
@@ -103,7 +96,7 @@ impl State {
         };
         let Some(lease) = self.lessor.lease(lease) else { return };
         let mut attempt =
-            JobAttempt::new(self.next_attempt(id), run, worker.clone(), lease.fence, apply.wall);
+            JobAttempt::new(self.jobs.next_attempt(id), run, worker.clone(), lease.fence, apply.wall);
         let tenant = lease.tenant.clone();
         (attempt.worker_name, attempt.queue_attempt) = (worker_name, queue_attempt);
 
@@ -195,7 +188,7 @@ impl State {
             && self.lessor.close_expired_run(id, RunState::Ended, Reason::shortened(text::RESTORED))
         {
             self.clear_attention(id, |_| true);
-            self.close_job(id);
+            self.jobs.close_job(id, self.features());
             self.index_job(id, None);
         }
     }
@@ -208,5 +201,15 @@ impl State {
         });
         let delay_ms = if has_unknown { limits::TTL_MS.end() + limits::GRANT_SLACK_MS } else { 0 };
         self.jobs.release_private_scope(id, self.log_ms + delay_ms);
+    }
+}
+
+impl Jobs {
+    pub(super) fn latest_attempt(&self, id: RunId) -> Option<&JobAttempt> {
+        self.record(id)?.attempts.last()
+    }
+
+    pub(super) fn next_attempt(&self, id: RunId) -> u64 {
+        self.latest_attempt(id).map_or(1, |attempt| attempt.number + 1)
     }
 }

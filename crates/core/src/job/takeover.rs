@@ -4,6 +4,7 @@ use super::{
     command::Takeover,
     reservation,
     state::{
+        Jobs,
         assignments::Phase,
         private_scopes::{needs_private_scope, requested_entries},
     },
@@ -55,7 +56,7 @@ impl State {
         }
         let is_strict = self.jobs.history(id).is_some();
         if is_strict {
-            self.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
+            self.jobs.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
         } else if context.subject.is_worker() {
             // The run of a job without a history could lease any scope.
             let detail =
@@ -67,7 +68,7 @@ impl State {
             return Err(reject(JobRefusal::NotReserved));
         };
         let held = self.lessor.lease(earlier).ok_or(reject(JobRefusal::NotReserved))?.clone();
-        let member = self.chosen_member(id, &held);
+        let member = self.jobs.chosen_member(id, &held);
         let mut request = LeaseRequest {
             id: lease,
             write_set: requested_entries(&held.write_set).into(),
@@ -114,18 +115,12 @@ impl State {
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
     }
 
-    /// Returns the entry of a job's lease that is the member of its pool.
-    fn chosen_member(&self, id: RunId, lease: &LeaseRecord) -> Option<WriteSetEntry> {
-        let kept = || lease.write_set.iter().find(|entry| Some(&entry.scope) == self.member_of(id));
-        lease.attributes.pool.first().or_else(kept).cloned()
-    }
-
     /// Returns the labels of a worker's run, from which an SDK learns about the job without a further request.
     fn worker_labels(&self, id: RunId, worker: &Principal) -> BTreeMap<LabelKey, Reason> {
         let mut labels: Vec<_> =
             text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]).collect();
         if let Some(history) = self.jobs.history(id) {
-            labels.push((text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string()));
+            labels.push((text::STRICT_ATTEMPT_LABEL, self.jobs.next_attempt(id).to_string()));
 
             if self.features().labels_histories() {
                 let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
@@ -137,23 +132,6 @@ impl State {
             .into_iter()
             .filter_map(|(key, value)| Some((key.parse().ok()?, Reason::shortened(&value))))
             .collect()
-    }
-
-    fn check_strict_takeover(
-        &self,
-        id: RunId,
-        phase: Phase,
-        records_writes: bool,
-        queue_attempt: Option<u64>,
-    ) -> Result<(), JobRefusal> {
-        if !records_writes {
-            return Err(JobRefusal::NeedsStrict);
-        }
-        let (Phase::Taken { .. }, Some(holder)) = (phase, self.latest_attempt(id)) else { return Ok(()) };
-
-        // Two deliveries would keep evicting each other. A hung worker also renews, and only its queue can give up on it.
-        let is_later = holder.queue_attempt.zip(queue_attempt).is_some_and(|(held, own)| own > held);
-        if is_later { Ok(()) } else { Err(JobRefusal::Held(holder.number)) }
     }
 
     /// Reserves the write sets that workers have lost, and ends what is left of the assignments that cannot continue.
@@ -192,5 +170,30 @@ impl State {
         }
         let state = if is_revoked { RunState::Revoked } else { RunState::Expired };
         self.end_if_active(id, state, text::ASSIGNED_LEASE_ENDED, apply);
+    }
+}
+
+impl Jobs {
+    /// Returns the entry of a job's lease that is the member of its pool.
+    fn chosen_member(&self, id: RunId, lease: &LeaseRecord) -> Option<WriteSetEntry> {
+        let kept = || lease.write_set.iter().find(|entry| Some(&entry.scope) == self.member_of(id));
+        lease.attributes.pool.first().or_else(kept).cloned()
+    }
+
+    fn check_strict_takeover(
+        &self,
+        id: RunId,
+        phase: Phase,
+        records_writes: bool,
+        queue_attempt: Option<u64>,
+    ) -> Result<(), JobRefusal> {
+        if !records_writes {
+            return Err(JobRefusal::NeedsStrict);
+        }
+        let (Phase::Taken { .. }, Some(holder)) = (phase, self.latest_attempt(id)) else { return Ok(()) };
+
+        // Two deliveries would keep evicting each other. A hung worker also renews, and only its queue can give up on it.
+        let is_later = holder.queue_attempt.zip(queue_attempt).is_some_and(|(held, own)| own > held);
+        if is_later { Ok(()) } else { Err(JobRefusal::Held(holder.number)) }
     }
 }

@@ -1,4 +1,5 @@
 //! The tokens that a job is meant for.
+use super::state::Jobs;
 use crate::{access::Subject, lease::lessor::records::RunRecord, outcome::Refusal, state::State};
 use alloc::{format, string::String};
 use ringfence_protocol::{RunId, api::Operation};
@@ -19,7 +20,9 @@ impl State {
         let is_namesake = subject.is_worker() && run.created_by.name() == name;
         (is_listed(&self.jobs.assignment(id)?.workers, name) || is_namesake).then_some(run)
     }
+}
 
+impl Jobs {
     /// Checks that a worker's token resolves only an operation that one of its own attempts has executed.
     ///
     /// The attempt's run ends with its lease, so only the token can report a result that arrives after that.
@@ -29,7 +32,7 @@ impl State {
         operation: &Operation,
     ) -> Result<(), Refusal> {
         let worker_of = |run: RunId| {
-            let attempts = &self.jobs.record(self.jobs.assignment_of(run)?)?.attempts;
+            let attempts = &self.record(self.assignment_of(run)?)?.attempts;
             attempts.iter().find(|attempt| attempt.run == run).map(|attempt| &attempt.worker)
         };
         let executor = operation.executor.as_ref().and_then(|executor| worker_of(executor.run));

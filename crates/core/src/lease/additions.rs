@@ -78,7 +78,8 @@ impl State {
         let mut previous = Vec::new();
         if !self.lessor.is_automatic(request.id) {
             let requested = requested_entries(&request.write_set);
-            previous = self.lessor.previous_holders(run, requested, |lease| self.is_in_doubt(lease));
+            previous =
+                self.lessor.previous_holders(run, requested, |lease| self.operations.is_in_doubt(lease));
             request
                 .write_set
                 .iter()

@@ -3,7 +3,10 @@ use super::{
     approval::supersede::update_expected_versions,
     names::Name,
     policy::requirements::Requirements,
-    state::tables::{OperationIndex, weight},
+    state::{
+        Operations,
+        tables::{OperationIndex, weight},
+    },
 };
 use crate::{
     access::{RequestContext, owner_of},
@@ -59,14 +62,14 @@ impl State {
         if self.recorded_request(id).is_some() || self.access.finished_lease(id, self.log_ms).is_some() {
             return Err(Refusal::FingerprintConflict);
         }
-        if let Some(first) = self.find_by_business_key(&tenant, &claim.spec) {
+        if let Some(first) = self.operations.find_by_business_key(&tenant, &claim.spec) {
             return Ok(claimed(first, ClaimOutcome::Reused));
         }
         if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
             return Ok(done);
         }
         if let Some(name) = &name {
-            self.check_name_is_free(name)?;
+            self.operations.check_name_is_free(name)?;
         }
 
         let call = self.gateway.call(claim.id);
@@ -78,7 +81,7 @@ impl State {
         self.check_operation_capacity(&operation)?;
         self.operations.bind_key(id, claim.id);
         if let Some(name) = name {
-            self.begin_name(name);
+            self.operations.begin_name(name);
         }
         let known = claim.id;
         self.request_approval(operation, claim.approval, &requirements, apply);
@@ -148,7 +151,7 @@ impl State {
             });
             let run = self.requesting_run(context, &claim.spec);
             let anothers = run.filter(|run| {
-                self.uses_other_runs_allowance(&operation, *run)
+                self.operations.uses_other_runs_allowance(&operation, *run)
                     || self.uses_other_runs_budget(&operation, *run)
             });
             operation.run = anothers.or(operation.run);
@@ -170,16 +173,16 @@ impl State {
                     }
                 }
                 let mut requirements = self.requirements_of(&operation)?;
-                self.check_new_approval(&operation.tenant, claim.approval)?;
+                self.operations.check_new_approval(&operation.tenant, claim.approval)?;
 
                 // A request that follows a guard's rejection keeps the positions from the write's arrival.
-                if lacks_positions || !self.follows_guard_rejection(&operation) {
+                if lacks_positions || !self.gateway.follows_guard_rejection(&operation) {
                     operation.read_positions.clone_from(&claim.spec.read_positions);
                 }
-                if self.ask_guard_again(&mut operation) {
+                if self.gateway.ask_guard_again(&mut operation) {
                     requirements.approval = ApprovalRule::None;
                 }
-                self.supersede_approval_of(&operation, moved, apply);
+                self.operations.supersede_approval_of(&operation, moved, apply, self.features(), self.log_ms);
                 self.request_approval(operation, claim.approval, &requirements, apply);
             }
         }
@@ -207,19 +210,6 @@ impl State {
             .subject
             .run
             .or_else(|| of_lease().filter(|run| self.owned_run(&context.subject, *run).is_ok()))
-    }
-
-    /// Finds an operation with the same business key that has not failed or been canceled.
-    pub(crate) fn find_by_business_key(
-        &self,
-        tenant: &Tenant,
-        request: &CreateOperation,
-    ) -> Option<&Arc<Operation>> {
-        let list = OperationIndex::Business(tenant.clone(), request.business_key.clone()?);
-        self.operations.listed(list, None).find(|operation| {
-            (&operation.resource, &operation.action) == (&request.resource, &request.action)
-                && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
-        })
     }
 
     /// Enforces `one_at_a_time`. A rollback of an operation with an unknown outcome need not wait for it to
@@ -254,25 +244,7 @@ impl State {
         if self.operations.count() >= limits::MAX_OPERATIONS || self.has_too_many_summaries(tenant) {
             return Err(OperationRefusal::Full.into());
         }
-        self.check_memory_quota(tenant, weight(operation))
-    }
-
-    /// Checks the memory limit and the tenant's share of it.
-    fn check_memory_quota(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
-        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.operations.bytes() };
-        let own = self.operations.bytes_of(tenant);
-        if bytes.allows(own, more) { Ok(()) } else { Err(OperationRefusal::Full.into()) }
-    }
-
-    /// Checks that an approval ID is unused and that there is capacity for the approval.
-    pub(crate) fn check_new_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
-        if self.operations.approval(id).is_some() {
-            return Err(Refusal::IdTaken);
-        }
-        if self.operations.approval_count() >= limits::MAX_APPROVALS {
-            return Err(OperationRefusal::Full.into());
-        }
-        self.check_memory_quota(tenant, 0)
+        self.operations.check_memory_quota(tenant, weight(operation))
     }
 
     pub(super) fn new_operation(
@@ -286,7 +258,7 @@ impl State {
         if self.operations.contains(*id) || self.summary(*id).is_some() {
             return Err(Refusal::IdTaken);
         }
-        self.check_new_approval(context.subject.tenant()?, *approval)?;
+        self.operations.check_new_approval(context.subject.tenant()?, *approval)?;
         if let Some(undone) = spec.undoes {
             self.check_rollback(context, undone)?;
         }
@@ -313,6 +285,39 @@ impl State {
             alloc::format!("cannot roll back {undone} in state {state}: the operation has not taken effect")
                 .into(),
         ))
+    }
+}
+
+impl Operations {
+    /// Finds an operation with the same business key that has not failed or been canceled.
+    pub(crate) fn find_by_business_key(
+        &self,
+        tenant: &Tenant,
+        request: &CreateOperation,
+    ) -> Option<&Arc<Operation>> {
+        let list = OperationIndex::Business(tenant.clone(), request.business_key.clone()?);
+        self.listed(list, None).find(|operation| {
+            (&operation.resource, &operation.action) == (&request.resource, &request.action)
+                && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
+        })
+    }
+
+    /// Checks the memory limit and the tenant's share of it.
+    fn check_memory_quota(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
+        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.bytes() };
+        let own = self.bytes_of(tenant);
+        if bytes.allows(own, more) { Ok(()) } else { Err(OperationRefusal::Full.into()) }
+    }
+
+    /// Checks that an approval ID is unused and that there is capacity for the approval.
+    pub(crate) fn check_new_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
+        if self.approval(id).is_some() {
+            return Err(Refusal::IdTaken);
+        }
+        if self.approval_count() >= limits::MAX_APPROVALS {
+            return Err(OperationRefusal::Full.into());
+        }
+        self.check_memory_quota(tenant, 0)
     }
 }
 

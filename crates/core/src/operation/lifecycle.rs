@@ -1,7 +1,10 @@
 //! The operation lifecycle, from start by a single executor to a known outcome.
 use super::{
     approval::reason,
-    state::tables::{ApprovalTimer, OperationIndex},
+    state::{
+        Operations,
+        tables::{ApprovalTimer, OperationIndex},
+    },
 };
 use crate::{
     access::{RequestContext, Subject},
@@ -53,7 +56,7 @@ impl State {
                 self.operations.queue_finished(operation.id, self.log_ms);
                 operation.is_resumed = false;
                 if let Some(approval) = operation.approval {
-                    self.withdraw(approval, apply);
+                    self.operations.withdraw(approval, apply, self.features(), self.log_ms);
                 }
             }
         }
@@ -83,29 +86,6 @@ impl State {
             self.check_allowed(subject, &operation.resource, &operation.steps)?;
         }
         Ok(operation)
-    }
-
-    /// Returns whether an operation was canceled because its approval was denied or expired.
-    fn was_refused(&self, operation: &Operation) -> bool {
-        let record = operation.approval.and_then(|id| self.operations.approval(id));
-        operation.state == OperationState::Canceled
-            && record
-                .is_some_and(|record| matches!(record.state, ApprovalState::Denied | ApprovalState::Expired))
-    }
-
-    /// Rejects a replayed start if another run of the same principal started the operation with the same key.
-    pub(crate) fn check_same_executor(
-        &self,
-        context: &RequestContext,
-        id: OperationId,
-    ) -> Result<(), Refusal> {
-        let Some(operation) = self.operations.get(id) else { return Ok(()) };
-        let (Some(run), Some(executor)) = (context.subject.run, operation.executor) else { return Ok(()) };
-        if run == executor.run || operation.state != OperationState::Running {
-            return Ok(());
-        }
-        let (state, resource) = (operation.state, operation.resource.clone());
-        Err(OperationRefusal::InProgress { operation: id, state, resource }.into())
     }
 
     /// Looks up an operation that the caller's principal created.
@@ -170,7 +150,7 @@ impl State {
             return Err(Refusal::LeaseEnded { lease, reason: EndReason::RunEnded });
         }
         // Such a write can have several leases, which its start has checked.
-        if self.write_record(operation.id).is_some() && !operation.other_resources.is_empty() {
+        if self.gateway.write_record(operation.id).is_some() && !operation.other_resources.is_empty() {
             return Ok(run);
         }
         let writes = self.lessor.run(run).is_some_and(|run| run.authority == Authority::Write);
@@ -212,7 +192,7 @@ impl State {
         }
         let requirements = self.requirements_of(&operation)?;
         if operation.state != OperationState::Queued {
-            if state == OperationState::AwaitingApproval || self.was_refused(&operation) {
+            if state == OperationState::AwaitingApproval || self.operations.was_refused(&operation) {
                 self.check_approved(&operation, &requirements)?;
             }
             return Err(Refusal::InvalidTransition(
@@ -229,7 +209,7 @@ impl State {
         check_unfrozen(self.freeze_of_lease(lease))?;
         self.check_job_start(run, &operation)?;
         self.check_approved(&operation, &requirements)?;
-        if (!requirements.needs_no_approval() && self.uses_other_runs_allowance(&operation, run))
+        if (!requirements.needs_no_approval() && self.operations.uses_other_runs_allowance(&operation, run))
             || self.uses_other_runs_budget(&operation, run)
         {
             return Err(ApprovalRefusal::Required.into());
@@ -240,7 +220,14 @@ impl State {
         // The write can get a grant, or have an effect, without a renewal.
         self.lessor.collect(lease, self.log_ms, &mut self.deadlines);
         self.charge_budgets(&operation, run);
-        self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
+        self.operations.end_approval_of(
+            &operation,
+            ApprovalState::Consumed,
+            None,
+            apply,
+            self.features(),
+            self.log_ms,
+        );
         operation.state = OperationState::Running;
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
         operation.started_at = Some(apply.wall);
@@ -289,7 +276,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
         let mut operation = self.operation_of(&context.subject, id)?.as_ref().clone();
-        self.check_worker_resolves_own(&context.subject, &operation)?;
+        self.jobs.check_worker_resolves_own(&context.subject, &operation)?;
         let ResolveOperation { state, result, evidence } = resolution;
         if operation.state != OperationState::Unknown {
             let is_same = operation.state == state.state() && operation.evidence.as_ref() == Some(&evidence);
@@ -337,7 +324,7 @@ impl State {
         if !operation.has_not_begun() {
             return Err(invalid_transition(&operation));
         }
-        self.supersede_approval_of(&operation, None, apply);
+        self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
         self.mark_canceled(operation, why, None, apply);
         Ok(id)
     }
@@ -432,17 +419,7 @@ impl State {
     /// Returns the operations started under a lease whose outcome is unknown.
     #[must_use]
     pub fn unknown_under(&self, lease: LeaseId) -> Vec<OperationId> {
-        self.iter_unknown(lease).take(MAX_UNKNOWN_LISTED).collect()
-    }
-
-    /// Returns whether a lease has an operation whose outcome is unknown.
-    pub(crate) fn is_in_doubt(&self, lease: LeaseId) -> bool {
-        self.iter_unknown(lease).next().is_some()
-    }
-
-    fn iter_unknown(&self, lease: LeaseId) -> impl Iterator<Item = OperationId> {
-        let begun = self.operations.listed(OperationIndex::Under(lease), None);
-        begun.filter(|operation| operation.state == OperationState::Unknown).map(|operation| operation.id)
+        self.operations.iter_unknown(lease).take(MAX_UNKNOWN_LISTED).collect()
     }
 
     /// Processes due expirations and evictions of approvals and operations.
@@ -463,6 +440,41 @@ impl State {
         self.apply_retention(apply);
         self.operations.evict_withdrawals(self.log_ms);
         self.expire_gateway_calls(apply);
+    }
+}
+
+impl Operations {
+    /// Returns whether an operation was canceled because its approval was denied or expired.
+    fn was_refused(&self, operation: &Operation) -> bool {
+        let record = operation.approval.and_then(|id| self.approval(id));
+        operation.state == OperationState::Canceled
+            && record
+                .is_some_and(|record| matches!(record.state, ApprovalState::Denied | ApprovalState::Expired))
+    }
+
+    /// Rejects a replayed start if another run of the same principal started the operation with the same key.
+    pub(crate) fn check_same_executor(
+        &self,
+        context: &RequestContext,
+        id: OperationId,
+    ) -> Result<(), Refusal> {
+        let Some(operation) = self.get(id) else { return Ok(()) };
+        let (Some(run), Some(executor)) = (context.subject.run, operation.executor) else { return Ok(()) };
+        if run == executor.run || operation.state != OperationState::Running {
+            return Ok(());
+        }
+        let (state, resource) = (operation.state, operation.resource.clone());
+        Err(OperationRefusal::InProgress { operation: id, state, resource }.into())
+    }
+
+    /// Returns whether a lease has an operation whose outcome is unknown.
+    pub(crate) fn is_in_doubt(&self, lease: LeaseId) -> bool {
+        self.iter_unknown(lease).next().is_some()
+    }
+
+    fn iter_unknown(&self, lease: LeaseId) -> impl Iterator<Item = OperationId> {
+        let begun = self.listed(OperationIndex::Under(lease), None);
+        begun.filter(|operation| operation.state == OperationState::Unknown).map(|operation| operation.id)
     }
 }
 

@@ -86,7 +86,7 @@ impl State {
         let owner = owner_of(&context.subject);
         if let Some(done) = self.replay(context, &owner)? {
             if let OperationRequest::Start { operation, .. } = request {
-                self.check_same_executor(context, operation)?;
+                self.operations.check_same_executor(context, operation)?;
             }
             return Ok(done);
         }

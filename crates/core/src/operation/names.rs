@@ -5,7 +5,10 @@
 //! reports a [`PermanentKey`], which each node appends to a journal that never expires.
 //!
 //! Memory holds only the newest records. The others come with the request, as [archive entries](super::lookup) do.
-use super::{command::OperationRequest, state::archive::business_digest};
+use super::{
+    command::OperationRequest,
+    state::{Operations, archive::business_digest},
+};
 use crate::{
     access::{Subject, state::records::Owner},
     command::{ClientRequest, RequestKind},
@@ -19,6 +22,7 @@ use crate::{
         archive_entry::LookupKey,
         permanent_key::{NameUse, PermanentKey, PermanentLookup},
     },
+    upgrade::features::Features,
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -163,14 +167,9 @@ impl State {
         result
     }
 
-    /// Returns the record of this principal's earlier use of a name.
-    pub(crate) fn earlier_use(&self, name: &Name) -> Option<&PermanentKey> {
-        self.operations.permanent_records(name.key.into()).next()
-    }
-
     /// Rejects the claim of a name whose operation is no longer retained.
     pub(super) fn check_not_retired(&self, name: &Name, fingerprint: Fingerprint) -> Result<(), Refusal> {
-        let Some(record) = self.earlier_use(name) else { return Ok(()) };
+        let Some(record) = self.operations.earlier_use(name) else { return Ok(()) };
         if matches!(self.archived_id(name.key), Ok(Some(_))) {
             return Ok(());
         }
@@ -181,17 +180,24 @@ impl State {
             None => OperationRefusal::KeyRetired,
         }))
     }
+}
+
+impl Operations {
+    /// Returns the record of this principal's earlier use of a name.
+    pub(crate) fn earlier_use(&self, name: &Name) -> Option<&PermanentKey> {
+        self.permanent_records(name.key.into()).next()
+    }
 
     /// Checks that a principal can start an effect under a name that no retained operation has for it.
     pub(crate) fn check_name_is_free(&self, name: &Name) -> Result<(), Refusal> {
         let NameUse { digest, owner, business } = &name.usage;
-        let records_of = |digest| self.operations.permanent_records(KeyId::of_digest(digest).into());
+        let records_of = |digest| self.permanent_records(KeyId::of_digest(digest).into());
         if business.is_some_and(|business| records_of(business).next().is_some()) {
             return Err(OperationRefusal::KeyRetired.into());
         }
 
         let earlier = records_of(*digest).filter_map(|record| record.name.as_ref());
-        let mut uses = self.operations.permanent().uses(*digest).chain(earlier);
+        let mut uses = self.permanent().uses(*digest).chain(earlier);
         // An operation with the same business key that had an effect has been found before, so this one had none.
         match uses.find(|other| other.owner != *owner && (business.is_none() || other.business != *business))
         {
@@ -201,19 +207,25 @@ impl State {
     }
 
     pub(crate) fn begin_name(&mut self, name: Name) {
-        self.operations.permanent_mut().begin_use(name.key, name.usage);
+        self.permanent_mut().begin_use(name.key, name.usage);
     }
 
     /// Records the name of a job that leaves memory, or that of `operation`.
-    pub(crate) fn keep_name(&mut self, name: Name, operation: Option<&Operation>, apply: &mut ApplyContext) {
+    pub(crate) fn keep_name(
+        &mut self,
+        name: Name,
+        operation: Option<&Operation>,
+        apply: &mut ApplyContext,
+        features: Features,
+    ) {
         let operation = operation.map(|operation| (Digest::of(&operation.fingerprint), operation.state));
-        self.keep_key(PermanentKey { key: name.key, name: Some(name.usage), operation }, apply);
+        self.keep_key(PermanentKey { key: name.key, name: Some(name.usage), operation }, apply, features);
     }
 
-    pub(super) fn keep_key(&mut self, record: PermanentKey, apply: &mut ApplyContext) {
-        if self.features().keeps_names() {
+    pub(super) fn keep_key(&mut self, record: PermanentKey, apply: &mut ApplyContext, features: Features) {
+        if features.keeps_names() {
             let record = Arc::new(record);
-            self.operations.permanent_mut().push(Arc::clone(&record));
+            self.permanent_mut().push(Arc::clone(&record));
             apply.permanent_keys.push(ArchiveRecord::PermanentKey(record));
         }
     }

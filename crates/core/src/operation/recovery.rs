@@ -83,7 +83,7 @@ impl State {
             && let Some(record) = self.operations.approval(id)
         {
             let record = ApprovalRecord { state: ApprovalState::Approved, ..record.as_ref().clone() };
-            self.store_approval(id, record, apply);
+            self.operations.store_approval(id, record, apply, self.features(), self.log_ms);
             self.void_if_frozen(id, apply);
             if is_frozen {
                 self.expire_approval(id, apply);
@@ -118,7 +118,7 @@ impl State {
         if !requirements.needs_no_approval() {
             let approval = operation.approval.and_then(|id| self.operations.approval(id));
             if !approval.is_some_and(|record| self.still_approves(record, requirements.approval))
-                || self.uses_other_runs_allowance(&operation, run)
+                || self.operations.uses_other_runs_allowance(&operation, run)
             {
                 return Err(ApprovalRefusal::Required.into());
             }
@@ -159,7 +159,7 @@ impl State {
         if !operation.resources().all(is_exclusive) {
             return reject("the lease is not exclusive; acquire an exclusive lease on its resources");
         }
-        self.supersede_approval_of(&operation, None, apply);
+        self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
         self.mark_canceled(operation, CancelReason::Preempted, Some(&text::preemption_note(lease)), apply);
         Ok(())
     }

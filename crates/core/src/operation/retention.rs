@@ -1,5 +1,5 @@
 //! The life of a finished operation: in memory, archived with a cached entry, only on disk, and expired.
-use super::{command::retention::Retention, names::Name};
+use super::{command::retention::Retention, names::Name, state::Operations};
 use crate::{
     access::state::records::RecordedResult,
     limits,
@@ -40,23 +40,22 @@ impl State {
         self.operations.retention_bounds().1.cutoff_ms(self.log_ms)
     }
 
-    pub(crate) fn set_retention(&mut self, retention: Retention) -> Success {
-        self.operations.set_default_retention(retention);
-        empty_reply()
-    }
-
     pub(crate) fn apply_retention(&mut self, apply: &mut ApplyContext) {
         while let Some((ended_ms, id)) = self.operations.pop_finished(self.log_ms) {
             if let Some(operation) = self.operations.get(id).cloned()
                 && let Some(name) = Name::of_operation(&operation)
             {
-                self.keep_name(name, Some(&operation), apply);
+                self.operations.keep_name(name, Some(&operation), apply, self.features());
             }
             apply.archived.extend(self.archive_or_evict(id, ended_ms));
         }
         self.trim_cache();
         for key in self.operations.evict_expired(self.log_ms) {
-            self.keep_key(PermanentKey { key, name: None, operation: None }, apply);
+            self.operations.keep_key(
+                PermanentKey { key, name: None, operation: None },
+                apply,
+                self.features(),
+            );
         }
     }
 
@@ -126,6 +125,13 @@ impl State {
         if expired.last_ended_ms < self.archive_cutoff_ms() {
             self.operations.expire_uncached(expired, self.log_ms);
         }
+        empty_reply()
+    }
+}
+
+impl Operations {
+    pub(crate) fn set_retention(&mut self, retention: Retention) -> Success {
+        self.set_default_retention(retention);
         empty_reply()
     }
 }

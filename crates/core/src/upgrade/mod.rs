@@ -14,7 +14,7 @@
 //! | `deadlocks.rs` | The search for deadlocks after each change |
 //! | `open_work.rs` | Sagas and assignments without a history that are still open |
 mod deadlocks;
-mod features;
+pub(crate) mod features;
 mod jobs;
 pub mod level;
 mod open_work;

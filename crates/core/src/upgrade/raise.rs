@@ -67,7 +67,7 @@ impl State {
         });
         let names: Vec<_> = self.operations.all().filter_map(Name::of_operation).chain(of_jobs).collect();
         for name in names {
-            self.begin_name(name);
+            self.operations.begin_name(name);
         }
     }
 

@@ -93,7 +93,7 @@ impl State {
 
     /// Checks the reads that the run had made when the request arrived.
     pub(crate) fn check_reads(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
-        let Some(record) = self.write_record(operation.id) else { return Ok(()) };
+        let Some(record) = self.gateway.write_record(operation.id) else { return Ok(()) };
         if planted::has_write_bug(WriteBug::StaleCheckOnArrivalOnly) && record.next_step > 0 {
             return Ok(());
         }

@@ -26,7 +26,7 @@ impl State {
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn explain_run(&self, subject: &Subject, run: RunId, now: Now) -> Result<WaitExplanation, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        let run = self.latest_id(tenant, run);
+        let run = self.jobs.latest_id(tenant, run);
         let mut explanation = self.introduce(tenant, run)?;
         explanation.causes = self.causes_of(run, now);
 
@@ -67,7 +67,7 @@ impl State {
         subject: &Subject,
         id: RunId,
     ) -> Result<(Tenant, BTreeSet<RunId>), Refusal> {
-        let latest = self.latest_id(subject.tenant()?, id);
+        let latest = self.jobs.latest_id(subject.tenant()?, id);
         let tenant = self.read_run_journal(subject, latest)?;
         let mut runs = BTreeSet::from([id]);
 

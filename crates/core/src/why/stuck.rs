@@ -1,7 +1,7 @@
 //! Open jobs that hold their write set and do nothing with it.
 //!
 //! These are only reported, and stop being stuck as soon as they move. The jobs that need a person to get past a step
-//! are recorded by `apply`, in `assignment/attention.rs`.
+//! are recorded by `apply`, in `job/attention.rs`.
 use super::causes::denial;
 use crate::{
     job::state::assignments::Phase,

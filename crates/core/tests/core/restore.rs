@@ -2,8 +2,7 @@
 use crate::world::{World, entry, key, lease_of, run_operation};
 use proptest::prelude::*;
 use ringfence_core::{
-    Actor, Now, Refusal, RequestKind, Restore, RestoreError, State, command::Terms, limits,
-    restore::FENCE_JUMP,
+    Actor, Now, Refusal, RequestKind, Restore, RestoreError, State, Terms, limits, restore::FENCE_JUMP,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,

@@ -1,4 +1,4 @@
-//! The state that the cluster keeps for gateways. `gateway/` decides its transitions.
+//! The state that the cluster keeps for gateways. The other files of `gateway/` have its transitions.
 pub(crate) mod bases;
 pub(crate) mod calls;
 pub(crate) mod change_log;

@@ -3,6 +3,7 @@
 //! The gateway must query the server for each push, so it does not if the policy lets every discard pass.
 use super::Step;
 use crate::{
+    gateway::state::Gateway,
     operation::policy::discards,
     state::{State, digest::Digest},
 };
@@ -93,10 +94,12 @@ impl State {
         owners.start_push(push, &commits.added, agent);
         commits.replacements.iter().for_each(|commit| owners.disown(*commit, agent));
     }
+}
 
+impl Gateway {
     pub(super) fn end_push(&mut self, tenant: &Tenant, push: OperationId, is_rejected: bool) {
-        if self.gateway.commit_owners(tenant).is_some_and(|owners| owners.is_unconfirmed(push)) {
-            self.gateway.commit_owners_mut(tenant).end_push(push, is_rejected);
+        if self.commit_owners(tenant).is_some_and(|owners| owners.is_unconfirmed(push)) {
+            self.commit_owners_mut(tenant).end_push(push, is_rejected);
         }
     }
 }

@@ -9,7 +9,7 @@
 //! that copy out. Each copy's grant therefore has a private scope, which a lookup with a fence of its own takes over.
 use super::Step;
 use crate::{
-    gateway::state::calls::GuardRecord,
+    gateway::state::{Gateway, calls::GuardRecord},
     operation::state::tables::ApprovalRecord,
     state::{ApplyContext, State},
 };
@@ -42,40 +42,9 @@ fn with_fields(command: &Json, of_guard: &Json) -> Json {
 }
 
 impl State {
-    fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
-        self.gateway.call(id)?.guard.as_deref()
-    }
-
-    fn update_guard(&mut self, id: OperationId, change: impl FnOnce(&mut GuardRecord)) {
-        self.gateway.calls_mut().update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
-    }
-
-    /// Records what a claim states about its route. A gateway that states nothing would not pass on the guard's answer.
-    pub(in crate::gateway) fn note_guarded_route(
-        &mut self,
-        id: OperationId,
-        route: Option<GuardedRoute>,
-        is_new: bool,
-    ) {
-        if route.is_some() || self.guard_record(id).is_some() {
-            self.update_guard(id, |record| {
-                record.asks_first = route.is_some() && (is_new || record.asks_first);
-                record.route = route;
-            });
-        }
-    }
-
-    /// Returns the actions and the scopes that a write's automatic lease includes besides its own.
-    pub(super) fn guarded_reach(&self, operation: &Operation) -> (Vec<Action>, Vec<Scope>) {
-        let Some(record) = self.guard_record(operation.id) else { return (Vec::new(), Vec::new()) };
-        let GuardedRoute { actions, mut scopes } = record.route.clone().unwrap_or_default();
-        scopes.extend_from_slice(&record.demanded_scopes);
-        (actions, scopes)
-    }
-
     /// Whether policy holds a copy that is about to start. The start charges any budget, which changes the answer.
     pub(super) fn is_held_at_guard(&self, step: &Step<'_>, operation: &Operation) -> bool {
-        self.guard_record(operation.id).is_some_and(|record| {
+        self.gateway.guard_record(operation.id).is_some_and(|record| {
             let requirements = self.requirements_before_guard(operation, step.run);
             (record.is_held && !operation.has_not_begun())
                 || requirements.is_ok_and(|it| !it.needs_no_approval())
@@ -84,13 +53,13 @@ impl State {
 
     /// Records the terms of a copy that has started. `operation` is from before that.
     pub(super) fn record_guarded_copy(&mut self, operation: &Operation, is_held: bool) {
-        let Some(record) = self.guard_record(operation.id) else { return };
+        let Some(record) = self.gateway.guard_record(operation.id) else { return };
         let is_resend = !operation.has_not_begun();
         let can_fence = !is_resend || record.can_fence;
 
         let needs_lookup = can_fence && (is_resend || (is_held && operation.approval.is_none()));
         let lookup_fence = needs_lookup.then(|| self.lessor.take_fence());
-        self.update_guard(operation.id, |record| {
+        self.gateway.update_guard(operation.id, |record| {
             (record.is_held, record.can_fence, record.lookup_fence) = (is_held, can_fence, lookup_fence);
         });
     }
@@ -98,7 +67,7 @@ impl State {
     /// Returns the terms of a write's latest attempt, if its guard has a say in the approval.
     #[must_use]
     pub fn guarded_attempt(&self, id: OperationId) -> Option<GuardedAttempt> {
-        let &GuardRecord { is_held, lookup_fence, fingerprint, .. } = self.guard_record(id)?;
+        let &GuardRecord { is_held, lookup_fence, fingerprint, .. } = self.gateway.guard_record(id)?;
         Some(GuardedAttempt {
             is_held,
             attempts: self.gateway.call(id)?.attempts.clone(),
@@ -116,7 +85,7 @@ impl State {
         is_conclusive: bool,
         apply: &mut ApplyContext,
     ) -> bool {
-        if self.write_record(operation.id).is_none() {
+        if self.gateway.write_record(operation.id).is_none() {
             return false;
         }
 
@@ -140,7 +109,7 @@ impl State {
             && let Some(record) = self.operations.approval(id)
         {
             let record = ApprovalRecord { state: ApprovalState::Superseded, ..record.as_ref().clone() };
-            self.store_approval(id, record, apply);
+            self.operations.store_approval(id, record, apply, self.features(), self.log_ms);
         }
     }
 
@@ -148,6 +117,7 @@ impl State {
     /// must still name every scope that the route declares.
     fn needed_covers(&self, operation: &Operation, mut covers: Vec<Scope>) -> Vec<Scope> {
         let declares_none = self
+            .gateway
             .guard_record(operation.id)
             .and_then(|record| record.route.as_ref())
             .is_some_and(|route| route.scopes.is_empty());
@@ -163,7 +133,7 @@ impl State {
 
     fn meet_demand(&mut self, operation: &mut Operation, demand: GuardDemand) {
         match demand {
-            GuardDemand::Lease(scopes) => self.update_guard(operation.id, |record| {
+            GuardDemand::Lease(scopes) => self.gateway.update_guard(operation.id, |record| {
                 record.demanded_scopes.retain(|known| !scopes.contains(known));
                 record.demanded_scopes.splice(..0, scopes);
                 record.demanded_scopes.truncate(MAX_DEMANDED_SCOPES);
@@ -177,7 +147,7 @@ impl State {
                 summary,
                 fingerprint,
             }) => {
-                self.update_guard(operation.id, |record| {
+                self.gateway.update_guard(operation.id, |record| {
                     (record.asks_first, record.fingerprint) = (false, fingerprint);
                 });
                 (operation.further_actions, operation.summary) = (further_actions, summary);
@@ -187,6 +157,39 @@ impl State {
                 }
             }
         }
+    }
+}
+
+impl Gateway {
+    fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
+        self.call(id)?.guard.as_deref()
+    }
+
+    fn update_guard(&mut self, id: OperationId, change: impl FnOnce(&mut GuardRecord)) {
+        self.calls_mut().update(id, |call| change(call.guard.get_or_insert_with(Box::default)));
+    }
+
+    /// Records what a claim states about its route. A gateway that states nothing would not pass on the guard's answer.
+    pub(in crate::gateway) fn note_guarded_route(
+        &mut self,
+        id: OperationId,
+        route: Option<GuardedRoute>,
+        is_new: bool,
+    ) {
+        if route.is_some() || self.guard_record(id).is_some() {
+            self.update_guard(id, |record| {
+                record.asks_first = route.is_some() && (is_new || record.asks_first);
+                record.route = route;
+            });
+        }
+    }
+
+    /// Returns the actions and the scopes that a write's automatic lease includes besides its own.
+    pub(super) fn guarded_reach(&self, operation: &Operation) -> (Vec<Action>, Vec<Scope>) {
+        let Some(record) = self.guard_record(operation.id) else { return (Vec::new(), Vec::new()) };
+        let GuardedRoute { actions, mut scopes } = record.route.clone().unwrap_or_default();
+        scopes.extend_from_slice(&record.demanded_scopes);
+        (actions, scopes)
     }
 
     /// Whether an operation's next request for approval is the one that its guard has just named.

@@ -45,7 +45,7 @@ fn add_entry(entries: &mut Vec<WriteSetEntry>, entry: WriteSetEntry) {
 impl State {
     /// Returns a write's automatic lease, if it is waiting or held.
     pub(super) fn automatic_lease(&self, id: OperationId) -> Option<LeaseId> {
-        self.write_record(id)?.progress.lease.filter(|lease| self.lessor.is_automatic(*lease))
+        self.gateway.write_record(id)?.progress.lease.filter(|lease| self.lessor.is_automatic(*lease))
     }
 
     /// Returns a lease of the run that covers some of a write, and the resources that none covers.
@@ -115,7 +115,7 @@ impl State {
             self.may_wait(arriving)?;
         }
         self.lessor.mark_automatic(id, operation.id);
-        self.update_write(operation.id, |record| record.progress.lease = Some(id));
+        self.gateway.update_write(operation.id, |record| record.progress.lease = Some(id));
         if is_blocked {
             self.add_waiter(tenant.clone(), run, request, None, apply);
             if self.features().overtakes_own_waiters()
@@ -154,7 +154,7 @@ impl State {
         operation: &Operation,
         resources: &[&ResourceId],
     ) -> Result<Vec<WriteSetEntry>, Refusal> {
-        let (mut actions, scopes) = self.guarded_reach(operation);
+        let (mut actions, scopes) = self.gateway.guarded_reach(operation);
         actions.retain(|action| *action != operation.action);
         actions.insert(0, operation.action.clone());
         let actions = Actions::new(actions).unwrap_or(Actions::ANY);
@@ -222,7 +222,7 @@ impl State {
             needs_subtree || self.lessor.own_overlap(&operation.tenant, run, scope).is_none()
         });
         let scopes: Vec<_> = whole.into_iter().chain((!needs_subtree).then(|| resource.scope())).collect();
-        let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
+        let creates = self.gateway.write_record(operation.id).is_some_and(WriteRecord::creates);
         let modes = [(!creates).then_some(Mode::Exclusive), (!needs_subtree).then_some(Mode::Optimistic)];
         let mut refusal = Refusal::OutOfScope(resource.clone());
         for (mode, scope) in
@@ -243,7 +243,8 @@ impl State {
 
     /// Rejects a write that would change a child on which another run has a lease.
     pub(super) fn check_children(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
-        let covers_children = self.write_record(operation.id).is_some_and(|it| it.rules.covers_children);
+        let covers_children =
+            self.gateway.write_record(operation.id).is_some_and(|it| it.rules.covers_children);
         for resource in operation.resources().filter(|_| covers_children) {
             let Some(scope) = subtree(resource) else { continue };
             let write_set = [WriteSetEntry { scope, mode: Mode::Optimistic, actions: Actions::ANY }];

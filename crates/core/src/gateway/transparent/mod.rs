@@ -21,7 +21,10 @@ use super::{
     command::WriteIds,
     keys::has_same_details,
     results::reply,
-    state::transparent_writes::{WriteProgress, WriteRecord},
+    state::{
+        Gateway,
+        transparent_writes::{WriteProgress, WriteRecord},
+    },
 };
 use crate::{
     access::{RequestContext, owner_of},
@@ -92,19 +95,9 @@ impl NotSent<'_> {
 }
 
 impl State {
-    pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
-        self.gateway.call(id)?.write.as_deref()
-    }
-
     /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
     pub(crate) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
         self.lessor.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
-    }
-
-    fn update_write(&mut self, id: OperationId, change: impl FnOnce(&mut WriteRecord)) {
-        if self.write_record(id).is_some() {
-            self.gateway.calls_mut().update(id, |call| call.write.as_deref_mut().map_or((), change));
-        }
     }
 
     /// Unlike other requests, a rejected step has an effect: the write leaves the queue, and its operation records why.
@@ -136,7 +129,7 @@ impl State {
         }
         if let (Err(refusal), Some(id)) = (&result, operation)
             && self.operations.get(id).is_some_and(|operation| operation.tenant == *tenant)
-            && self.write_record(id).is_some_and(|record| {
+            && self.gateway.write_record(id).is_some_and(|record| {
                 (record.run, record.request) == (run, write.request) && write.step >= record.next_step
             })
         {
@@ -154,7 +147,8 @@ impl State {
     ) -> Result<Success, Refusal> {
         let Step { context, run, write, .. } = *step;
         let identity = (!write.has_key && write.operation.is_none()).then(|| Digest::of(&write.identity));
-        if let Some(earlier) = identity.and_then(|identity| self.awaited_delivery(run, identity, self.log_ms))
+        if let Some(earlier) =
+            identity.and_then(|identity| self.gateway.awaited_delivery(run, identity, self.log_ms))
         {
             return follow(step, earlier);
         }
@@ -172,7 +166,7 @@ impl State {
                 ..reply(GatewayStatus { check, ..GatewayStatus::default() })
             });
         }
-        self.note_locked_write((context.subject.tenant()?, run), write, ids.operation);
+        self.gateway.note_locked_write((context.subject.tenant()?, run), write, ids.operation);
         let own = RequestContext::new(context.subject.clone(), context.wall, None);
         let key = claim.key.clone();
         let done = self
@@ -180,7 +174,7 @@ impl State {
             .inspect_err(|refusal| self.record_denied_push(step, key, ids, refusal, apply))?;
         let found = if let Reply::Gateway(status) = &done.reply { status.operation.as_ref() } else { None };
         let Some(operation) = found.filter(|operation| self.is_gateway_call(operation.id)) else {
-            self.await_delivery(run, identity);
+            self.gateway.await_delivery(run, identity, self.log_ms);
             return Ok(done);
         };
         let is_same = is_same_request(operation, step, ids.fingerprint);
@@ -229,7 +223,7 @@ impl State {
             return Ok(None);
         }
         self.sweep_retries(step.run);
-        self.check_retry_capacity(step)?;
+        self.gateway.check_retry_capacity(step)?;
         self.check_job_capacity(step.run, step.write)?;
         if !self.features().checks_objects() {
             return self.check_new_reads((tenant, step.run), step.write, claim).map(|()| None);
@@ -273,7 +267,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let (write, operation) = (step.write, self.operation_of(&step.context.subject, id).map(Arc::clone)?);
-        let record = self.write_record(id);
+        let record = self.gateway.write_record(id);
         let is_own = record.is_some_and(|record| (record.run, record.request) == (step.run, write.request));
         let attempts = self.gateway.call(id).map_or(&[][..], |call| &call.attempts);
         if write.withdrawal.is_some() && attempts.contains(&write.attempt) {
@@ -304,11 +298,11 @@ impl State {
         if !is_own {
             self.attach_request(step, &operation, apply);
         }
-        self.update_write(id, |record| record.next_step = write.step);
+        self.gateway.update_write(id, |record| record.next_step = write.step);
         // The gateway decides on a resend from the stored response, which it has not seen before the first step.
         // A request without `check` would send a copy without the pin, or with another key.
-        let is_same_copy =
-            write.check.is_some() || !(self.has_pinned_copy(&operation) || operation.upstream_key.is_some());
+        let is_same_copy = write.check.is_some()
+            || !(self.gateway.has_pinned_copy(&operation) || operation.upstream_key.is_some());
         let may_start = operation.state == OperationState::Queued
             || (write.operation.is_some() && is_same_copy && self.may_resend(&operation, apply.wall));
         if operation.state != OperationState::Unknown || may_start {
@@ -328,7 +322,7 @@ impl State {
     /// Makes a request the one that executes an operation.
     fn attach_request(&mut self, step: &Step<'_>, operation: &Operation, apply: &mut ApplyContext) {
         let (run, write, id) = (step.run, step.write, operation.id);
-        if self.write_record(id).is_some_and(|earlier| earlier.run != run) {
+        if self.gateway.write_record(id).is_some_and(|earlier| earlier.run != run) {
             self.release_automatic_lease(id, apply);
         }
         let record = WriteRecord {
@@ -342,9 +336,12 @@ impl State {
                 .resources()
                 .map(|resource| self.gateway.run_histories().basis(run, resource))
                 .collect(),
-            progress: self.write_record(id).map_or_else(WriteProgress::default, |earlier| earlier.progress),
+            progress: self
+                .gateway
+                .write_record(id)
+                .map_or_else(WriteProgress::default, |earlier| earlier.progress),
         };
-        self.expect_retry(operation, &record, write.check.as_ref());
+        self.gateway.expect_retry(operation, &record, write.check.as_ref(), self.features());
         self.gateway.calls_mut().update(id, |call| call.write = Some(Box::new(record)));
         if self.features().checks_objects() {
             self.capture_bases(step, operation);
@@ -363,7 +360,7 @@ impl State {
             if let Some(blocker) = self.write_blocker(operation) {
                 return Err(blocker.into());
             }
-            self.update_write(id, |record| record.next_step = write.step.saturating_add(1));
+            self.gateway.update_write(id, |record| record.next_step = write.step.saturating_add(1));
             self.abandon_write(id, NotSent::Withdrawn(why), apply);
             return Ok(reply(self.status_of(id, apply.wall)));
         }
@@ -419,7 +416,7 @@ impl State {
             self.record_commit_owners(&operation.tenant, id, step);
         }
         let until_ms = self.log_ms.saturating_add(write.timeout_ms);
-        self.update_write(id, |record| {
+        self.gateway.update_write(id, |record| {
             (record.next_step, record.progress.sending_until_ms) =
                 (write.step.saturating_add(1), Some(until_ms));
         });
@@ -432,7 +429,7 @@ impl State {
     /// Ends a request that sent nothing. An operation without a key or an approval has no further use.
     fn abandon_write(&mut self, id: OperationId, why: NotSent<'_>, apply: &mut ApplyContext) {
         self.leave_write_queue(id, apply);
-        let has_key = self.write_record(id).is_none_or(|record| record.has_key);
+        let has_key = self.gateway.write_record(id).is_none_or(|record| record.has_key);
         let Some(operation) = self.operations.get(id).filter(|operation| operation.has_not_begun()) else {
             return;
         };
@@ -449,10 +446,22 @@ impl State {
         if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {
             return self.operations.put(operation);
         }
-        self.supersede_approval_of(&operation, None, apply);
+        self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
         operation.state = OperationState::Canceled;
         (operation.cancel_reason, operation.ended_at) = (Some(reason), Some(apply.wall));
         self.store_operation(operation, apply);
+    }
+}
+
+impl Gateway {
+    pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
+        self.call(id)?.write.as_deref()
+    }
+
+    fn update_write(&mut self, id: OperationId, change: impl FnOnce(&mut WriteRecord)) {
+        if self.write_record(id).is_some() {
+            self.calls_mut().update(id, |call| call.write.as_deref_mut().map_or((), change));
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 use super::Step;
 use crate::{
     gateway::state::{
+        Gateway,
         calls::SentPositions,
         read_positions::{DatabaseOf, Positions, ReadTime},
     },
@@ -62,7 +63,8 @@ impl State {
             serial: self.gateway.bases_mut().next_serial(run),
             last_mark,
         };
-        self.change_history(&worker, |history| history.positions.record(upstream, read, time, database_of));
+        self.jobs
+            .change_history(&worker, |history| history.positions.record(upstream, read, time, database_of));
     }
 
     /// Returns the positions that a write would send now, and the ID that keeps its own changes from conflicting.
@@ -119,10 +121,6 @@ impl State {
         }
     }
 
-    pub(in crate::gateway) fn captured_positions(&self, id: OperationId) -> Option<String> {
-        Some(self.gateway.call(id)?.positions.as_ref()?.header.clone())
-    }
-
     /// The response to a create shows the new row, so a run that starts with one gets its oldest position there.
     pub(in crate::gateway) fn record_written_positions(&mut self, operation: &Operation, header: &str) {
         let Some(sent) = self.gateway.call(operation.id).and_then(|call| call.positions.as_deref()) else {
@@ -130,7 +128,7 @@ impl State {
         };
         let (upstream, is_first) = (sent.upstream, sent.is_empty);
 
-        if let Some(run) = self.write_record(operation.id).map(|record| record.run)
+        if let Some(run) = self.gateway.write_record(operation.id).map(|record| record.run)
             && is_first
             && self.is_active_in(&operation.tenant, run)
         {
@@ -140,5 +138,11 @@ impl State {
                 &Positions::parse(header, self.database_of()).without_direct_reads(),
             );
         }
+    }
+}
+
+impl Gateway {
+    pub(in crate::gateway) fn captured_positions(&self, id: OperationId) -> Option<String> {
+        Some(self.call(id)?.positions.as_ref()?.header.clone())
     }
 }

@@ -45,7 +45,7 @@ impl State {
         let tenant = subject.tenant.as_ref().filter(|_| self.check_allowed(subject, resource, &[]).is_ok());
         let Some(tenant) = tenant else { return Vec::new() };
         let is_queued = |operation: &Operation| {
-            self.write_record(operation.id).is_some_and(|record| record.progress.ticket.is_some())
+            self.gateway.write_record(operation.id).is_some_and(|record| record.progress.ticket.is_some())
         };
         // Every read of a resource comes here, and the search seeks the index once for each path segment.
         let mut open = Vec::new();

@@ -15,7 +15,7 @@ impl State {
     pub(crate) fn schedule_retirement(&mut self, tenant: &Tenant, id: OperationId) {
         let until_ms = self.retention_of(tenant).until_ms(self.log_ms);
         self.gateway.calls_mut().update(id, |call| call.deadline_ms = Some(until_ms));
-        self.settle_retry(id);
+        self.gateway.settle_retry(id, self.log_ms);
     }
 
     /// Makes the oldest settled writes of a tenant due at once, if it has too many.
@@ -39,7 +39,7 @@ impl State {
         let record = self.gateway.calls_mut().remove(id).and_then(|call| call.write);
         // It can no longer be resent, so the retry of a repeatable write must be a new one.
         if let Some(record) = record.filter(|it| it.rules.is_resendable && !it.rules.deduplicates) {
-            self.close_retry(record.run, record.identity, id);
+            self.gateway.close_retry(record.run, record.identity, id);
         }
         if let Some(mut operation) = self.operations.get(id).map(|it| it.as_ref().clone()) {
             operation.ended_at = Some(apply.wall);

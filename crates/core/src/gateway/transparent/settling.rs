@@ -3,6 +3,7 @@ use super::NotSent;
 use crate::{
     access::RequestContext,
     gateway::state::{
+        Gateway,
         calls::CallRecord,
         transparent_writes::{Hold, WriteRecord},
     },
@@ -56,7 +57,7 @@ impl State {
                 }
             }
             Succeeded | Failed | Canceled => {
-                self.end_push(&operation.tenant, id, operation.state != Succeeded && !is_possible);
+                self.gateway.end_push(&operation.tenant, id, operation.state != Succeeded && !is_possible);
                 let is_final = matches!(effect, Some(AttemptEffect::Written(written)) if written.is_final);
                 let is_pending =
                     matches!(effect, Some(AttemptEffect::Written(written)) if written.is_pending);
@@ -116,18 +117,11 @@ impl State {
         self.end_retry(operation, record);
     }
 
-    /// Records that the gateway has finished sending the latest copy. Returns whether that is news.
-    pub(crate) fn finish_sending(&mut self, id: OperationId) -> bool {
-        let was_sending = self.write_record(id).is_some_and(|it| it.progress.sending_until_ms.is_some());
-        self.update_write(id, |record| record.progress.sending_until_ms = None);
-        was_sending
-    }
-
     /// Holds back overlapping writes until the latest copy of an unknown one has settled.
     pub(crate) fn hold_unknown(&mut self, id: OperationId, apply: &mut ApplyContext) {
         let operation = self.operations.get(id).filter(|it| it.state == Unknown && !it.is_settled);
         let Some((mut operation, record)) =
-            operation.map(|it| it.as_ref().clone()).zip(self.write_record(id).cloned())
+            operation.map(|it| it.as_ref().clone()).zip(self.gateway.write_record(id).cloned())
         else {
             return;
         };
@@ -177,23 +171,23 @@ impl State {
         if !planted::has_write_bug(WriteBug::SettlingIsNoChange) {
             self.record_change(&operation, self.gateway.call(id).cloned().as_ref(), apply);
         }
-        self.advance_versions(&operation);
+        self.gateway.advance_versions(&operation);
         let version = self.gateway.versions().counter();
-        self.update_write(id, |record| record.progress.settled_version = Some(version));
+        self.gateway.update_write(id, |record| record.progress.settled_version = Some(version));
         let tenant = operation.tenant.clone();
         self.operations.put(operation);
         if self.features().retires_settled_writes() {
             self.schedule_retirement(&tenant, id);
             self.limit_settled(&tenant);
         }
-        if self.write_record(id).is_some_and(|record| record.progress.ticket.is_none()) {
+        if self.gateway.write_record(id).is_some_and(|record| record.progress.ticket.is_none()) {
             self.release_automatic_lease(id, apply);
         }
     }
 
     /// Whether a repeatable write has settled and another has followed it. A further copy would be a second effect.
     pub(crate) fn is_overtaken(&self, id: OperationId) -> bool {
-        let Some((call, record)) = self.gateway.call(id).zip(self.write_record(id)) else {
+        let Some((call, record)) = self.gateway.call(id).zip(self.gateway.write_record(id)) else {
             return false;
         };
         let operation = self.operations.get(id).filter(|operation| operation.is_settled);
@@ -227,5 +221,14 @@ impl State {
             self.operations.put(operation);
         }
         Some(*id)
+    }
+}
+
+impl Gateway {
+    /// Records that the gateway has finished sending the latest copy. Returns whether that is news.
+    pub(crate) fn finish_sending(&mut self, id: OperationId) -> bool {
+        let was_sending = self.write_record(id).is_some_and(|it| it.progress.sending_until_ms.is_some());
+        self.update_write(id, |record| record.progress.sending_until_ms = None);
+        was_sending
     }
 }

@@ -38,7 +38,7 @@ impl State {
         for (identity, operation) in
             undone.map(|(identity, it, _)| (identity, it.operation)).collect::<Vec<_>>()
         {
-            self.close_retry(run, identity, operation);
+            self.gateway.close_retry(run, identity, operation);
         }
     }
 
@@ -64,7 +64,7 @@ impl State {
         let is_stuck = self
             .operations
             .get(earlier.operation)
-            .is_some_and(|it| it.is_settled && self.has_pinned_copy(it));
+            .is_some_and(|it| it.is_settled && self.gateway.has_pinned_copy(it));
         is_stuck || !self.gateway.versions().is_current(tenant, updated, earlier.ended_version)
     }
 

@@ -69,7 +69,7 @@ impl State {
     pub fn write_wait(&self, run: RunId, wait: &GatewayWait, log_ms: u64) -> Option<WriteWait> {
         let (id, tenant) = (wait.operation?, &self.lessor.run(run)?.tenant);
         let operation = self.operations.get(id).filter(|operation| operation.tenant == *tenant);
-        let record = operation.and_then(|_| self.write_record(id));
+        let record = operation.and_then(|_| self.gateway.write_record(id));
         let ticket = record.and_then(|record| record.progress.ticket);
         if record.is_none_or(|record| (record.run, record.request) != (run, wait.request)) || ticket.is_none()
         {
@@ -78,7 +78,7 @@ impl State {
                     .is_some_and(|it| it.state == OperationState::Running && self.is_gateway_call(id))
                 || wait
                     .identity
-                    .is_some_and(|it| self.awaited_delivery(run, Digest::of(&it), log_ms).is_some());
+                    .is_some_and(|it| self.gateway.awaited_delivery(run, Digest::of(&it), log_ms).is_some());
             return is_busy.then_some(WriteWait { operation: id, ticket: None, is_bounded: true });
         }
         let operation = operation?;
@@ -92,7 +92,7 @@ impl State {
 
     /// Returns the arrival number of a write that waits, but no longer for a lease.
     pub(crate) fn write_position(&self, id: OperationId) -> Option<Seq> {
-        let progress = self.write_record(id)?.progress;
+        let progress = self.gateway.write_record(id)?.progress;
         let has_lease = progress
             .lease
             .is_none_or(|lease| !self.lessor.is_waiting(lease) && self.lessor.ended_wait(lease).is_none());
@@ -109,14 +109,15 @@ impl State {
             Ticket { operation: id, seq, until_ms: 0 },
             &mut self.deadlines,
         );
-        self.update_write(id, |record| (record.progress.ticket, record.progress.lease) = (Some(name), lease));
+        self.gateway
+            .update_write(id, |record| (record.progress.ticket, record.progress.lease) = (Some(name), lease));
         self.keep_ticket_alive(name, self.log_ms);
         name
     }
 
     pub(super) fn remove_ticket(&mut self, id: OperationId) -> Option<(LeaseId, Seq)> {
-        let name = self.write_record(id)?.progress.ticket?;
-        self.update_write(id, |record| record.progress.ticket = None);
+        let name = self.gateway.write_record(id)?.progress.ticket?;
+        self.gateway.update_write(id, |record| record.progress.ticket = None);
         self.drop_ticket(name).map(|ticket| (name, ticket.seq))
     }
 

@@ -111,7 +111,7 @@ impl State {
             let (number, is_adopted) =
                 (owner.view.number, owner.adopted.as_ref().is_some_and(|it| it.key == claim.key));
             if history.is_running(owner) {
-                self.change_history(&worker, |history| {
+                self.jobs.change_history(&worker, |history| {
                     let entry = history.entry_mut(number);
                     entry.begin_recorded_write();
                     entry.client_key = entry.client_key.or(is_adopted.then(|| Digest::of(&claim.key)));
@@ -127,15 +127,15 @@ impl State {
             Ok(Some(entry)) => entry.view.number,
             Ok(None) => return Ok(()),
             Err(refusal) => {
-                self.change_history(&worker, |history| history.expect_writes(&claim.key));
+                self.jobs.change_history(&worker, |history| history.expect_writes(&claim.key));
                 return Err(worker.reject(refusal));
             }
         };
-        self.change_history(&worker, |history| history.entry_mut(number).begin_recorded_write());
+        self.jobs.change_history(&worker, |history| history.entry_mut(number).begin_recorded_write());
 
         // The step must not finish as if the write had been made, even if its function ignores the error.
         self.adopt_write(&worker, number, claim, apply).map_err(|refusal| {
-            self.change_history(&worker, |history| history.entry_mut(number).view.is_rejected = true);
+            self.jobs.change_history(&worker, |history| history.entry_mut(number).view.is_rejected = true);
             worker.reject(refusal)
         })
     }
@@ -147,7 +147,7 @@ impl State {
         claim: &mut GatewayClaim,
         apply: &mut ApplyContext,
     ) -> Result<(), HistoryRefusal> {
-        let (history, client_key) = (self.history_of(worker), Digest::of(&claim.key));
+        let (history, client_key) = (self.jobs.history_of(worker), Digest::of(&claim.key));
         let entry = history.entry(number);
 
         // After a success in the same call, an equal request with another key can be meant as a second write.
@@ -157,7 +157,8 @@ impl State {
             entry.adopted.as_ref().filter(|it| may_continue && it.request == request_of(claim))
         {
             claim.key.clone_from(&adopted.key);
-            self.change_history(worker, |history| history.entry_mut(number).client_key = Some(client_key));
+            self.jobs
+                .change_history(worker, |history| history.entry_mut(number).client_key = Some(client_key));
             return Ok(());
         }
 
@@ -168,14 +169,17 @@ impl State {
         let operation = entry.view.operation.and_then(|id| self.operations.get(id));
         let is_waiting = operation.is_some_and(|operation| {
             operation.state == OperationState::AwaitingApproval
-                || self.write_record(operation.id).is_some_and(|write| write.progress.ticket.is_some())
+                || self
+                    .gateway
+                    .write_record(operation.id)
+                    .is_some_and(|write| write.progress.ticket.is_some())
         });
         if has_other_key && is_waiting {
             return Err(HistoryRefusal::Written(entry.label()));
         }
 
         self.cancel_operation_of(worker.assignment, number, apply);
-        self.change_history(worker, |history| history.adopt(number, claim));
+        self.jobs.change_history(worker, |history| history.adopt(number, claim));
         Ok(())
     }
 
@@ -184,7 +188,7 @@ impl State {
         if let Some((worker, history)) = self.job_of(run)
             && let Some(number) = history.entry_of_key(key).map(|entry| entry.view.number)
         {
-            self.change_history(&worker, |history| {
+            self.jobs.change_history(&worker, |history| {
                 let view = &mut history.entry_mut(number).view;
                 (view.is_stale, view.resource) = (true, Some(resource.clone()));
             });

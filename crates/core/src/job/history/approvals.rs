@@ -48,7 +48,7 @@ impl State {
         let OperationReply::Operation(shown) = &mut **reply else { return Ok(claimed) };
 
         let id = shown.id;
-        self.change_history(worker, |history| history.entry_mut(number).approval_operation = Some(id));
+        self.jobs.change_history(worker, |history| history.entry_mut(number).approval_operation = Some(id));
         if shown.state == OperationState::Queued {
             // If it has to wait for a gateway write, it stays queued and the worker claims it again.
             self.start_operation(context, id, Some(worker.lease), apply).ok();
@@ -75,7 +75,14 @@ impl State {
         let (is_done, is_spent) = (entry.view.outcome == HistoryOutcome::Done, entry.is_spent);
 
         if is_done && operation.state != OperationState::AwaitingApproval {
-            self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
+            self.operations.end_approval_of(
+                &operation,
+                ApprovalState::Consumed,
+                None,
+                apply,
+                self.features(),
+                self.log_ms,
+            );
             self.end_operation(operation, OperationState::Succeeded, None, apply);
         } else if operation.has_not_begun() {
             if is_done || is_spent {
@@ -117,7 +124,7 @@ impl State {
                 view.is_stale || view.status == Some(PRECONDITION_FAILED)
             });
             let moved = if is_stale { self.outdated_resource(&operation) } else { None };
-            self.supersede_approval_of(&operation, moved, apply);
+            self.operations.supersede_approval_of(&operation, moved, apply, self.features(), self.log_ms);
             self.mark_canceled(operation, CancelReason::Requested, None, apply);
         }
     }

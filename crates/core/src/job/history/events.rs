@@ -2,10 +2,14 @@
 use super::Worker;
 use crate::{
     access::{RequestContext, done},
-    job::state::records::{CallState, History},
+    job::state::{
+        Jobs,
+        records::{CallState, History},
+    },
     limits,
     outcome::{Refusal, Reply, Success},
     state::{ApplyContext, State},
+    upgrade::features::Features,
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{
@@ -118,7 +122,7 @@ impl State {
         }
         let is_retry = matches!(event, HistoryEvent::End(end) if history.call(end.step.as_str()).is_some_and(|call| call.sequence == request.sequence));
 
-        let number = self.change_history(&worker, |history| history.record_event(&worker, request));
+        let number = self.jobs.change_history(&worker, |history| history.record_event(&worker, request));
         self.update_attention(&worker, number.as_ref().err(), earlier_loss, apply);
         let number = number.map_err(|refusal| worker.reject(refusal))?;
 
@@ -143,19 +147,21 @@ impl State {
             HistoryEvent::Mark(_) => update.mark = Some(self.mark_reads(&worker)),
             HistoryEvent::Repeat(step) => {
                 if !self.features().tolerates_retried_steps()
-                    || self.history_of(&worker).repeated.contains_key(step)
+                    || self.jobs.history_of(&worker).repeated.contains_key(step)
                 {
                     self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply);
                 }
             }
-            HistoryEvent::Send(send) if send.target.is_some() => self.note_writer(id, worker.run),
+            HistoryEvent::Send(send) if send.target.is_some() => {
+                self.jobs.note_writer(id, worker.run, self.features())
+            }
             HistoryEvent::Begin(_) | HistoryEvent::Send(_) | HistoryEvent::Adopt(_) => {}
         }
 
         self.note_applied_writes(id);
-        self.note_activity(&worker);
+        self.jobs.note_activity(&worker, self.features(), self.log_ms);
 
-        let history = self.history_of(&worker);
+        let history = self.jobs.history_of(&worker);
         if let Some(entry) = number.map(|number| history.entry(number)) {
             update.entry = Some(history.view(entry, self.log_ms));
             if matches!(event, HistoryEvent::Begin(_)) {
@@ -170,7 +176,7 @@ impl State {
         if !self.features().approves_guarded_writes() {
             return;
         }
-        if self.history_of(worker).entry(number).view.is_finished {
+        if self.jobs.history_of(worker).entry(number).view.is_finished {
             self.lessor.note_progress(worker.lease, self.log_ms, &mut self.deadlines);
         }
 
@@ -180,25 +186,9 @@ impl State {
         }
     }
 
-    /// Records that a worker does more than renew its lease, so that it is not reported as hung.
-    pub(super) fn note_activity(&mut self, worker: &Worker) {
-        if self.features().notes_job_activity() {
-            let now_ms = self.log_ms;
-            self.jobs.update_history(worker.assignment, |history| history.active_ms = Some(now_ms));
-        }
-    }
-
-    pub(super) fn history_of(&self, worker: &Worker) -> &History {
-        self.jobs.history(worker.assignment).expect("the job is strict")
-    }
-
-    pub(crate) fn change_history<T>(&mut self, worker: &Worker, change: impl FnOnce(&mut History) -> T) -> T {
-        self.jobs.update_history(worker.assignment, change).expect("the job is strict")
-    }
-
     fn mark_reads(&mut self, worker: &Worker) -> u64 {
         let bases = self.gateway.bases().of(worker.run).cloned();
-        self.change_history(worker, |history| history.reads.mark(bases.as_ref()))
+        self.jobs.change_history(worker, |history| history.reads.mark(bases.as_ref()))
     }
 
     fn update_attention(
@@ -208,7 +198,7 @@ impl State {
         earlier_loss: Option<u64>,
         apply: &mut ApplyContext,
     ) {
-        let (id, history) = (worker.assignment, self.history_of(worker));
+        let (id, history) = (worker.assignment, self.jobs.history_of(worker));
         let (cause, step) = if let Some(HistoryRefusal::OtherArguments(step)) = refusal {
             (AttentionCause::OtherArguments, step.clone())
         } else if let Some(HistoryRefusal::RepeatedEarlier(step)) = refusal {
@@ -230,26 +220,44 @@ impl State {
         end: &EndStep,
         apply: &mut ApplyContext,
     ) -> HistoryUpdate {
-        let entry = self.history_of(worker).entry(number);
+        let entry = self.jobs.history_of(worker).entry(number);
         if entry.is_draft() {
             let mark = self.mark_reads(worker);
-            self.change_history(worker, |history| history.pin_draft(number, mark));
+            self.jobs.change_history(worker, |history| history.pin_draft(number, mark));
             return HistoryUpdate::default();
         }
         if entry.view.is_finished || !entry.is_unwritten() {
             return HistoryUpdate::default();
         }
 
-        let inherited = self.history_of(worker).reads.inherited;
+        let inherited = self.jobs.history_of(worker).reads.inherited;
         let is_unread = entry.view.resource.as_ref().zip(self.gateway.bases().of(worker.run)).is_some_and(
             |(object, bases)| bases.of_object(object.as_str()).all(|basis| basis.serial <= inherited),
         );
-        let recovery = self.change_history(worker, |history| {
+        let recovery = self.jobs.change_history(worker, |history| {
             history.recover_from_rejection(worker, number, end.stale.as_deref(), is_unread)
         });
         if let Some(step) = recovery.stuck_at {
             self.raise_attention(worker.assignment, AttentionCause::StaleStep, Some(step), apply);
         }
         HistoryUpdate { reset: recovery.reset, blocked_by: recovery.blocked_by, ..HistoryUpdate::default() }
+    }
+}
+
+impl Jobs {
+    /// Records that a worker does more than renew its lease, so that it is not reported as hung.
+    pub(super) fn note_activity(&mut self, worker: &Worker, features: Features, log_ms: u64) {
+        if features.notes_job_activity() {
+            let now_ms = log_ms;
+            self.update_history(worker.assignment, |history| history.active_ms = Some(now_ms));
+        }
+    }
+
+    pub(super) fn history_of(&self, worker: &Worker) -> &History {
+        self.history(worker.assignment).expect("the job is strict")
+    }
+
+    pub(crate) fn change_history<T>(&mut self, worker: &Worker, change: impl FnOnce(&mut History) -> T) -> T {
+        self.update_history(worker.assignment, change).expect("the job is strict")
     }
 }

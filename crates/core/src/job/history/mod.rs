@@ -13,6 +13,7 @@ mod steps;
 mod writes;
 
 use super::state::{
+    Jobs,
     assignments::Phase,
     records::{CallState, History},
 };
@@ -74,16 +75,10 @@ impl State {
             lease,
             attempt: attempt.number,
             is_resumed: attempt.is_resumed,
-            has_memory: self.has_history_memory(&record.tenant),
+            has_memory: self.jobs.has_history_memory(&record.tenant),
             tolerates_retried_steps: self.features().tolerates_retried_steps(),
         };
         Ok(Some((worker, history)))
-    }
-
-    pub(super) fn has_history_memory(&self, tenant: &Tenant) -> bool {
-        let memory =
-            SharedCapacity { bound: limits::MAX_HISTORY_BYTES, used: self.jobs.records().unfinished_bytes() };
-        memory.allows(self.jobs.records().unfinished_bytes_of(tenant), limits::HISTORY_ENTRY_BYTES)
     }
 
     /// Returns the attempt of a run that holds a strict job.
@@ -114,6 +109,14 @@ impl State {
             }
             Some(_) | None => Ok(()),
         }
+    }
+}
+
+impl Jobs {
+    pub(super) fn has_history_memory(&self, tenant: &Tenant) -> bool {
+        let memory =
+            SharedCapacity { bound: limits::MAX_HISTORY_BYTES, used: self.records().unfinished_bytes() };
+        memory.allows(self.records().unfinished_bytes_of(tenant), limits::HISTORY_ENTRY_BYTES)
     }
 }
 

@@ -3,6 +3,7 @@ use super::Worker;
 use crate::{
     access::RequestContext,
     job::state::{
+        Jobs,
         followers::FollowedOutcome,
         records::{Entry, History},
     },
@@ -161,9 +162,9 @@ impl State {
             return Err(worker.reject(HistoryRefusal::KeyUsed(owner.label())));
         }
         if operation.is_some_and(|operation| operation.run == Some(worker.run)) {
-            self.note_writer(worker.assignment, worker.run);
+            self.jobs.note_writer(worker.assignment, worker.run, self.features());
         }
-        self.note_activity(&worker);
+        self.jobs.note_activity(&worker, self.features(), self.log_ms);
         let followed = operation.map(|operation| self.followed_outcome(operation));
 
         let linked = self.jobs.update_history(worker.assignment, |history| {
@@ -241,7 +242,7 @@ impl State {
             let sender = latest.filter(|attempt| operation.executor.is_some_and(|it| it.run == attempt.run));
             let (sender, run) = sender.map(|attempt| (attempt.number, attempt.run)).unzip();
             if let Some(run) = run {
-                self.note_writer(id, run);
+                self.jobs.note_writer(id, run, self.features());
             }
 
             self.jobs.update_history(id, |history| {
@@ -261,22 +262,6 @@ impl State {
         if operation.state.is_terminal() {
             self.jobs.remove_followers(operation.id);
         }
-    }
-
-    /// Updates the entries of a job that has returned from the archive with the changes of their operations since.
-    pub(in crate::job) fn refresh_job_entries(&mut self, id: RunId) {
-        let entries = self.jobs.history(id).into_iter().flat_map(|history| history.entries.values());
-        let change_of =
-            |entry: &Entry| Some((entry.view.number, self.jobs.late_outcome(entry.view.operation?)?));
-        let changes: Vec<_> = entries.filter_map(|entry| change_of(entry)).collect();
-
-        self.jobs.update_history(id, |history| {
-            for (number, followed) in changes {
-                let entry = history.entry_mut(number);
-                entry.follow(followed);
-                entry.report_by_ms = 0;
-            }
-        });
     }
 
     fn followed_outcome(&self, operation: &Operation) -> FollowedOutcome {
@@ -331,8 +316,25 @@ impl State {
             operation.run.is_some_and(|run| self.jobs.assignment_of(run) == Some(id) || is_writer(run))
         };
         if let Some(operation) = operation.filter(|it| it.has_not_begun() && is_own(it)).cloned() {
-            self.supersede_approval_of(&operation, None, apply);
+            self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
             self.mark_canceled(operation.as_ref().clone(), CancelReason::Requested, None, apply);
         }
+    }
+}
+
+impl Jobs {
+    /// Updates the entries of a job that has returned from the archive with the changes of their operations since.
+    pub(in crate::job) fn refresh_job_entries(&mut self, id: RunId) {
+        let entries = self.history(id).into_iter().flat_map(|history| history.entries.values());
+        let change_of = |entry: &Entry| Some((entry.view.number, self.late_outcome(entry.view.operation?)?));
+        let changes: Vec<_> = entries.filter_map(|entry| change_of(entry)).collect();
+
+        self.update_history(id, |history| {
+            for (number, followed) in changes {
+                let entry = history.entry_mut(number);
+                entry.follow(followed);
+                entry.report_by_ms = 0;
+            }
+        });
     }
 }

@@ -134,7 +134,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         // Without a key, a delayed copy could make a step run again that has run again already.
         context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?;
-        let id = self.latest_id(context.subject.tenant()?, id);
+        let id = self.jobs.latest_id(context.subject.tenant()?, id);
         self.check_may_resolve(context, id)?;
         if let Some(done) = self.replay(context, &Owner::Run(id))? {
             return Ok(done);

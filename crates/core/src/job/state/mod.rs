@@ -1,4 +1,4 @@
-//! The state of jobs. `assignment/` decides its transitions.
+//! The state of jobs. The other files of `job/` have its transitions.
 pub(crate) mod assignments;
 mod earlier_ids;
 pub(crate) mod followers;

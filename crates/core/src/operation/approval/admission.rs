@@ -57,7 +57,7 @@ impl State {
                 .into(),
             ));
         }
-        self.check_new_approval(tenant, ApprovalId::from_bits(run.bits()))?;
+        self.operations.check_new_approval(tenant, ApprovalId::from_bits(run.bits()))?;
         Ok(Some(rule.approve_within_ms.unwrap_or(limits::PENDING_APPROVAL_MS)))
     }
 
@@ -115,7 +115,14 @@ impl State {
         }
         let Some(operation) = self.take_admission(run) else { return };
         if state == OperationState::Queued {
-            self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
+            self.operations.end_approval_of(
+                &operation,
+                ApprovalState::Consumed,
+                None,
+                apply,
+                self.features(),
+                self.log_ms,
+            );
             self.end_operation(operation, OperationState::Succeeded, None, apply);
         } else if self.lessor.run(run).is_some_and(|run| run.state == RunState::Active) {
             // The run stores the text, so it must not differ from what older members store.
@@ -130,7 +137,7 @@ impl State {
 
     pub(crate) fn cancel_admission(&mut self, run: RunId, apply: &mut ApplyContext) {
         if let Some(operation) = self.take_admission(run) {
-            self.supersede_approval_of(&operation, None, apply);
+            self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
             self.mark_canceled(operation, CancelReason::RunEnded, None, apply);
         }
     }

@@ -57,7 +57,7 @@ impl State {
         if run.state != RunState::Active {
             return Err(Refusal::RunEnded(request.run));
         }
-        self.check_new_approval(tenant, request.id)?;
+        self.operations.check_new_approval(tenant, request.id)?;
         let record = ApprovalRecord {
             tenant: tenant.clone(),
             about: ApprovalSubject::Run(RunAllowance {
@@ -77,7 +77,7 @@ impl State {
             moved: None,
             freeze: None,
         };
-        self.store_approval(request.id, record, apply);
+        self.operations.store_approval(request.id, record, apply, self.features(), self.log_ms);
         self.apply_allowances(request.run, apply);
         Ok(request.id)
     }
@@ -139,7 +139,7 @@ impl State {
             let Some(yes) = self.spend_allowance(&operation, apply) else { continue };
             if let Some(record) = self.operations.approval(id) {
                 let record = record.as_ref().clone();
-                self.store_approval(id, record.approved(yes), apply);
+                self.operations.store_approval(id, record.approved(yes), apply, self.features(), self.log_ms);
             }
             let mut queued = operation.as_ref().clone();
             queued.state = OperationState::Queued;
@@ -196,7 +196,7 @@ impl State {
                 record.state = ApprovalState::Consumed;
             }
         }
-        self.store_approval(id, record, apply);
+        self.operations.store_approval(id, record, apply, self.features(), self.log_ms);
         Some(yes)
     }
 }

@@ -8,7 +8,10 @@ pub(crate) mod supersede;
 
 use super::{
     policy::requirements::Requirements,
-    state::tables::{ApprovalRecord, ApprovalSubject, Decision},
+    state::{
+        Operations,
+        tables::{ApprovalRecord, ApprovalSubject, Decision},
+    },
 };
 use crate::{
     access::RequestContext,
@@ -18,6 +21,7 @@ use crate::{
         operation::{ApprovalRefusal, ReviewedVersion},
     },
     state::{ApplyContext, State},
+    upgrade::features::Features,
 };
 use alloc::{
     boxed::Box,
@@ -87,63 +91,7 @@ impl State {
         }
         operation.approval = Some(id);
         self.store_operation(operation, apply);
-        self.store_approval(id, record, apply);
-    }
-
-    /// Stores an approval and emits its event.
-    pub(crate) fn store_approval(
-        &mut self,
-        id: ApprovalId,
-        record: ApprovalRecord,
-        apply: &mut ApplyContext,
-    ) {
-        let (operation, run) = match &record.about {
-            ApprovalSubject::Operation(operation, run) => (Some(*operation), *run),
-            ApprovalSubject::Run(allowance) => (None, Some(allowance.run)),
-        };
-        apply.events.push(Event::Approval {
-            tenant: record.tenant.clone(),
-            approval: id,
-            operation,
-            run,
-            resources: operation
-                .and_then(|id| self.operations.get(id))
-                .map_or_else(Arc::default, |operation| operation.resources().cloned().collect()),
-            state: record.state,
-        });
-        if matches!(record.state, ApprovalState::Superseded | ApprovalState::Expired) {
-            self.withdraw(id, apply);
-        }
-        let is_spare =
-            record.state == ApprovalState::Superseded || (operation.is_none() && !record.is_open());
-        if is_spare {
-            let at = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
-            self.operations.schedule_approval_eviction(id, at);
-        }
-        self.operations.put_approval(id, record);
-    }
-
-    /// Looks up an approval in the caller's tenant.
-    fn approval_of(&self, tenant: &Tenant, id: ApprovalId) -> Result<Arc<ApprovalRecord>, Refusal> {
-        let record = self.operations.approval(id).filter(|record| record.tenant == *tenant);
-        record.cloned().ok_or(Refusal::NotFound(ObjectKind::Approval))
-    }
-
-    /// Loads an approval for a decision, with its operation unless that is archived. The operation of a
-    /// pending approval is never archived.
-    fn load_for_decision(
-        &self,
-        context: &RequestContext,
-        id: ApprovalId,
-    ) -> Result<(ApprovalRecord, OperationId, Option<Operation>), Refusal> {
-        let record = self.approval_of(context.subject.tenant()?, id)?.as_ref().clone();
-        let ApprovalSubject::Operation(operation, _) = record.about else {
-            return Err(Refusal::InvalidTransition(
-                format!("{id} is an allowance and cannot be approved or denied").into(),
-            ));
-        };
-        let known = self.operations.get(operation).map(|operation| operation.as_ref().clone());
-        Ok((record, operation, known))
+        self.operations.store_approval(id, record, apply, self.features(), self.log_ms);
     }
 
     pub(crate) fn approve(
@@ -154,7 +102,7 @@ impl State {
         valid_for_ms: u64,
         apply: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
-        let (record, meant, operation) = self.load_for_decision(context, id)?;
+        let (record, meant, operation) = self.operations.load_for_decision(context, id)?;
         let by =
             operation.as_ref().map(|operation| check_approver(context, &operation.created_by)).transpose()?;
         if !self.has_fingerprint(meant, fingerprint) {
@@ -180,7 +128,7 @@ impl State {
             expires_at: apply.wall.plus_ms(valid_for_ms),
         };
         self.approve_undo(&operation, &yes.decision);
-        self.store_approval(id, record.approved(yes), apply);
+        self.operations.store_approval(id, record.approved(yes), apply, self.features(), self.log_ms);
         operation.state = OperationState::Queued;
         self.store_operation(operation, apply);
         Ok(id)
@@ -193,7 +141,7 @@ impl State {
         reason: &Reason,
         apply: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
-        let (record, _, operation) = self.load_for_decision(context, id)?;
+        let (record, _, operation) = self.operations.load_for_decision(context, id)?;
         match record.state {
             ApprovalState::Pending => {}
             ApprovalState::Denied => return Ok(id),
@@ -205,39 +153,16 @@ impl State {
         let operation = operation.ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         let by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
         let decision = Decision { by, reason: Some(reason.clone()), beforehand: false };
-        self.end_approval_of(&operation, ApprovalState::Denied, Some(decision), apply);
+        self.operations.end_approval_of(
+            &operation,
+            ApprovalState::Denied,
+            Some(decision),
+            apply,
+            self.features(),
+            self.log_ms,
+        );
         self.mark_canceled(operation, CancelReason::ApprovalDenied, Some(reason.as_str()), apply);
         Ok(id)
-    }
-
-    /// Ends an operation's open approval, if any.
-    pub(crate) fn end_approval_of(
-        &mut self,
-        operation: &Operation,
-        state: ApprovalState,
-        decision: Option<Decision>,
-        apply: &mut ApplyContext,
-    ) {
-        let ended = |record: ApprovalRecord| ApprovalRecord {
-            state,
-            decision: decision.or_else(|| record.decision.clone()),
-            ..record
-        };
-        self.change_approval_of(operation, ended, apply);
-    }
-
-    /// Updates an operation's open approval, if any.
-    pub(crate) fn change_approval_of(
-        &mut self,
-        operation: &Operation,
-        change: impl FnOnce(ApprovalRecord) -> ApprovalRecord,
-        apply: &mut ApplyContext,
-    ) {
-        let Some(id) = operation.approval else { return };
-        if let Some(record) = self.operations.approval(id).filter(|record| record.is_open()) {
-            let changed = change(record.as_ref().clone());
-            self.store_approval(id, changed, apply);
-        }
     }
 
     /// Returns whether an unstarted operation has a valid or pending approval, or needs none.
@@ -276,13 +201,6 @@ impl State {
             .any(|token| !token.revoked && token.principal() == *principal)
     }
 
-    /// Returns whether the operation was approved through another run's allowance.
-    pub(crate) fn uses_other_runs_allowance(&self, operation: &Operation, run: RunId) -> bool {
-        let record = operation.approval.and_then(|id| self.operations.approval(id));
-        let decision = record.and_then(|record| record.decision.as_ref());
-        decision.is_some_and(|decision| decision.beforehand) && operation.run != Some(run)
-    }
-
     /// Checks that an operation has the approval that it needs to start.
     pub(crate) fn check_approved(
         &self,
@@ -317,13 +235,114 @@ impl State {
             ApprovalSubject::Operation(operation, _) => self.operations.get(operation).cloned(),
             ApprovalSubject::Run(_) => None,
         };
-        self.store_approval(id, record, apply);
+        self.operations.store_approval(id, record, apply, self.features(), self.log_ms);
         if let Some(operation) =
             about.filter(|operation| operation.approval == Some(id) && operation.has_not_begun())
         {
             self.note_unapproved(&operation);
             self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalExpired, None, apply);
         }
+    }
+}
+
+impl Operations {
+    /// Stores an approval and emits its event.
+    pub(crate) fn store_approval(
+        &mut self,
+        id: ApprovalId,
+        record: ApprovalRecord,
+        apply: &mut ApplyContext,
+        features: Features,
+        log_ms: u64,
+    ) {
+        let (operation, run) = match &record.about {
+            ApprovalSubject::Operation(operation, run) => (Some(*operation), *run),
+            ApprovalSubject::Run(allowance) => (None, Some(allowance.run)),
+        };
+        apply.events.push(Event::Approval {
+            tenant: record.tenant.clone(),
+            approval: id,
+            operation,
+            run,
+            resources: operation
+                .and_then(|id| self.get(id))
+                .map_or_else(Arc::default, |operation| operation.resources().cloned().collect()),
+            state: record.state,
+        });
+        if matches!(record.state, ApprovalState::Superseded | ApprovalState::Expired) {
+            self.withdraw(id, apply, features, log_ms);
+        }
+        let is_spare =
+            record.state == ApprovalState::Superseded || (operation.is_none() && !record.is_open());
+        if is_spare {
+            let at = log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+            self.schedule_approval_eviction(id, at);
+        }
+        self.put_approval(id, record);
+    }
+
+    /// Looks up an approval in the caller's tenant.
+    fn approval_of(&self, tenant: &Tenant, id: ApprovalId) -> Result<Arc<ApprovalRecord>, Refusal> {
+        let record = self.approval(id).filter(|record| record.tenant == *tenant);
+        record.cloned().ok_or(Refusal::NotFound(ObjectKind::Approval))
+    }
+
+    /// Loads an approval for a decision, with its operation unless that is archived. The operation of a
+    /// pending approval is never archived.
+    fn load_for_decision(
+        &self,
+        context: &RequestContext,
+        id: ApprovalId,
+    ) -> Result<(ApprovalRecord, OperationId, Option<Operation>), Refusal> {
+        let record = self.approval_of(context.subject.tenant()?, id)?.as_ref().clone();
+        let ApprovalSubject::Operation(operation, _) = record.about else {
+            return Err(Refusal::InvalidTransition(
+                format!("{id} is an allowance and cannot be approved or denied").into(),
+            ));
+        };
+        let known = self.get(operation).map(|operation| operation.as_ref().clone());
+        Ok((record, operation, known))
+    }
+
+    /// Ends an operation's open approval, if any.
+    pub(crate) fn end_approval_of(
+        &mut self,
+        operation: &Operation,
+        state: ApprovalState,
+        decision: Option<Decision>,
+        apply: &mut ApplyContext,
+        features: Features,
+        log_ms: u64,
+    ) {
+        let ended = |record: ApprovalRecord| ApprovalRecord {
+            state,
+            decision: decision.or_else(|| record.decision.clone()),
+            ..record
+        };
+        self.change_approval_of(operation, ended, apply, features, log_ms);
+    }
+
+    /// Updates an operation's open approval, if any.
+    pub(crate) fn change_approval_of(
+        &mut self,
+        operation: &Operation,
+        change: impl FnOnce(ApprovalRecord) -> ApprovalRecord,
+        apply: &mut ApplyContext,
+        features: Features,
+        log_ms: u64,
+    ) {
+        let Some(id) = operation.approval else { return };
+        if let Some(record) = self.approval(id).filter(|record| record.is_open()) {
+            let changed = change(record.as_ref().clone());
+            self.store_approval(id, changed, apply, features, log_ms);
+        }
+    }
+
+    /// Returns whether the operation was approved through another run's allowance.
+    pub(crate) fn uses_other_runs_allowance(&self, operation: &Operation, run: RunId) -> bool {
+        let record = operation.approval.and_then(|id| self.approval(id));
+        let decision = record.and_then(|record| record.decision.as_ref());
+        decision.is_some_and(|decision| decision.beforehand) && operation.run != Some(run)
     }
 }
 

@@ -1,6 +1,9 @@
 //! The reason that an approver is asked again about a write.
 use crate::{
-    operation::state::tables::{ApprovalRecord, Decision, OperationIndex, StaleResource},
+    operation::state::{
+        Operations,
+        tables::{ApprovalRecord, Decision, OperationIndex, StaleResource},
+    },
     state::State,
     stored::text::{self, UnusedApproval},
 };
@@ -62,7 +65,7 @@ impl State {
 
     fn explain_unused_approval(&self, operation: &Operation, effect: &mut String) {
         let Some(earlier) = self.previous_request(operation) else { return };
-        let Some((record, decision)) = self.decision_on(earlier) else { return };
+        let Some((record, decision)) = self.operations.decision_on(earlier) else { return };
         let Some(mut cause) = cause_of(earlier, record) else { return };
         if !self.features().details_replacements() {
             return text::append_unused_approval(effect, &decision.by, cause);
@@ -83,14 +86,16 @@ impl State {
     /// A command line that is run again has a new run, so the same command counts in any run of its principal. Another
     /// command counts only in the same run or job.
     fn explain_denial(&self, operation: &Operation, effect: &mut String) {
-        let decided = || self.earlier_requests(operation).filter(|it| self.decision_on(it).is_some());
+        let decided = || {
+            self.operations.earlier_requests(operation).filter(|it| self.operations.decision_on(it).is_some())
+        };
         let is_same =
             |it: &Operation| it.fingerprint == operation.fingerprint && it.created_by == operation.created_by;
 
         let same = decided().find(|it| is_same(it));
         let own = decided().find(|it| self.has_same_requester(it, operation));
         for earlier in same.into_iter().chain(own) {
-            if let Some((record, decision)) = self.decision_on(earlier)
+            if let Some((record, decision)) = self.operations.decision_on(earlier)
                 && record.state == ApprovalState::Denied
             {
                 return text::append_denial(effect, &decision.by, is_same(earlier), decision.reason.as_ref());
@@ -98,30 +103,32 @@ impl State {
         }
     }
 
-    /// Returns the approval of an operation, if a person has looked at it and decided.
-    fn decision_on(&self, operation: &Operation) -> Option<(&ApprovalRecord, &Decision)> {
-        let record: &ApprovalRecord = self.operations.approval(operation.approval?)?;
-        Some((record, record.decision.as_ref().filter(|decision| !decision.beforehand)?))
-    }
-
     /// Returns the operation itself if it has had an approval, or else its requester's latest with the same action.
     fn previous_request<'a>(&'a self, operation: &'a Operation) -> Option<&'a Operation> {
         if operation.approval.is_some() {
             return Some(operation);
         }
-        self.earlier_requests(operation).find(|it| self.has_same_requester(it, operation))
-    }
-
-    /// Returns the operations with the same resource and action that have had an approval, newest first.
-    fn earlier_requests<'a>(&'a self, operation: &'a Operation) -> impl Iterator<Item = &'a Operation> {
-        let index = OperationIndex::Resource(operation.tenant.clone(), operation.resource.clone());
-        let latest = self.operations.listed_backwards(index, None).take(MAX_SEARCHED).map(|it| &**it);
-        latest.filter(move |it| it.approval.is_some() && it.action == operation.action)
+        self.operations.earlier_requests(operation).find(|it| self.has_same_requester(it, operation))
     }
 
     /// Returns whether an earlier operation is from the same run, or from another attempt of its job.
     fn has_same_requester(&self, earlier: &Operation, operation: &Operation) -> bool {
         let Some((other, run)) = earlier.run.zip(operation.run) else { return false };
         other == run || self.job_of(run).is_some_and(|(_, history)| history.writers.contains(&other))
+    }
+}
+
+impl Operations {
+    /// Returns the approval of an operation, if a person has looked at it and decided.
+    fn decision_on(&self, operation: &Operation) -> Option<(&ApprovalRecord, &Decision)> {
+        let record: &ApprovalRecord = self.approval(operation.approval?)?;
+        Some((record, record.decision.as_ref().filter(|decision| !decision.beforehand)?))
+    }
+
+    /// Returns the operations with the same resource and action that have had an approval, newest first.
+    fn earlier_requests<'a>(&'a self, operation: &'a Operation) -> impl Iterator<Item = &'a Operation> {
+        let index = OperationIndex::Resource(operation.tenant.clone(), operation.resource.clone());
+        let latest = self.listed_backwards(index, None).take(MAX_SEARCHED).map(|it| &**it);
+        latest.filter(move |it| it.approval.is_some() && it.action == operation.action)
     }
 }

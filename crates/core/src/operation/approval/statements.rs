@@ -1,8 +1,12 @@
 //! Approval statements: when one may be signed, and the withdrawal of those already signed.
 use crate::{
-    operation::state::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
+    operation::state::{
+        Operations,
+        tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
+    },
     outcome::Event,
     state::{ApplyContext, State},
+    upgrade::features::Features,
 };
 use alloc::{sync::Arc, vec::Vec};
 
@@ -49,28 +53,6 @@ impl State {
         })
     }
 
-    /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
-    pub(crate) fn withdraw(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
-        let Some(record) = self.operations.approval(id).filter(|_| self.features().withdraws_approvals())
-        else {
-            return;
-        };
-        let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
-        let tenant = record.tenant.clone();
-        if !was_given
-            || matches!(record.about, ApprovalSubject::Run(_))
-            || self.operations.is_withdrawn(&tenant, id)
-        {
-            return;
-        }
-        let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
-        let withdrawal =
-            Withdrawal::new(id, apply.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
-        let evict_at_ms = self.log_ms.saturating_add(retention_ms);
-        self.operations.insert_withdrawal(&tenant, id, withdrawal.until_unix_ms, evict_at_ms);
-        apply.events.push(Event::Withdrawn { tenant, withdrawal });
-    }
-
     /// Supersedes the unused approvals whose approver has no token left, or that policy no longer accepts.
     pub(crate) fn supersede_unbacked_approvals(&mut self, tenant: &Tenant, apply: &mut ApplyContext) {
         if !self.features().withdraws_approvals() {
@@ -99,6 +81,32 @@ impl State {
     }
 }
 
-/// Minimum validity of an approval that is read while its operation is in progress. A retry or compensation
-/// may run long after the start.
+impl Operations {
+    /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
+    pub(crate) fn withdraw(
+        &mut self,
+        id: ApprovalId,
+        apply: &mut ApplyContext,
+        features: Features,
+        log_ms: u64,
+    ) {
+        let Some(record) = self.approval(id).filter(|_| features.withdraws_approvals()) else {
+            return;
+        };
+        let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
+        let tenant = record.tenant.clone();
+        if !was_given || matches!(record.about, ApprovalSubject::Run(_)) || self.is_withdrawn(&tenant, id) {
+            return;
+        }
+        let retention_ms = record.until_ms.saturating_sub(log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
+        let withdrawal =
+            Withdrawal::new(id, apply.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
+        let evict_at_ms = log_ms.saturating_add(retention_ms);
+        self.insert_withdrawal(&tenant, id, withdrawal.until_unix_ms, evict_at_ms);
+        apply.events.push(Event::Withdrawn { tenant, withdrawal });
+    }
+}
+
+/// Minimum validity of an approval that is read while its operation is in progress. A retry may run long
+/// after the start.
 pub(crate) const IN_PROGRESS_VALIDITY_MS: u64 = 600_000;

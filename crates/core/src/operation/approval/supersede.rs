@@ -4,8 +4,12 @@
 //! succeeds on the resource, or a target reports a write that replaced that version.
 use super::outdated_reads;
 use crate::{
-    operation::state::tables::{ApprovalRecord, OperationIndex, StaleResource},
+    operation::state::{
+        Operations,
+        tables::{ApprovalRecord, OperationIndex, StaleResource},
+    },
     state::{ApplyContext, State},
+    upgrade::features::Features,
 };
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::{iter::once, mem::replace};
@@ -21,8 +25,8 @@ impl State {
         // An operation on several of these resources is superseded once, by the first.
         let mut others = BTreeMap::new();
         for resource in changed.resources() {
-            for (other, version) in self.waiting_on(&changed.tenant, resource) {
-                if self.predates_change(&other, &version, changed, resource) {
+            for (other, version) in self.operations.waiting_on(&changed.tenant, resource) {
+                if self.operations.predates_change(&other, &version, changed, resource) {
                     others.entry(other.id).or_insert((other, (resource.clone(), Some(version))));
                 }
             }
@@ -30,22 +34,6 @@ impl State {
         for (other, moved) in others.into_values() {
             self.require_reapproval(&other, Some(moved), apply);
         }
-    }
-
-    /// Returns whether the approval of `other` is based on the resource as it was before `changed`.
-    ///
-    /// An approval requested after `changed` started may reflect its result, unless both expect the same
-    /// version.
-    fn predates_change(
-        &self,
-        other: &Operation,
-        version: &Version,
-        changed: &Operation,
-        resource: &ResourceId,
-    ) -> bool {
-        let approval = other.approval.and_then(|id| self.operations.approval(id));
-        let asked_at = approval.map(|record| record.requested_at);
-        asked_at <= changed.started_at || changed.versions_seen().any(|seen| seen == (resource, version))
     }
 
     /// Supersedes the approvals whose expected version a receipt reports as replaced. Late or reordered
@@ -61,7 +49,7 @@ impl State {
         }
 
         let Some(replaced) = replaced_version(receipt) else { return };
-        let others = self.waiting_on(tenant, &receipt.resource);
+        let others = self.operations.waiting_on(tenant, &receipt.resource);
         // An operation's own write does not supersede its approval.
         let others = others.into_iter().filter(|(other, seen)| {
             without_quotes(seen.as_str()) == replaced && receipt.operation != Some(other.id)
@@ -76,7 +64,7 @@ impl State {
     /// The receipt's stage does not matter: a handler can fail after it has committed the changes.
     fn supersede_by_changes(&mut self, tenant: &Tenant, receipt: &AuditReceipt, apply: &mut ApplyContext) {
         for change in &receipt.changes {
-            let others = self.with_open_approval(tenant, &change.resource);
+            let others = self.operations.with_open_approval(tenant, &change.resource);
             let outdated = others.filter(|other| {
                 other.resource == change.resource
                     && receipt.operation != Some(other.id)
@@ -89,29 +77,6 @@ impl State {
         }
     }
 
-    /// Returns the unstarted operations on `resource` that have an open approval, in ID order.
-    fn with_open_approval(
-        &self,
-        tenant: &Tenant,
-        resource: &ResourceId,
-    ) -> impl Iterator<Item = &Arc<Operation>> {
-        let judged = self.operations.listed(OperationIndex::Judged(tenant.clone(), resource.clone()), None);
-        judged.filter(|operation| {
-            let approval = operation.approval.and_then(|id| self.operations.approval(id));
-            approval.is_some_and(|record| record.is_open())
-        })
-    }
-
-    /// Returns the operations with an open approval and an expected version of `resource`, in ID order.
-    fn waiting_on(&self, tenant: &Tenant, resource: &ResourceId) -> Vec<(Arc<Operation>, Version)> {
-        let waiting = self.with_open_approval(tenant, resource);
-        let seen = |operation: &Arc<Operation>| {
-            let (_, version) = operation.versions_seen().find(|(of, _)| *of == resource)?;
-            Some((Arc::clone(operation), version.clone()))
-        };
-        waiting.filter_map(seen).collect()
-    }
-
     /// Supersedes an operation's approval. The client must request a new one within the decision timeout.
     pub(crate) fn require_reapproval(
         &mut self,
@@ -119,7 +84,7 @@ impl State {
         moved: Option<StaleResource>,
         apply: &mut ApplyContext,
     ) {
-        self.supersede_approval_of(operation, moved, apply);
+        self.operations.supersede_approval_of(operation, moved, apply, self.features(), self.log_ms);
         let mut waits = operation.as_ref().clone();
         waits.state = OperationState::AwaitingApproval;
         let within_ms = self.requirements_of(&waits).map_or(0, |requirements| requirements.approve_within_ms);
@@ -128,17 +93,6 @@ impl State {
             self.operations.schedule_cancellation(waits.id, approval, at);
         }
         self.store_operation(waits, apply);
-    }
-
-    /// Marks an operation's open approval as superseded.
-    pub(crate) fn supersede_approval_of(
-        &mut self,
-        operation: &Operation,
-        moved: Option<StaleResource>,
-        apply: &mut ApplyContext,
-    ) {
-        let superseded = |record| ApprovalRecord { state: ApprovalState::Superseded, moved, ..record };
-        self.change_approval_of(operation, superseded, apply);
     }
 
     /// Cancels an operation whose superseded approval was not requested again.
@@ -156,6 +110,60 @@ impl State {
         if let Some(operation) = waits.filter(|it| self.freeze_of_operation(it).is_none()).cloned() {
             self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalSuperseded, None, apply);
         }
+    }
+}
+
+impl Operations {
+    /// Returns whether the approval of `other` is based on the resource as it was before `changed`.
+    ///
+    /// An approval requested after `changed` started may reflect its result, unless both expect the same
+    /// version.
+    fn predates_change(
+        &self,
+        other: &Operation,
+        version: &Version,
+        changed: &Operation,
+        resource: &ResourceId,
+    ) -> bool {
+        let approval = other.approval.and_then(|id| self.approval(id));
+        let asked_at = approval.map(|record| record.requested_at);
+        asked_at <= changed.started_at || changed.versions_seen().any(|seen| seen == (resource, version))
+    }
+
+    /// Returns the unstarted operations on `resource` that have an open approval, in ID order.
+    fn with_open_approval(
+        &self,
+        tenant: &Tenant,
+        resource: &ResourceId,
+    ) -> impl Iterator<Item = &Arc<Operation>> {
+        let judged = self.listed(OperationIndex::Judged(tenant.clone(), resource.clone()), None);
+        judged.filter(|operation| {
+            let approval = operation.approval.and_then(|id| self.approval(id));
+            approval.is_some_and(|record| record.is_open())
+        })
+    }
+
+    /// Returns the operations with an open approval and an expected version of `resource`, in ID order.
+    fn waiting_on(&self, tenant: &Tenant, resource: &ResourceId) -> Vec<(Arc<Operation>, Version)> {
+        let waiting = self.with_open_approval(tenant, resource);
+        let seen = |operation: &Arc<Operation>| {
+            let (_, version) = operation.versions_seen().find(|(of, _)| *of == resource)?;
+            Some((Arc::clone(operation), version.clone()))
+        };
+        waiting.filter_map(seen).collect()
+    }
+
+    /// Marks an operation's open approval as superseded.
+    pub(crate) fn supersede_approval_of(
+        &mut self,
+        operation: &Operation,
+        moved: Option<StaleResource>,
+        apply: &mut ApplyContext,
+        features: Features,
+        log_ms: u64,
+    ) {
+        let superseded = |record| ApprovalRecord { state: ApprovalState::Superseded, moved, ..record };
+        self.change_approval_of(operation, superseded, apply, features, log_ms);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The state of operations, approvals and policies. `operation/`, `approval/` and `policy/` decide its transitions.
+//! The state of operations, approvals and policies. The other files of `operation/` have its transitions.
 mod approvals;
 pub(crate) mod archive;
 mod archive_cache;

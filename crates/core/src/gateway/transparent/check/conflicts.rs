@@ -5,6 +5,7 @@ use super::{
 };
 use crate::{
     gateway::state::{
+        Gateway,
         bases::Basis,
         change_log::{ChangeRecord, Reach},
         object_state::{FieldKey, StoredState},
@@ -216,7 +217,7 @@ impl State {
         let is_proven =
             has_fields && !is_partial_view && basis.state_version <= basis.version && recorded.is_none();
         let ignores_gaps = is_missing || is_blind || is_proven;
-        let unrecorded = self.unrecorded_conflict(owner, resource, basis);
+        let unrecorded = self.gateway.unrecorded_conflict(owner, resource, basis);
         let unrecorded = unrecorded.filter(|conflict| conflict.change.is_some() || !ignores_gaps);
 
         strictest(recorded.into_iter().chain(unrecorded))
@@ -243,24 +244,6 @@ impl State {
     /// Returns the state in which the last recorded change left an object.
     pub(super) fn recorded_state(&self, owner: Owner<'_>, resource: &ResourceId) -> Option<StoredState> {
         self.changes_since(owner, resource, Extent::Object, 0).into_iter().next().map(|record| record.state)
-    }
-
-    /// Finds a change that predates the change log, or the possibility of one that was evicted or lost.
-    fn unrecorded_conflict(
-        &self,
-        (tenant, run): Owner<'_>,
-        resource: &ResourceId,
-        basis: &Basis,
-    ) -> Option<Conflict> {
-        let has_gap = self.gateway.change_log(tenant).is_some_and(|log| log.has_gap(run, basis.version));
-        let change = match self.gateway.changes().check(tenant, resource, run, basis.version) {
-            Err(change) => change,
-            Ok(()) if has_gap => None,
-            Ok(()) => return None,
-        };
-
-        let origin = if change.is_some() { ChangeOrigin::Run } else { ChangeOrigin::Unknown };
-        Some(Conflict { origin, change, is_after_read: basis.read_version.is_some(), fields: Vec::new() })
     }
 
     /// Checks a push of one ref. It conflicts if it drops a commit that the run has not fetched, and that another run
@@ -300,5 +283,25 @@ impl State {
                 has_moved.then_some(Conflict::OUTSIDE)
             }
         }
+    }
+}
+
+impl Gateway {
+    /// Finds a change that predates the change log, or the possibility of one that was evicted or lost.
+    fn unrecorded_conflict(
+        &self,
+        (tenant, run): Owner<'_>,
+        resource: &ResourceId,
+        basis: &Basis,
+    ) -> Option<Conflict> {
+        let has_gap = self.change_log(tenant).is_some_and(|log| log.has_gap(run, basis.version));
+        let change = match self.changes().check(tenant, resource, run, basis.version) {
+            Err(change) => change,
+            Ok(()) if has_gap => None,
+            Ok(()) => return None,
+        };
+
+        let origin = if change.is_some() { ChangeOrigin::Run } else { ChangeOrigin::Unknown };
+        Some(Conflict { origin, change, is_after_read: basis.read_version.is_some(), fields: Vec::new() })
     }
 }

@@ -2,6 +2,7 @@
 use super::lookup::{Owner, objects_of};
 use crate::{
     gateway::state::{
+        Gateway,
         bases::{Basis, BasisKey},
         calls::CallRecord,
         change_log::{ChangeRecord, Reach},
@@ -171,7 +172,7 @@ impl State {
                     self.gateway.bases_mut().put_object(owner, resource, Basis { copies, ..advanced(basis) });
                 }
                 if rules.extent == Extent::Container {
-                    self.clear_states_below(owner, resource);
+                    self.gateway.clear_states_below(owner, resource);
                 }
             }
 
@@ -196,17 +197,19 @@ impl State {
         version: u64,
     ) {
         if let Some(repository) = &rules.repository {
-            self.record_pushed_commits(owner, repository, &written.states, version);
+            self.gateway.record_pushed_commits(owner, repository, &written.states, version);
         }
         for probe in &written.probes {
             self.observe(owner, version, probe);
         }
         if self.features().tracks_origins() {
             self.record_origins(owner, operation, rules, written, creates);
-            self.clear_settings(owner, &objects_of(rules, operation.resources()), operation);
+            self.gateway.clear_settings(owner, &objects_of(rules, operation.resources()), operation);
         }
     }
+}
 
+impl Gateway {
     /// Adds the commits that a run has pushed to those that it has seen.
     fn record_pushed_commits(
         &mut self,
@@ -219,21 +222,13 @@ impl State {
             |state: &ObjectState| if let ObjectState::Version(commit) = state { Some(*commit) } else { None };
         let commits: Vec<_> = states.iter().filter_map(commit).collect();
 
-        let own = self
-            .gateway
-            .bases()
-            .of(owner.1)
-            .and_then(|bases| bases.of_object(repository.as_str()).next())
-            .cloned();
+        let own =
+            self.bases().of(owner.1).and_then(|bases| bases.of_object(repository.as_str()).next()).cloned();
         let basis = own.unwrap_or_else(|| {
-            Basis::at(version, StoredState::Unknown, self.gateway.bases_mut().next_serial(owner.1))
+            Basis::at(version, StoredState::Unknown, self.bases_mut().next_serial(owner.1))
         });
         let state = basis.state.with_commits(&commits);
-        self.gateway.bases_mut().put_object(
-            owner,
-            repository,
-            Basis { state, follows_conflict: false, ..basis },
-        );
+        self.bases_mut().put_object(owner, repository, Basis { state, follows_conflict: false, ..basis });
     }
 
     /// Replacing an object resets its settings, such as its tags. That must not look like an outside change of them.
@@ -245,14 +240,13 @@ impl State {
         }
         for resource in objects {
             let prefix = format!("{resource}/~~");
-            let below =
-                self.gateway.bases().of(owner.1).into_iter().flat_map(|bases| bases.with_prefix(&prefix));
+            let below = self.bases().of(owner.1).into_iter().flat_map(|bases| bases.with_prefix(&prefix));
             let settings: Vec<_> = below
                 .filter(|(key, _)| is_setting(key.path()))
                 .map(|(key, basis)| (key.clone(), basis.clone()))
                 .collect();
             for (key, basis) in settings {
-                self.gateway.bases_mut().put(owner, key, Basis { state: StoredState::Unknown, ..basis });
+                self.bases_mut().put(owner, key, Basis { state: StoredState::Unknown, ..basis });
             }
         }
     }
@@ -260,19 +254,15 @@ impl State {
     /// Keeps the objects that a run has deleted with their container from looking like outside changes.
     fn clear_states_below(&mut self, owner: Owner<'_>, container: &ResourceId) {
         let prefix = format!("{container}/");
-        let version = self.gateway.changes_mut().sample();
-        let records = self.gateway.bases().of(owner.1).into_iter().flat_map(|bases| bases.iter());
+        let version = self.changes_mut().sample();
+        let records = self.bases().of(owner.1).into_iter().flat_map(|bases| bases.iter());
         let below =
             records.filter(|(key, _)| matches!(key, BasisKey::Object(path, _) if path.starts_with(&prefix)));
         let members: Vec<_> = below.map(|(key, basis)| (key.clone(), basis.clone())).collect();
 
         for (key, basis) in members {
             let state = StoredState::Unknown;
-            self.gateway.bases_mut().put(
-                owner,
-                key,
-                Basis { state, version, state_version: version, ..basis },
-            );
+            self.bases_mut().put(owner, key, Basis { state, version, state_version: version, ..basis });
         }
     }
 }

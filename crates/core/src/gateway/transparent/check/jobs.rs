@@ -2,6 +2,7 @@
 use super::{lookup::Owner, verdict::Candidate};
 use crate::{
     gateway::state::{
+        Gateway,
         bases::{Basis, BasisKey},
         change_log::ChangeRecord,
         object_state::StoredState,
@@ -34,43 +35,6 @@ fn last_reads(reads: &[Basis], windows: &[(u64, u64)]) -> Vec<Basis> {
 }
 
 impl State {
-    /// Returns the saved reads that bear on a write of an object, oldest first.
-    fn saved_reads(
-        &self,
-        run: RunId,
-        reads: &JobReads,
-        object: &ResourceId,
-        rules: &CheckRules,
-    ) -> Vec<Basis> {
-        let Some(live) = self.gateway.bases().of(run).filter(|_| rules.repository.is_none()) else {
-            return Vec::new();
-        };
-        let counts = |read: &&Basis| match (read.tool.as_deref(), &rules.tools) {
-            (Some(tool), Some(counted)) => counted.iter().any(|name| name == tool),
-            (None, _) | (_, None) => true,
-        };
-        let mut saved: Vec<_> = reads.of_object(object.as_str()).iter().filter(counts).cloned().collect();
-
-        // A read of a parent may have been a mere listing, so it counts only if the job does not read the object itself.
-        let is_read = live.of_object(object.as_str()).any(|basis| basis.read_version.is_some());
-        if rules.extent == Extent::Nested && rules.tools.is_none() && !is_read {
-            let parents =
-                ancestors(object).flat_map(|path| reads.of_object(path)).filter(|read| read.covers_parts);
-            saved.extend(parents.map(|read| Basis {
-                is_informed: true,
-                ..Basis::at(read.version, StoredState::Unknown, read.serial)
-            }));
-        }
-        if saved.is_empty() {
-            saved.extend(reads.evicted.clone());
-        }
-
-        let accepted = live.acceptance(object).map_or(0, |basis| basis.serial);
-        saved.retain(|read| read.serial > accepted);
-        saved.sort_by_key(|read| read.serial);
-        saved
-    }
-
     /// Returns the pins of the steps that a run has replayed, and the reads of its running tool call's conversation.
     pub(super) fn job_bases(
         &self,
@@ -82,7 +46,7 @@ impl State {
         let (reads, mut bases) = (&history.reads, BTreeMap::new());
 
         for (position, object) in (0..).zip(objects) {
-            let saved = self.saved_reads(run, reads, object, rules);
+            let saved = self.gateway.saved_reads(run, reads, object, rules);
             if saved.is_empty() {
                 continue;
             }
@@ -105,7 +69,7 @@ impl State {
     pub(super) fn note_stale_pins(&mut self, write: &Candidate<'_>, position: u16, are_all_stale: bool) {
         let Some((worker, history)) = self.job_of(write.owner.1) else { return };
         let (object, found) = (write.objects[usize::from(position)], write.inspected(position));
-        let saved = self.saved_reads(write.owner.1, &history.reads, object, write.rules);
+        let saved = self.gateway.saved_reads(write.owner.1, &history.reads, object, write.rules);
 
         let is_stale = |mark| {
             last_reads(&saved, &[(0, mark)]).iter().any(|read| {
@@ -117,7 +81,7 @@ impl State {
             .values()
             .filter(|entry| entry.view.called_in == Some(worker.attempt) && entry.pin.is_some_and(is_stale));
         let stale: Vec<_> = stale.map(|entry| entry.view.number).collect();
-        self.change_history(&worker, |history| history.reads.stale_pins.extend(stale));
+        self.jobs.change_history(&worker, |history| history.reads.stale_pins.extend(stale));
     }
 
     /// Advances the pins of an object that the job has written. A conversation does not see the write of another.
@@ -131,7 +95,7 @@ impl State {
             && !history.reads.has_windows
             && !history.reads.of_object(object.as_str()).is_empty()
         {
-            self.change_history(&worker, |history| history.reads.advance(object.as_str(), advanced));
+            self.jobs.change_history(&worker, |history| history.reads.advance(object.as_str(), advanced));
         }
     }
 
@@ -153,7 +117,7 @@ impl State {
             }
             if has_windows { pin } else { advanced(pin) }
         };
-        self.change_history(&worker, |history| history.reads.advance(object.as_str(), next));
+        self.jobs.change_history(&worker, |history| history.reads.advance(object.as_str(), next));
     }
 
     /// Makes the writes of a job's earlier attempts count as this run's own, and those of its other conversations not.
@@ -189,5 +153,44 @@ impl State {
         for key in replaced.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.gateway.bases_mut().remove(owner, &key);
         }
+    }
+}
+
+impl Gateway {
+    /// Returns the saved reads that bear on a write of an object, oldest first.
+    fn saved_reads(
+        &self,
+        run: RunId,
+        reads: &JobReads,
+        object: &ResourceId,
+        rules: &CheckRules,
+    ) -> Vec<Basis> {
+        let Some(live) = self.bases().of(run).filter(|_| rules.repository.is_none()) else {
+            return Vec::new();
+        };
+        let counts = |read: &&Basis| match (read.tool.as_deref(), &rules.tools) {
+            (Some(tool), Some(counted)) => counted.iter().any(|name| name == tool),
+            (None, _) | (_, None) => true,
+        };
+        let mut saved: Vec<_> = reads.of_object(object.as_str()).iter().filter(counts).cloned().collect();
+
+        // A read of a parent may have been a mere listing, so it counts only if the job does not read the object itself.
+        let is_read = live.of_object(object.as_str()).any(|basis| basis.read_version.is_some());
+        if rules.extent == Extent::Nested && rules.tools.is_none() && !is_read {
+            let parents =
+                ancestors(object).flat_map(|path| reads.of_object(path)).filter(|read| read.covers_parts);
+            saved.extend(parents.map(|read| Basis {
+                is_informed: true,
+                ..Basis::at(read.version, StoredState::Unknown, read.serial)
+            }));
+        }
+        if saved.is_empty() {
+            saved.extend(reads.evicted.clone());
+        }
+
+        let accepted = live.acceptance(object).map_or(0, |basis| basis.serial);
+        saved.retain(|read| read.serial > accepted);
+        saved.sort_by_key(|read| read.serial);
+        saved
     }
 }

@@ -16,7 +16,7 @@ mod verdict;
 use super::Step;
 use crate::{
     gateway::state::{
-        bases::Basis, copies::Copies, object_state::StoredState, transparent_writes::CheckRecord,
+        Gateway, bases::Basis, copies::Copies, object_state::StoredState, transparent_writes::CheckRecord,
     },
     outcome::Refusal,
     state::State,
@@ -75,20 +75,6 @@ impl Step<'_> {
 }
 
 impl State {
-    pub(super) fn check_record(&self, id: OperationId) -> Option<&CheckRecord> {
-        self.gateway.call(id)?.check.as_deref()
-    }
-
-    pub(in crate::gateway) fn update_check(
-        &mut self,
-        id: OperationId,
-        change: impl FnOnce(&mut CheckRecord),
-    ) {
-        if self.check_record(id).is_some() {
-            self.gateway.calls_mut().update(id, |call| call.check.as_deref_mut().map_or((), change));
-        }
-    }
-
     fn current_bases(&self, run: RunId, objects: &[&ResourceId], rules: &CheckRules) -> Vec<(u16, Basis)> {
         // A push is compared with the commits that the run has fetched, and not with a basis for each ref.
         if rules.repository.is_some() {
@@ -139,6 +125,7 @@ impl State {
         let mut bases = self.current_bases(step.run, &objects_of(&rules, operation.resources()), &rules);
 
         let earlier = self
+            .gateway
             .check_record(id)
             .filter(|it| it.rules.objects == rules.objects && operation.approval.is_some());
         let first_bases = match earlier.filter(|it| it.run == step.run && !it.first_bases.is_empty()) {
@@ -156,7 +143,7 @@ impl State {
             bases.push((position, Basis { read_version: None, ..basis }));
         }
 
-        let pin = self.check_record(id).and_then(|earlier| earlier.pin.clone());
+        let pin = self.gateway.check_record(id).and_then(|earlier| earlier.pin.clone());
         let arrival_version =
             if self.features().tracks_copies() { self.gateway.changes_mut().sample() } else { 0 };
         let record =
@@ -173,10 +160,11 @@ impl State {
         rules: &CheckRules,
     ) -> Vec<(u16, Basis)> {
         let (id, owner) = (operation.id, (&operation.tenant, step.run));
-        let Some(record) = self.check_record(id) else {
+        let Some(record) = self.gateway.check_record(id) else {
             // The request arrived before the cluster checked objects.
-            let legacy =
-                (0..).zip(self.write_record(id).into_iter().flat_map(|it| &it.basis)).take(objects.len());
+            let legacy = (0..)
+                .zip(self.gateway.write_record(id).into_iter().flat_map(|it| &it.basis))
+                .take(objects.len());
             return legacy.filter_map(|(position, basis)| Some((position, basis.to_basis()?))).collect();
         };
 
@@ -260,7 +248,7 @@ impl State {
     /// `is_unchanged` is whether the check has found no unseen change.
     fn record_inspection_as_probe(&mut self, write: &Candidate<'_>, is_unchanged: bool) {
         // Sampling also starts the tenant's change log, so it comes before the return for a push.
-        let version = self.sample_version(write.owner.0);
+        let version = self.gateway.sample_version(write.owner.0);
         if write.rules.repository.is_some() {
             return;
         }
@@ -299,7 +287,7 @@ impl State {
         check_required_reads(step, &write, Some(id))?;
 
         // The first copy may have changed the object, so a resend keeps its pin instead.
-        if !step.is_checked() || self.has_pinned_copy(operation) {
+        if !step.is_checked() || self.gateway.has_pinned_copy(operation) {
             return Ok(ControlFlow::Continue(None));
         }
 
@@ -317,22 +305,16 @@ impl State {
             Verdict::Pass(check) => Ok(ControlFlow::Continue(Some(check))),
             Verdict::Inspect(request) => Ok(ControlFlow::Break(request)),
             Verdict::Reject(resource, cause) => {
-                self.update_check(id, |record| record.first_bases.clear());
+                self.gateway.update_check(id, |record| record.first_bases.clear());
                 Err(WriteRefusal { operation: Some(id), resource, cause }.into())
             }
         }
     }
 
-    /// Whether a copy that is bound to one state of the object may have been sent.
-    pub(super) fn has_pinned_copy(&self, operation: &Operation) -> bool {
-        !operation.has_not_begun()
-            && self.check_record(operation.id).is_some_and(|record| record.pin.is_some())
-    }
-
     /// Records the findings of the check with which the first copy of a write has started.
     pub(super) fn record_check(&mut self, step: &Step<'_>, id: OperationId, check: Option<Box<WriteCheck>>) {
         let pin = step.write.inspection.as_ref().and_then(|inspection| inspection.pin.clone());
-        self.update_check(id, |record| {
+        self.gateway.update_check(id, |record| {
             record.pin = pin;
             record.effect = None;
         });
@@ -347,7 +329,7 @@ impl State {
 
     /// Returns what a gateway needs to send a copy of a write, or to prove that one has landed.
     pub(in crate::gateway) fn check_status(&self, operation: &Operation) -> Option<CheckStatus> {
-        let record = self.check_record(operation.id)?;
+        let record = self.gateway.check_record(operation.id)?;
         if record.rules.max_depth == InspectionDepth::None || operation.has_not_begun() {
             return None;
         }
@@ -358,5 +340,27 @@ impl State {
             pin: record.pin.clone(),
             previous: previous.map(|it| it.validator().unwrap_or_default()),
         })
+    }
+}
+
+impl Gateway {
+    pub(super) fn check_record(&self, id: OperationId) -> Option<&CheckRecord> {
+        self.call(id)?.check.as_deref()
+    }
+
+    pub(in crate::gateway) fn update_check(
+        &mut self,
+        id: OperationId,
+        change: impl FnOnce(&mut CheckRecord),
+    ) {
+        if self.check_record(id).is_some() {
+            self.calls_mut().update(id, |call| call.check.as_deref_mut().map_or((), change));
+        }
+    }
+
+    /// Whether a copy that is bound to one state of the object may have been sent.
+    pub(super) fn has_pinned_copy(&self, operation: &Operation) -> bool {
+        !operation.has_not_begun()
+            && self.check_record(operation.id).is_some_and(|record| record.pin.is_some())
     }
 }

@@ -3,6 +3,7 @@ use super::lookup::Owner;
 use crate::{
     access::{RequestContext, done},
     gateway::state::{
+        Gateway,
         bases::{Basis, BasisKey, RunBases},
         copies::Copies,
         object_state::{FieldKey, StoredState},
@@ -77,12 +78,6 @@ fn rejected_commits(bases: &RunBases, advertised: &StoredState) -> StoredState {
 }
 
 impl State {
-    /// Returns the version of a read that begins now. From then on, the tenant's direct operations are recorded too.
-    pub(crate) fn sample_version(&mut self, tenant: &Tenant) -> u64 {
-        self.gateway.open_change_log(tenant);
-        self.gateway.changes_mut().sample()
-    }
-
     /// Tells the gateway which result of a read it need not report.
     pub(crate) fn sample_basis(&self, tenant: &Tenant, run: RunId, resource: &ResourceId) -> CheckStatus {
         let ends_replay = self.may_end_replay(tenant, run, resource);
@@ -218,7 +213,7 @@ impl State {
         }
 
         let basis = Basis::at(
-            self.sample_version(owner.0),
+            self.gateway.sample_version(owner.0),
             StoredState::Unknown,
             self.gateway.bases_mut().next_serial(run),
         );
@@ -228,5 +223,13 @@ impl State {
             Basis { is_informed: true, ..basis },
         );
         Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
+    }
+}
+
+impl Gateway {
+    /// Returns the version of a read that begins now. From then on, the tenant's direct operations are recorded too.
+    pub(crate) fn sample_version(&mut self, tenant: &Tenant) -> u64 {
+        self.open_change_log(tenant);
+        self.changes_mut().sample()
     }
 }

@@ -1,7 +1,7 @@
 //! The check of a write whose run has not read its object. Its body can still come from the read of an earlier run.
 use super::{conflicts::Conflict, verdict::Candidate};
 use crate::{
-    gateway::state::{bases::Basis, object_state::StoredState},
+    gateway::state::{Gateway, bases::Basis, object_state::StoredState},
     state::State,
 };
 use ringfence_protocol::gateway::{Extent, ObjectState, WriteKind};
@@ -21,15 +21,10 @@ impl Candidate<'_> {
 }
 
 impl State {
-    /// Returns the version of the latest `run accept` that covers an object.
-    fn accepted_version(&self, write: &Candidate<'_>, position: u16) -> Option<u64> {
-        Some(self.gateway.bases().of(write.owner.1)?.acceptance(write.object(position))?.version)
-    }
-
     /// Finds the latest edits of runs that had read the object. A blind write ends the search, so uploads stay free.
     pub(super) fn find_unread_edit(&self, write: &Candidate<'_>, position: u16) -> Option<Conflict> {
         let (run, resource) = (write.owner.1, write.object(position));
-        let accepted = self.accepted_version(write, position).unwrap_or(0);
+        let accepted = self.gateway.accepted_version(write, position).unwrap_or(0);
         let changes = self.changes_since(write.owner, resource, Extent::Object, accepted);
 
         // The run's own write of some fields says nothing about the others.
@@ -46,11 +41,18 @@ impl State {
         let overwrites =
             matches!(rules.kind, WriteKind::Overwrite | WriteKind::Patch) && !rules.edit.is_action;
         let is_known = write.bases_at(position).any(|basis| basis.is_written)
-            || self.accepted_version(write, position).is_some();
+            || self.gateway.accepted_version(write, position).is_some();
 
         overwrites
             && rules.edit.is_readable
             && !is_known
             && self.job_of(write.owner.1).is_some_and(|(_, history)| history.reads.tool.is_some())
+    }
+}
+
+impl Gateway {
+    /// Returns the version of the latest `run accept` that covers an object.
+    fn accepted_version(&self, write: &Candidate<'_>, position: u16) -> Option<u64> {
+        Some(self.bases().of(write.owner.1)?.acceptance(write.object(position))?.version)
     }
 }

@@ -125,7 +125,7 @@ impl State {
             if findings.is_empty() { rules.max_depth.min(InspectionDepth::State) } else { rules.max_depth };
         let inspected_depth = write.inspection.map_or(InspectionDepth::None, |inspection| inspection.depth);
         if !wanted.is_empty() && depth > inspected_depth {
-            let version = self.sample_version(write.owner.0);
+            let version = self.gateway.sample_version(write.owner.0);
             let objects = wanted.into_iter().collect();
             return Verdict::Inspect(InspectionRequest { version, depth, objects });
         }
