@@ -153,7 +153,7 @@ impl State {
                 }
             }
             HistoryEvent::Send(send) if send.target.is_some() => {
-                self.jobs.note_writer(id, worker.run, self.features())
+                self.jobs.note_writer(id, worker.run, self.features());
             }
             HistoryEvent::Begin(_) | HistoryEvent::Send(_) | HistoryEvent::Adopt(_) => {}
         }
