@@ -44,7 +44,7 @@ def test_concurrent_runs_lose_no_increment_of_one_counter(site, background, runs
         value, rejections = int(client.get("/files/counter").content), 0
         have_read.wait()
         while (status := result(client.put("/files/counter", b"%d" % (value + 1)))) != 200:
-            assert status == STALE
+            assert status == STALE and rejections < 2 * runs
             value, rejections = int(client.get("/files/counter").content), rejections + 1
         return rejections
 

@@ -14,6 +14,8 @@ pub(crate) struct Copies {
     pub(crate) last_read: u64,
     /// The digest of the state that it showed.
     shown: u64,
+    /// The number of other runs' writes that overlapped it, and whose results it may or may not have shown.
+    pub(crate) overlapping_writes: u8,
     /// The number of reads since the last write or rejection.
     pub(crate) reads: u8,
     /// Whether a copy may have outlived a write. That lasts, because no later request shows whose copy it has.
@@ -32,10 +34,11 @@ fn digest_of(state: &StoredState) -> u64 {
 }
 
 impl Copies {
-    pub(crate) fn add_read(&mut self, version: u64, state: &StoredState) {
+    pub(crate) fn add_read(&mut self, version: u64, state: &StoredState, overlapping_writes: usize) {
         self.reads = self.reads.saturating_add(1);
         if version >= self.last_read {
             (self.last_read, self.shown, self.has_action) = (version, digest_of(state), false);
+            self.overlapping_writes = u8::try_from(overlapping_writes).unwrap_or(u8::MAX);
         }
     }
 

@@ -13,9 +13,9 @@ use crate::{
     job::state::records::CallState,
     state::State,
 };
-use alloc::format;
+use alloc::{format, vec::Vec};
 use ringfence_protocol::{
-    ResourceId, RunId,
+    OperationState, ResourceId, RunId,
     gateway::{Extent, ObjectState, WriteKind},
     refusal::Change,
 };
@@ -30,6 +30,13 @@ fn differs(one: &StoredState, other: &StoredState) -> bool {
 /// Whether a change came after the state of a basis, which therefore may not include its result.
 const fn is_missing_from(basis: &Basis, record: &ChangeRecord) -> bool {
     record.version > basis.state_version && record.altered.is_none()
+}
+
+/// Whether all `changes` since the last read can come from writes that overlapped it.
+///
+/// That read may have shown their results. A correct client then reads the same again, and sends the same body.
+fn overlapped_last_read(run: RunId, copies: &Copies, changes: &[ChangeRecord]) -> bool {
+    changes.len() <= usize::from(copies.overlapping_writes) && changes.iter().all(|it| it.change.run != run)
 }
 
 impl State {
@@ -110,14 +117,18 @@ impl State {
         let mut copies = self.copies_of(run, old);
 
         // A body that was rejected since the last read was chosen without this change.
-        let is_other_state = new.state != StoredState::Unknown && !copies.has_shown(&new.state);
-        if is_other_state || !self.changes_since(owner, resource, Extent::Nested, copies.last_read).is_empty()
-        {
+        let changes = self.changes_since(owner, resource, Extent::Nested, copies.last_read);
+        let has_changed = if new.state == StoredState::Unknown {
+            !changes.is_empty()
+        } else {
+            !copies.has_shown(&new.state) || !overlapped_last_read(run, &copies, &changes)
+        };
+        if has_changed {
             copies.outdate_informed_body();
         }
 
         let has_action = copies.has_action;
-        copies.add_read(new.version, &new.state);
+        copies.add_read(new.version, &new.state, self.count_overlapping_writes(owner, resource, new.version));
 
         // A write of the run has ended during this read.
         if old.is_written && new.version < old.state_version {
@@ -127,6 +138,15 @@ impl State {
             (copies.reads, copies.is_shared) = (1, self.copies_of(run, old).is_shared);
         }
         copies
+    }
+
+    /// Counts the writes of other runs that have ended since a read began at `version`, or are still in progress.
+    fn count_overlapping_writes(&self, owner: Owner<'_>, resource: &ResourceId, version: u64) -> usize {
+        let (tenant, run) = owner;
+        let ended = self.changes_since(owner, resource, Extent::Nested, version);
+        let running = self.overlapping(tenant, resource).filter(|it| it.state == OperationState::Running);
+        ended.iter().filter(|it| it.change.run != run).count()
+            + running.filter(|it| it.run != Some(run)).count()
     }
 
     /// Whether a further read of an unchanged object would add nothing to its copies.
@@ -195,12 +215,32 @@ impl State {
 
     /// Whether the latest read has shown the object as it is now, even if that did not advance the basis.
     pub(super) fn has_seen_current(&self, write: &Candidate<'_>, position: u16, copies: &Copies) -> bool {
+        self.changes_after_equal_read(write, position, copies).is_some_and(|changes| changes.is_empty())
+    }
+
+    /// Like [`Self::has_seen_current`], but the read may have overlapped the changes. The next read decides about those.
+    pub(super) fn may_have_seen_current(
+        &self,
+        write: &Candidate<'_>,
+        position: u16,
+        copies: &Copies,
+    ) -> bool {
+        self.changes_after_equal_read(write, position, copies)
+            .is_some_and(|changes| overlapped_last_read(write.owner.1, copies, &changes))
+    }
+
+    /// Returns the changes since the latest read began, unless there was none or the object is known to differ from it.
+    fn changes_after_equal_read(
+        &self,
+        write: &Candidate<'_>,
+        position: u16,
+        copies: &Copies,
+    ) -> Option<Vec<ChangeRecord>> {
         let current = write.inspected(position).map(|found| StoredState::from(&found.state));
-        copies.last_read > 0
-            && current.is_none_or(|current| current == StoredState::Unknown || copies.has_shown(&current))
-            && self
-                .changes_since(write.owner, write.object(position), write.rules.extent, copies.last_read)
-                .is_empty()
+        let is_equal = current.is_none_or(|it| it == StoredState::Unknown || copies.has_shown(&it));
+        (copies.last_read > 0 && is_equal).then(|| {
+            self.changes_since(write.owner, write.object(position), write.rules.extent, copies.last_read)
+        })
     }
 
     /// Returns the position of an object for which this write's body was rejected before the run had seen the change.

@@ -166,7 +166,7 @@ impl State {
         if is_read && self.features().tracks_copies() {
             if *kind == ReadKind::Reload || self.holds_lock(owner, resource) {
                 copies = Copies::default();
-                copies.add_read(version, &new.state);
+                copies.add_read(version, &new.state, 0);
             } else {
                 copies = self.copies_after_read(owner, resource, &old, &new);
                 keeps_basis = bases.get(&key).is_some() && self.keeps_basis(owner, resource, &old, &new);

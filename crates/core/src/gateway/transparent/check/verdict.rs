@@ -318,7 +318,7 @@ impl State {
 
         // Only a read from before the request can have shown its client the change.
         let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
-        let has_seen = captured.any(|(own, it)| self.has_seen_current(write, *own, &it.copies));
+        let has_seen = captured.any(|(own, it)| self.may_have_seen_current(write, *own, &it.copies));
         basis.copies.add_write();
         match rules.edit.body {
             Some(body) if has_seen => basis.copies.add_informed_body(body),
