@@ -188,7 +188,9 @@ class GatewayShop(Shop):
         if request.method == "PUT":
             with self.pool.connection() as db:
                 _insert(db, name, "note", request.json())
-        return Reply(200, *self.note_of(name))
+        # The gateway reads an order's note for an approver, even if there is none.
+        has_note = any(row.startswith("note") for row in self.rows(name).values())
+        return Reply(200, *self.note_of(name)) if has_note else Reply(404)
 
     def auth(self, lease: Any, name: str | None = None) -> httpx.Auth:
         return ringfence.GatewayAuth(lease, url=self.front.url, name=name)
