@@ -35,7 +35,7 @@ def paths(source):
     return [path.split("::") for path in re.findall(r"\b(?:\w+::)+[\w*]+", source)]
 
 
-# The concepts of the state machine have layers. `State` imports the tables, and the transitions import `State`.
+# Each concept has layers. `State` imports the tables, and the transitions import `State`.
 CONCEPTS = ("lease", "access", "operation", "job", "gateway", "freeze")
 LAYERS = {f"{concept}/{layer}" for concept in CONCEPTS for layer in ("state", "command")}
 LAYERS |= {"lease/lessor", "operation/approval", "operation/policy", "upgrade/features", "upgrade/level"}
