@@ -184,6 +184,22 @@ async fn http2_serves_concurrent_requests() {
 }
 
 #[tokio::test]
+async fn the_http2_preface_may_arrive_in_parts() {
+    const SETTINGS: u8 = 4;
+    let (api, _client) = with_one_connection().await;
+    let mut stream = TcpStream::connect(api.address).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    for part in ["P", "RI * HTTP/2.0\r\n", "\r\nSM\r\n\r\n"] {
+        stream.write_all(part.as_bytes()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    let mut header = [0; 9];
+    stream.read_exact(&mut header).await.unwrap();
+    assert_eq!(header[3], SETTINGS, "{header:?}");
+}
+
+#[tokio::test]
 async fn backpressure_loses_no_responses() {
     let (api, _client) = with_one_connection().await;
     let mut speaker = Speaker::open(&api).await;

@@ -15,10 +15,9 @@ use axum::body::Body;
 use hyper::{Version, body::Incoming, header::CONNECTION, rt::Executor, service::service_fn};
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use limits::{ClientWait, ConnectionLimiter, ConnectionMonitor, ConnectionState};
-use monitor::{MonitoredStream, RequestBody, ResponseBody};
-use ringfence_protocol::frames::PREFACE;
+use monitor::{MonitoredStream, Protocol, RequestBody, ResponseBody};
 use rustix::net::sockopt;
-use std::{convert::Infallible, error::Error, future::poll_fn, io, sync::Arc, time::Duration};
+use std::{error::Error, future::poll_fn, io, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -196,27 +195,31 @@ impl ConnectionContext {
     async fn serve(self, stream: Stream) -> Result<(), Box<dyn Error + Send + Sync>> {
         let Self { router, line, link, draining, most_requests, .. } = self;
         let mut wire = MonitoredStream::new(stream, Arc::clone(&line));
-        let speaks_frames = tokio::select! {
+        let protocol = tokio::select! {
             // Serve data that has already arrived, even when draining.
             biased;
-            speaks_frames = wire.consume_preface(PREFACE) => speaks_frames?,
+            protocol = wire.detect_protocol() => protocol?,
             () = draining.cancelled() => return Ok(()),
         };
-        if speaks_frames {
-            // Boxed because the future is moved several times before it is spawned.
-            let response =
-                |request| Box::pin(handle_frame(request, router.clone(), Arc::clone(&line), link.clone()));
-            return tokio::select! {
-                ended = frames::serve(wire, draining.clone(), response) => Ok(ended?),
-                () = drained(&draining) => Ok(()),
-            };
-        }
+        let builder = auto::Builder::new(StreamExecutor(link.tasks.clone()));
+        let mut builder = match protocol {
+            Protocol::Http1 => builder.http1_only(),
+            Protocol::Http2 => builder.http2_only(),
+            Protocol::Frames => {
+                // Boxed because the future is moved several times before it is spawned.
+                let response = |request| {
+                    Box::pin(handle_frame(request, router.clone(), Arc::clone(&line), link.clone()))
+                };
+                return tokio::select! {
+                    ended = frames::serve(wire, draining.clone(), response) => Ok(ended?),
+                    () = drained(&draining) => Ok(()),
+                };
+            }
+        };
         let io = TokioIo::new(wire);
-        let streams = StreamExecutor(link.tasks.clone());
         let service = service_fn(move |request: hyper::Request<Incoming>| {
             handle_http(request, router.clone(), Arc::clone(&line), link.clone())
         });
-        let mut builder = auto::Builder::new(streams);
         // The connection monitor enforces the header timeout along with the other timeouts.
         builder.http1().header_read_timeout(None).max_buf_size(MAX_HTTP1_HEAD_BYTES);
         builder.http2().max_concurrent_streams(most_requests).max_header_list_size(MAX_HTTP2_HEADER_BYTES);
@@ -237,7 +240,7 @@ async fn handle_http(
     router: router::Router,
     line: Arc<ConnectionState>,
     link: Arc<ConnectionHandle>,
-) -> Result<hyper::Response<ResponseBody>, Infallible> {
+) -> Result<hyper::Response<ResponseBody>, !> {
     let is_shared = request.version() == Version::HTTP_2;
     let work = line.begin(is_shared);
     let request =

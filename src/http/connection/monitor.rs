@@ -4,6 +4,7 @@ use crate::tls::Stream;
 use axum::body::Body;
 use bytes::Bytes;
 use hyper::body::{Frame, Incoming, SizeHint};
+use ringfence_protocol::frames::PREFACE;
 use std::{
     io::{self, IoSlice},
     pin::Pin,
@@ -14,6 +15,15 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     time::Instant,
 };
+
+/// The start of HTTP/2's preface. No other request may use this method.
+const HTTP2_METHOD: &[u8] = b"PRI ";
+
+pub(crate) enum Protocol {
+    Http1,
+    Http2,
+    Frames,
+}
 
 /// A connection that reports incoming data and stalled writes.
 pub(crate) struct MonitoredStream {
@@ -28,20 +38,29 @@ impl MonitoredStream {
         Self { stream, line, looked_at: Bytes::new() }
     }
 
-    /// Returns whether the connection starts with `preface`. Consumes the bytes only if they match.
-    pub(crate) async fn consume_preface<const N: usize>(&mut self, preface: &[u8; N]) -> io::Result<bool> {
-        let (mut said, mut length) = ([0; N], 0);
-        while length < N && preface.starts_with(&said[..length]) {
-            match self.read(&mut said[length..]).await? {
+    /// Reads until the protocol is known. Consumes only the preface of the frame protocol.
+    ///
+    /// hyper could detect HTTP/2 too, but only if its whole preface arrives in one read.
+    pub(crate) async fn detect_protocol(&mut self) -> io::Result<Protocol> {
+        let (mut buffer, mut length) = ([0; PREFACE.len()], 0);
+        let is_undecided = |start: &[u8]| {
+            [PREFACE.as_slice(), HTTP2_METHOD]
+                .iter()
+                .any(|it| start.len() < it.len() && it.starts_with(start))
+        };
+        while is_undecided(&buffer[..length]) {
+            match self.read(&mut buffer[length..]).await? {
                 0 => break,
                 more => length += more,
             }
         }
-        let is_it = said[..length] == *preface;
-        if !is_it {
-            self.looked_at = Bytes::copy_from_slice(&said[..length]);
+
+        let start = &buffer[..length];
+        if start == PREFACE {
+            return Ok(Protocol::Frames);
         }
-        Ok(is_it)
+        self.looked_at = Bytes::copy_from_slice(start);
+        Ok(if start.starts_with(HTTP2_METHOD) { Protocol::Http2 } else { Protocol::Http1 })
     }
 
     fn written<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
