@@ -189,6 +189,9 @@ class HonoRoutes<E extends Env> {
       if (isProtected(options) && this.table.isPerson(c.req.header(), context)) {
         return (handler as MiddlewareHandler)(c, next);
       }
+
+      // The application may be mounted at another path than the one that was declared. Braces hold a pattern.
+      checkParameterNames((await matchedPath(c)).replace(/\{.*?\}(?=\??(\/|$))/g, ""));
       return respond(c, await endpoint(describe(c, options, wildcard), context));
     };
     const pattern = wildcard ? path.replace(/\*(\w+)$/, ":$1{.+}") : path;
@@ -197,11 +200,15 @@ class HonoRoutes<E extends Env> {
   }
 }
 
+let routeHelpers: Promise<typeof import("hono/route")> | undefined;
+
+/** Hono 5 has only the helper. Hono 4 has a separate CommonJS build, whose helper cannot read an ES module's request. */
+async function matchedPath(c: Context): Promise<string> {
+  const { routePath } = c.req as { routePath?: string };
+  return routePath ?? (await (routeHelpers ??= import("hono/route"))).routePath(c);
+}
+
 function describe(c: Context, options: BodyOptions, wildcard: string | undefined): GuardRequest {
-  // The application may be mounted at another path than the one that was declared. Braces hold a pattern.
-  checkParameterNames(
-    (c.req as { routePath?: string }).routePath?.replace(/\{.*?\}(?=\??(\/|$))/g, "") ?? "",
-  );
   const params: GuardRequest["params"] = c.req.param();
   if (wildcard) params[wildcard] = c.req.param(wildcard)?.split("/");
   const valid = (target: string) => c.req.valid(target as never) as object | undefined;

@@ -3,7 +3,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import express5 from "express";
 import express4 from "express4";
-import { Hono } from "hono";
+import { Hono as Hono5 } from "hono";
+import { Hono as Hono4 } from "hono4";
 import { FASTIFY, HONO } from "../support/frameworks.js";
 import { PREVIEW, ROUTE, serve } from "../support/service.js";
 
@@ -79,16 +80,19 @@ export default function mounts() {
     });
   }
 
-  test("Hono fingerprints the parameters of a mount path, and fails if it hides one", async (t) => {
-    const at = (path) => {
-      const child = new Hono();
-      return mounted(t, (routes, app, add) => (add(routes.under("", child)), app.route(path, child)), {
-        framework: HONO,
-      });
-    };
-    assert.deepEqual(await (await at("/t/:account"))("/t/ann"), withParams({ account: "ann" }));
-    for (const path of ["/t/:id", "/t/*"]) assert.match(await (await at(path))("/t/ann"), /its own name/);
-  });
+  for (const [name, Hono] of Object.entries({ "Hono 5": Hono5, "Hono 4": Hono4 })) {
+    test(`${name} fingerprints the parameters of a mount path, and fails if it hides one`, async (t) => {
+      const at = (path) => {
+        const child = new Hono();
+        return mounted(t, (routes, app, add) => (add(routes.under("", child)), app.route(path, child)), {
+          framework: HONO,
+          app: new Hono(),
+        });
+      };
+      assert.deepEqual(await (await at("/t/:account"))("/t/ann"), withParams({ account: "ann" }));
+      for (const path of ["/t/:id", "/t/*"]) assert.match(await (await at(path))("/t/ann"), /its own name/);
+    });
+  }
 
   test("Fastify fingerprints the parameters of a prefix, and fails if it hides one", async (t) => {
     const at = (prefix) =>
