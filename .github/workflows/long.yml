@@ -23,7 +23,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
       # Ubuntu 24.04 restricts the user namespaces that the tests of `exec --confine` need.

@@ -12,9 +12,9 @@ const browserModule = (path) =>
     .replace(/^\/\/# sourceMappingURL=.*\n?/m, "");
 
 const files = {
-  "preact.js": browserModule("preact/dist/preact.module.js"),
+  "preact.js": browserModule("preact/dist/preact.mjs"),
   "preact.d.ts": 'export * from "preact";\n',
-  "hooks.js": browserModule("preact/hooks/dist/hooks.module.js"),
+  "hooks.js": browserModule("preact/hooks/dist/hooks.mjs"),
   "hooks.d.ts": 'export * from "preact/hooks";\n',
   "htm.js": browserModule("htm/dist/htm.module.js"),
   "htm.d.ts": 'export { default } from "htm";\n',

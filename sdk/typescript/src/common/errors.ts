@@ -1,4 +1,4 @@
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 import { tolerateStderrErrors } from "./log.js";
 import type { Problem } from "./types.js";
 
@@ -216,7 +216,7 @@ function classOf({ error, category, field, state }: Problem): typeof RingfenceEr
 
 /** Unlike `instanceof`, also recognizes Node's own errors under Jest, where they come from another realm. */
 export function isError(error: unknown): error is Error {
-  return error instanceof Error || types.isNativeError(error);
+  return error instanceof Error || Error.isError(error);
 }
 
 export function hasCode(error: unknown, ...codes: string[]): boolean {

@@ -31,7 +31,9 @@ export interface LookupResult {
 }
 
 /** Everything besides its URL that decides where a request arrives. */
-export interface Access extends Pick<RequestInit, "dispatcher"> {
+export interface Access {
+  // A program that loads the DOM's types has a `RequestInit` without this member.
+  dispatcher?: RequestInit extends { dispatcher?: infer Dispatcher } ? Dispatcher : never;
   fetch: Fetch;
   parts: Part[];
 }

@@ -52,11 +52,11 @@ function responseOf({ result }: Operation): Response | undefined {
   if (!result?.status || typeof body !== "string") return undefined;
 
   const pairs = Object.entries(headers).flatMap(([name, values]) =>
-    [values].flat().map((value) => [name, value]),
+    [values].flat().map((value): [string, string] => [name, value]),
   );
   return build(result.status, pairs, Buffer.from(body, body === text ? "utf8" : "base64"));
 }
 
-function build(status: number, headers: string[][], body: Buffer): Response {
+function build(status: number, headers: [string, string][], body: Buffer): Response {
   return new Response(WITHOUT_BODY.includes(status) ? null : body, { status, headers });
 }

@@ -11,17 +11,15 @@ interface TextResponse {
   text: string;
 }
 
-/**
- * One send to one node. It collects the response itself, because undici's `request` builds a stream for each.
- *
- * It has undici's older callbacks, because the newer ones decode every header.
- */
+type Controller = Pick<Dispatcher.DispatchController, "abort">;
+
+/** One send to one node. It collects the response itself, because undici's `request` builds a stream for each. */
 export class Attempt implements Dispatcher.DispatchHandler {
   readonly sentAt = now();
   readonly #chunks: Buffer[] = [];
   #status = 0;
   #isAborted = false;
-  #abort?: (reason: Error) => void;
+  #controller?: Controller;
   #resolve?: (response: TextResponse) => void;
   #reject?: (error: Error) => void;
 
@@ -38,31 +36,33 @@ export class Attempt implements Dispatcher.DispatchHandler {
 
   abort(): void {
     this.#isAborted = true;
-    this.#abort?.(new Error("the request was abandoned"));
+    this.#controller?.abort(new Error("the request was abandoned"));
   }
 
-  onConnect(abort: (reason: Error) => void): void {
-    this.#abort = abort;
+  onRequestStart(controller: Controller): void {
+    this.#controller = controller;
     // A request that was abandoned while it waited for a connection must not be sent.
     if (this.#isAborted) this.abort();
   }
 
-  onHeaders(status: number): boolean {
+  onResponseStart(_: unknown, status: number): void {
     this.#status = status;
-    return true;
   }
 
-  onData(chunk: Buffer): boolean {
+  onResponseData(_: unknown, chunk: Buffer): void {
     this.#chunks.push(chunk);
-    return true;
   }
 
-  onComplete(): void {
+  onResponseEnd(): void {
     this.onResponse(this.#status, Buffer.concat(this.#chunks));
   }
 
   onResponse(status: number, body: Buffer): void {
     this.#resolve?.({ status, text: decoder.decode(body) });
+  }
+
+  onResponseError(_: unknown, error: Error): void {
+    this.onError(error);
   }
 
   onError(error: Error): void {

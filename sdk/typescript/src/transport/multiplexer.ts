@@ -113,7 +113,7 @@ class Connection {
 
     this.#calls.set(call, attempt);
     this.#enqueue(call, frame);
-    attempt.onConnect((reason) => this.#abandon(call, reason));
+    attempt.onRequestStart({ abort: (reason) => this.#abandon(call, reason) });
     return true;
   }
 

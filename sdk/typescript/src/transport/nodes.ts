@@ -1,5 +1,5 @@
-// Loading undici's entry point would replace the dispatcher of the application's `fetch`. On Node 20, every
-// request that sets `Content-Length` would then fail. Bun also has its own "undici", which cannot send requests.
+// Loading undici's entry point would replace the dispatcher of the application's `fetch`.
+// Bun also has its own "undici", which cannot send requests.
 import type { Agent } from "undici";
 import request from "undici/lib/api/api-request.js";
 import buildConnector from "undici/lib/core/connect.js";
@@ -70,8 +70,10 @@ function connectorFor(tls: Tls): buildConnector.connector {
     const previous = secureContext;
     secureContext = tls.context();
     // A new connector also has no sessions to resume, which would skip the new certificates.
-    if (!connector || secureContext !== previous)
-      connector = buildConnector({ secureContext, timeout: CONNECT_TIMEOUT_MS });
+    if (!connector || secureContext !== previous) {
+      // The frame protocol uses this connector too, and a node would not expect it after negotiating HTTP/2.
+      connector = buildConnector({ secureContext, timeout: CONNECT_TIMEOUT_MS, allowH2: false });
+    }
     return connector(target, (error, socket) => {
       if (error) return done(new NotSent(messageOf(error), { cause: error }), null);
       // Node leaves the socket open after a TLS alert, and undici would report only the end that follows.

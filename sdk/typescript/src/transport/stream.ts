@@ -1,4 +1,5 @@
 import type { Readable } from "node:stream";
+// Version 4 is only an ES module, which Jest cannot load by default.
 import { createParser } from "eventsource-parser";
 import { fromProblem, hasCode, messageOf, RingfenceError, Unavailable } from "../common/errors.js";
 import { backoffMs, now, sleep, timerMs } from "../common/time.js";

@@ -22,6 +22,7 @@ import {
   newScope,
   service,
   versionOf,
+  shouldRetry,
 } from "./fixture.js";
 
 describe("guardFetch", { timeout: 120_000 }, () => {
@@ -158,7 +159,11 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
       const [run, scope] = [await newRun(t), newScope()];
       await run.lease(scope);
       const lossy = await keep(proxy(url, ({ method }) => method === "PUT" && lossy.requests.length === 2));
-      const api = ky.create({ fetch: gatewayFetch(run, { url: lossy.url, waitMs: 60_000 }), timeout: false });
+      const api = ky.create({
+        fetch: gatewayFetch(run, { url: lossy.url, waitMs: 60_000 }),
+        retry: { shouldRetry },
+        timeout: false,
+      });
       const address = `${lossy.url}/${name}/${scope}`;
       await api.get(address).text();
       for (const count of [1, 2]) {

@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
-import { guardFetch } from "ringfence";
+import { guardFetch, OutcomeUnknown } from "ringfence";
 import { Cluster } from "../support/cluster.js";
 import { binary, Process } from "../support/process.js";
 import { forward, proxy, serve } from "../support/servers.js";
@@ -119,3 +119,9 @@ export async function collect(items) {
   for await (const item of items) all.push(item);
   return all;
 }
+
+/** `once` rejects `assert.fail` itself, which uses `this`. */
+export const mustNotRun = () => assert.fail("the function was called");
+
+/** ky's `retry.shouldRetry`. By default, ky retries only the errors of the runtime's own `fetch`. */
+export const shouldRetry = ({ error }) => error instanceof OutcomeUnknown || undefined;

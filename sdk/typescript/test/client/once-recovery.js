@@ -17,6 +17,7 @@ import {
   states,
   throughProxy,
   withRejections,
+  mustNotRun,
 } from "./fixture.js";
 
 const throwing = (error) => () => Promise.reject(error);
@@ -45,7 +46,7 @@ describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () =
   it("keeps its slot if the call is aborted during the start", async () => {
     const [options, controller] = [slotOn(), new AbortController()];
     const { client } = await throughProxy(({ path }) => path.endsWith("/start") && controller.abort());
-    const call = client.once(options, assert.fail);
+    const call = client.once(options, mustNotRun);
     await assert.rejects(call(undefined, { signal: controller.signal }), { name: "AbortError" });
     await assertCallableAgain(options);
   });
@@ -58,14 +59,14 @@ describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () =
       return (revoked = client.revokeLease(lease.id, lease.fence, "test"));
     });
     lease = await (await newRun(t, lossy)).lease(options.resource);
-    await assert.rejects(lease.once(options, assert.fail)(), { name: "LeaseLost" });
+    await assert.rejects(lease.once(options, mustNotRun)(), { name: "LeaseLost" });
     await assertCallableAgain(options);
   });
 
   it("keeps its slot if every response to the start is lost", async () => {
     const options = slotOn();
     const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 4000 });
-    await assert.rejects(client.once(options, assert.fail)(), { name: "Unavailable" });
+    await assert.rejects(client.once(options, mustNotRun)(), { name: "Unavailable" });
     await assertCallableAgain(options);
   });
 
@@ -116,7 +117,7 @@ describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () =
     const pay = client.once({ ...options, waitMs: 20_000 }, (amount) => amount);
     const first = pay(5);
     await queued(options.resource, 1);
-    const impatient = client.once({ ...options, waitMs: 0 }, assert.fail);
+    const impatient = client.once({ ...options, waitMs: 0 }, mustNotRun);
     await assert.rejects(impatient(500), { code: "fingerprint_conflict" });
     await assert.rejects(pay(500), { code: "fingerprint_conflict" });
     await blocker.release();
@@ -165,12 +166,12 @@ describe("a run-once slot", { concurrency: 4, timeout: 120_000 }, () => {
 
   it("is not taken from an approver, and stays canceled for the same command", async () => {
     const options = slotOn(newScope(), "add");
-    const call = client.once({ ...options, approvalWaitMs: 0 }, assert.fail);
+    const call = client.once({ ...options, approvalWaitMs: 0 }, mustNotRun);
     const { operation } = await call("bob").catch((error) => error);
     await assert.rejects(call("eve"), { code: "fingerprint_conflict" });
     const waiting = client.once(
       { ...options, onApproval: () => client.cancelOperation(operation) },
-      assert.fail,
+      mustNotRun,
     );
     await assert.rejects(waiting("bob"), { code: "canceled" });
     await assert.rejects(call("bob"), { code: "canceled" });
@@ -229,7 +230,7 @@ describe("a business key", { concurrency: 4, timeout: 120_000 }, () => {
     await assert.rejects(rival.once(options, declined)("bob"), NoEffect);
     assert.equal(await client.once({ ...options, waitMs: 20_000 }, () => "done")("bob"), "done");
     assert.deepEqual(await states(options), ["canceled", "succeeded"]);
-    assert.equal(await rival.once(options, assert.fail)("bob"), "done");
+    assert.equal(await rival.once(options, mustNotRun)("bob"), "done");
   });
 
   it("is not taken from an owner that waits for the lease", async (t) => {
@@ -237,7 +238,7 @@ describe("a business key", { concurrency: 4, timeout: 120_000 }, () => {
     const blocker = await (await newRun(t)).lease(options.resource);
     const owner = rival.once(options, () => "owner")("bob");
     await queued(options.resource, 1);
-    const follower = client.once(options, assert.fail)("bob");
+    const follower = client.once(options, mustNotRun)("bob");
     await queued(options.resource, 2);
     await blocker.release();
     assert.deepEqual(await Promise.all([owner, follower]), ["owner", "owner"]);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it, mock } from "node:test";
 import { runInNewContext } from "node:vm";
 import { canonicalJson } from "ringfence";
-import { client, collect, slotOn, states } from "./fixture.js";
+import { client, collect, slotOn, states, mustNotRun } from "./fixture.js";
 
 class Money {
   #cents;
@@ -73,7 +73,7 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
       circular,
     ];
     for (const value of [...hidden, ...builtIn, ...inexact]) {
-      await assert.rejects(client.once(options, assert.fail)({ items: [value] }), {
+      await assert.rejects(client.once(options, mustNotRun)({ items: [value] }), {
         name: "InvalidRequest",
         message: /input\.items\[0\].*`command`/,
       });
@@ -100,7 +100,7 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
 
   it("are not executed with an input that has changed since the call", async () => {
     const [options, input] = [slotOn(), { amount: 5 }];
-    const result = client.once(options, assert.fail)(input);
+    const result = client.once(options, mustNotRun)(input);
     input.amount = 500;
     await assert.rejects(result, { name: "NoEffect", message: /changed/ });
     assert.deepEqual(await states(options), ["queued"]);
@@ -152,7 +152,7 @@ describe("run-once results", { concurrency: 4, timeout: 120_000 }, () => {
     it(`keep ${name} on the first call and on a replay`, async () => {
       const options = slotOn();
       assert.deepEqual(await client.once(options, () => result)(), result);
-      assert.deepEqual(await client.once(options, assert.fail)(), result);
+      assert.deepEqual(await client.once(options, mustNotRun)(), result);
     });
   }
 
@@ -186,7 +186,7 @@ describe("run-once results", { concurrency: 4, timeout: 120_000 }, () => {
       [slotOn(), "x".repeat(270_000)],
     ]) {
       assert.equal(await client.once(options, () => result)(), result);
-      await assert.rejects(client.once(options, assert.fail)(), { name: "Gone" });
+      await assert.rejects(client.once(options, mustNotRun)(), { name: "Gone" });
       assert.deepEqual(await states(options), ["succeeded"]);
     }
   });
@@ -219,7 +219,7 @@ describe("run-once mistakes", { timeout: 120_000 }, () => {
 
   it("rejects a `command` that returns nothing for an input", async () => {
     const options = slotOn();
-    const call = client.once({ ...options, command: () => {} }, assert.fail);
+    const call = client.once({ ...options, command: () => {} }, mustNotRun);
     await assert.rejects(call({ cents: 5 }), { name: "InvalidRequest", message: /returned nothing/ });
     assert.deepEqual(await states(options), []);
     assert.equal(await client.once({ ...slotOn(), command: () => null }, () => 1)({ cents: 5 }), 1);

@@ -20,6 +20,7 @@ import {
   states,
   throughProxy,
   versionOf,
+  mustNotRun,
 } from "./fixture.js";
 
 const write =
@@ -79,7 +80,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
     const options = slotOn();
     const failure = { name: "Failed", message: "declined" };
     await assert.rejects(client.once(options, () => Promise.reject(new Failed("declined")))(), failure);
-    await assert.rejects(client.once(options, assert.fail)(), failure);
+    await assert.rejects(client.once(options, mustNotRun)(), failure);
     assert.deepEqual(await states(options), ["failed"]);
   });
 
@@ -104,7 +105,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("shares a result by business key, unless it is too large for the cluster", async () => {
-    const elsewhere = (options) => client.once({ ...options, slot: `${options.slot}-other` }, assert.fail)();
+    const elsewhere = (options) => client.once({ ...options, slot: `${options.slot}-other` }, mustNotRun)();
     const [small, large] = [slotOn(), slotOn()].map((options) => ({ ...options, businessKey: "alert-7" }));
     await client.once(small, () => "done")();
     assert.equal(await elsewhere(small), "done");
@@ -116,7 +117,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
     const stranger = cluster.connect({ token: await cluster.token("orchestrator", "renamed") });
     const options = slotOn();
     await client.once(options, () => "done")();
-    await assert.rejects(stranger.once(options, assert.fail)(), {
+    await assert.rejects(stranger.once(options, mustNotRun)(), {
       name: "Forbidden",
       message: /belongs to orchestrator:/,
     });
@@ -124,13 +125,13 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
 
   it("rejects a store with the command that imports it", () => {
     for (const store of ["intents", undefined])
-      assert.throws(() => client.once({ ...slotOn(), store }, assert.fail), /ringfence op import DIR/);
+      assert.throws(() => client.once({ ...slotOn(), store }, mustNotRun), /ringfence op import DIR/);
   });
 
   it("performs an approved write at a guarded target, in a later run", async (t) => {
     const call = await approvedWrite();
     await assert.rejects(
-      client.run("first", (run) => run.once({ ...call.options, approvalWaitMs: 0 }, assert.fail)("bob")),
+      client.run("first", (run) => run.once({ ...call.options, approvalWaitMs: 0 }, mustNotRun)("bob")),
       { name: "ApprovalPending" },
     );
     const add = (await newRun(t)).once({ ...call.options, onApproval: approve }, write(call));
@@ -140,7 +141,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   it("stops waiting for approval on abort or denial", async () => {
     const [options, controller] = [slotOn(newScope(), "add"), new AbortController()];
     const call = (onApproval, signal) =>
-      client.once({ ...options, onApproval }, assert.fail)("bob", { signal });
+      client.once({ ...options, onApproval }, mustNotRun)("bob", { signal });
     await assert.rejects(
       call(() => controller.abort(), controller.signal),
       { name: "AbortError" },
@@ -155,7 +156,7 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
     const [call, work] = [plainWrite(), mock.fn()];
     await crash(t, call, "effect");
     const again = client.once(call.options, work);
-    const error = await again().then(assert.fail, (error) => error);
+    const error = await again().then(mustNotRun, (error) => error);
     assert.equal(error.name, "OutcomeUnknown");
     await client.resolveOperation(error.operation, {
       state: "succeeded",
@@ -193,6 +194,6 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   it("does not run again after a crash before the report", async (t) => {
     const call = plainWrite();
     await crash(t, call, "report");
-    await assert.rejects(client.once(call.options, assert.fail)(), { name: "OutcomeUnknown" });
+    await assert.rejects(client.once(call.options, mustNotRun)(), { name: "OutcomeUnknown" });
   });
 });

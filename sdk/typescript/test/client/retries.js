@@ -3,9 +3,19 @@ import { describe, it } from "node:test";
 import ky from "ky";
 import { gatewayFetch, guardFetch } from "ringfence";
 import { proxy, serve } from "../support/servers.js";
-import { creation, json, keep, membersUrl, newRun, newScope, service, versionOf } from "./fixture.js";
+import {
+  creation,
+  json,
+  keep,
+  membersUrl,
+  newRun,
+  newScope,
+  service,
+  shouldRetry,
+  versionOf,
+} from "./fixture.js";
 
-const retry = { limit: 3, delay: () => 0 };
+const retry = { limit: 3, delay: () => 0, shouldRetry };
 const needsKey = { name: "InvalidRequest", code: "idempotency_key_missing" };
 const lost = { name: "OutcomeUnknown" };
 

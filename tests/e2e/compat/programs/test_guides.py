@@ -38,7 +38,11 @@ MODULES = {
 
 @pytest.fixture
 def tree(tmp_path):
-    return extract_with_current_sdks(PREVIOUS, tmp_path / "tree")
+    tree = extract_with_current_sdks(PREVIOUS, tmp_path / "tree")
+    # The current SDK's compiler is in another package.
+    file = tree / GUIDES / "compilers.py"
+    file.write_text(file.read_text().replace("node_modules/typescript/bin/tsc", "node_modules/.bin/tsc"))
+    return tree
 
 
 @pytest.fixture

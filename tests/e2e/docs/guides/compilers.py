@@ -90,7 +90,7 @@ def tsc(directory: Path, files: Sequence[str], **options: object) -> str:
         return ""
     config = {"compilerOptions": COMPILER_OPTIONS | options, "files": files}
     (directory / "tsconfig.json").write_text(json.dumps(config))
-    return _errors(["node", str(SDK / "node_modules/typescript/bin/tsc")], directory)
+    return _errors(["node", str(SDK / "node_modules/.bin/tsc")], directory)
 
 
 def _errors(command: Sequence[str], cwd: Path, **env: str) -> str:

@@ -14,7 +14,7 @@ from .npm import ENTRY_POINTS, OFFLINE, PEERS, create_project, install, pinned
 pytestmark = pytest.mark.long
 
 CONSUMER = Path(__file__).with_name("npm_consumer")
-TYPES = pinned("typescript", "@types/node", "@types/express", "@types/pg")
+TYPES = pinned("typescript", "@typescript/native", "@types/node", "@types/express", "@types/pg")
 IMPORTS = "".join(f'import * as entry{n} from "{entry}";\n' for n, entry in enumerate(ENTRY_POINTS))
 ENTRIES = f"[{', '.join(f'entry{n}' for n in range(len(ENTRY_POINTS)))}]"
 TYPED = f"""{IMPORTS}import {{ Client }} from "ringfence";
@@ -65,6 +65,7 @@ def test_jest(project, env):
     run(*jest, "plain.test.js", cwd=project, **env)
 
     (project / "typed.test.ts").write_text(
+        '/// <reference types="jest" />\n'
         f'{TYPED}test("loads", () => {{ for (const entry of entries) expect(entry).not.toEqual({{}}); }});\n'
     )
     run(*jest, "--preset", "ts-jest", "typed.test.ts", cwd=project, **env)
@@ -98,14 +99,15 @@ def test_type_declarations(project):
     for name in ("main.ts", "main.mts"):
         (project / name).write_text(TYPED)
     # Without skipLibCheck, so that an error in the package's own declarations fails.
-    tsc = ["node_modules/.bin/tsc", "--strict", "--target", "es2020", "--esModuleInterop"]
-    for module, resolution, files in [
-        ("node16", "node16", ["main.ts", "main.mts"]),
-        ("commonjs", "node10", ["main.ts"]),
-        ("esnext", "bundler", ["main.mts"]),
+    common = ["--strict", "--target", "es2020", "--types", "node"]
+    for (compiler, *own), module, resolution, files in [
+        (["tsc"], "nodenext", "nodenext", ["main.ts", "main.mts"]),
+        # TypeScript 7 no longer has this resolution.
+        (["tsc6", "--ignoreDeprecations", "6.0"], "commonjs", "node10", ["main.ts"]),
+        (["tsc"], "esnext", "bundler", ["main.mts"]),
     ]:
         options = ["--module", module, "--moduleResolution", resolution, "--outDir", resolution]
-        run(*tsc, *options, *files, cwd=project)
+        run(f"node_modules/.bin/{compiler}", *own, *common, *options, *files, cwd=project)
         for file in files:
             run("node", f"{resolution}/{file.replace('ts', 'js')}", cwd=project)
 

@@ -5,7 +5,7 @@ const net = require("node:net");
 const tls = require("node:tls");
 
 /** @type {{ socket: string, hosts: { name: string, port: number | null, hasBuckets: boolean }[] }} */
-const { socket, hosts } = JSON.parse(fs.readFileSync(module.path + "/node.json", "utf8"));
+const { socket, hosts } = JSON.parse(fs.readFileSync(require.resolve("./node.json"), "utf8"));
 
 // Options that `node:http`, `node:http2` and `fetch` pass to `connect`, unlike SSH and database clients.
 const HTTP_OPTIONS = ["_agentKey", "headers", "ALPNProtocols", "highWaterMark"];

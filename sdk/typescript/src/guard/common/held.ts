@@ -101,8 +101,7 @@ export class HeldResponse {
     const chunks: Buffer[] = [];
     let sent: Staged["sent"];
     let timer: NodeJS.Timeout | undefined;
-    let fail!: (error: Error) => void;
-    const failed = new Promise<never>((_, reject) => (fail = reject));
+    const { promise: failed, reject: fail } = Promise.withResolvers<never>();
     const write = (...parameters: unknown[]) => {
       const [chunk, encoding] = parameters.filter((parameter) => typeof parameter !== "function");
       if (chunk != null && !sent) chunks.push(Buffer.from(chunk as string, encoding as BufferEncoding));

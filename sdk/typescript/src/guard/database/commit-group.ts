@@ -5,13 +5,12 @@ import type { QueryResult } from "pg";
 const MAX_SILENCE_MS = 5000;
 
 export class CommitGroup {
-  readonly result: Promise<QueryResult>;
+  readonly #commit = Promise.withResolvers<QueryResult>();
+  readonly result: Promise<QueryResult> = this.#commit.promise;
   readonly #timer: NodeJS.Timeout;
-  #resolve!: (result: Promise<QueryResult>) => void;
 
   /** `onSilence` is called if the open transactions send no statement for some time. */
   constructor(onSilence: () => void) {
-    this.result = new Promise((resolve) => (this.#resolve = resolve));
     this.#timer = setTimeout(onSilence, MAX_SILENCE_MS);
   }
 
@@ -21,6 +20,6 @@ export class CommitGroup {
 
   end(result: Promise<QueryResult>): void {
     clearTimeout(this.#timer);
-    this.#resolve(result);
+    this.#commit.resolve(result);
   }
 }

@@ -32,8 +32,8 @@ export class Join {
   #enqueue(client: PoolClient, parameters: unknown[]): unknown {
     return withConventions(parameters, async (query, values) => {
       const previous = this.#last;
-      let leaveQueue!: () => void;
-      this.#last = new Promise<void>((resolve) => (leaveQueue = resolve));
+      const { promise, resolve: leaveQueue } = Promise.withResolvers<void>();
+      this.#last = promise;
       await previous;
       try {
         const result = (client.query as Send)(query, values);

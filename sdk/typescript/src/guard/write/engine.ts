@@ -65,8 +65,7 @@ export class Engine {
     let commit: Commit | undefined;
     let undone: Execution | undefined;
     let commits: HandlerCommits | undefined;
-    let announce!: (isCommitted: boolean) => void;
-    const committed = new Promise<boolean>((resolve) => (announce = resolve));
+    const { promise: committed, resolve: announce } = Promise.withResolvers<boolean>();
     const work = async (db: ClientBase, early?: Commit) => {
       wasConnected = true;
       commit = early;

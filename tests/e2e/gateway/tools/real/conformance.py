@@ -7,7 +7,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from ...real.support import TOOLS, program, run_client
+from ...real.support import program, run_client
 from ..mock_server import Step
 from ..support import returns, tool_table
 from .servers import package
@@ -75,9 +75,7 @@ TABLES = "".join(
 
 def run_suite(parent: Path, url: str, token: str, *options: str) -> dict[str, list[Any]]:
     """Return the checks of each server scenario that the options select."""
-    # The suite needs Node.js 22, which `scripts/setup` installs here if the one on PATH is older.
-    own_node = TOOLS / "conda/nodejs-22/bin/node"
-    node = own_node if own_node.exists() else program("node", "mcp")
+    node = program("node", "mcp")
     home, preload = Path(tempfile.mkdtemp(dir=parent)), Path(__file__).with_name("with_credential.mjs")
     command = [node, "--import", preload, package("conformance") / "dist/index.js", "server"]
     result = run_client(home, *command, "--output-dir", home, *options, ENDPOINT=url, TOKEN=token)

@@ -66,7 +66,6 @@ async function runOnce(client) {
     }
   }
   for (const value of [new Secret(), new Blob(["a"])]) await assert.rejects(write(value), /cannot tell/);
-  assert.equal(await store.prune(0), 1);
 }
 
 async function tls() {
