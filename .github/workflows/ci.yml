@@ -24,9 +24,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
+      - run: scripts/setup llvm
       # Ubuntu 24.04 restricts the user namespaces that the tests of `exec --confine` need.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .github/fetch-vectors "$RUNNER_TEMP/vectors"

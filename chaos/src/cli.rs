@@ -87,7 +87,6 @@ enum Command {
 }
 
 /// Parses the command line and runs the command.
-#[must_use]
 pub fn main() -> ExitCode {
     match execute(Options::parse()) {
         Ok(true) => ExitCode::SUCCESS,

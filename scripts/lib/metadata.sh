@@ -31,15 +31,17 @@ describe_unit() {
 reuse_metadata() {
   local directory stem key built
   describe_unit "$@"
+  # A unit's directory is PACKAGE/HASH/out, and the record is relative to PACKAGE.
+  local package=${directory%/*/out}
 
   if [[ " $* " == *" --emit=dep-info,metadata,link "* ]]; then
-    echo "$stem" >"$directory/$key.unit"
+    echo "${directory#"$package/"}/$stem" >"$package/$key.unit"
     return 1
   fi
 
-  [[ " $* " == *" --emit=dep-info,metadata "* && -f $directory/$key.unit ]] || return 1
-  built=$(<"$directory/$key.unit")
-  cp "$directory/lib$built.rmeta" "$directory/lib$stem.rmeta" 2>/dev/null &&
-    cp "$directory/$built.d" "$directory/$stem.d" &&
-    echo "lib$built.rmeta" >"$directory/lib$stem.rmeta.origin"
+  [[ " $* " == *" --emit=dep-info,metadata "* && -f $package/$key.unit ]] || return 1
+  built=$package/$(<"$package/$key.unit")
+  cp "${built%/*}/lib${built##*/}.rmeta" "$directory/lib$stem.rmeta" 2>/dev/null &&
+    cp "$built.d" "$directory/$stem.d" &&
+    echo "lib${built##*/}.rmeta" >"$directory/lib$stem.rmeta.origin"
 }

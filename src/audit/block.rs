@@ -60,7 +60,7 @@ pub(super) fn encode(records: &[JournalRecord], cipher: &RecordCipher) -> Option
         plaintexts.extend_from_slice(&plain);
         log_index = record.log_index;
     }
-    let contents = postcard::to_allocvec(&Contents { last, records: rows, plaintexts: &plaintexts }).ok()?;
+    let contents = postcard::to_vec(&Contents { last, records: rows, plaintexts: &plaintexts }).ok()?;
     let compressed = miniz_oxide::deflate::compress_to_vec(&contents, DEFLATE_LEVEL);
     Some(
         [&first.seq.to_le_bytes()[..], &first.prev, &cipher.seal(first.seq, &first.prev, &compressed)]

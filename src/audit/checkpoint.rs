@@ -71,7 +71,7 @@ impl JournalCheckpoint {
 
     fn encode(&self) -> Vec<u8> {
         let body =
-            postcard::to_allocvec(&(self, self.first_segment)).expect("a checkpoint is always serializable");
+            postcard::to_vec(&(self, self.first_segment)).expect("a checkpoint is always serializable");
         [&MAGIC, &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat()
     }
 

@@ -64,7 +64,6 @@ fn definition() -> clap::Command {
 }
 
 /// Parses the command line, runs the command and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     // Parsing the arguments would already touch several huge pages.
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve" || command == "gateway") {

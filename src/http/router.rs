@@ -15,7 +15,6 @@ use axum::{
 use percent_encoding::percent_decode_str;
 use std::{
     borrow::Cow,
-    convert::Infallible,
     sync::{Arc, Mutex, PoisonError},
 };
 use tower::{Service, ServiceExt};
@@ -78,7 +77,7 @@ pub(crate) async fn dispatch(
 
 impl Endpoint {
     /// Calls the handler for the request's method.
-    pub(crate) fn call(&self, request: Request) -> RouteFuture<Infallible> {
+    pub(crate) fn call(&self, request: Request) -> RouteFuture<!> {
         self.handlers.lock().unwrap_or_else(PoisonError::into_inner).call(request)
     }
 

@@ -2,9 +2,10 @@
 use super::status;
 use super::{
     Source, Stream,
-    material::{file_error, identity, provider, roots},
+    material::{file_error, identity, roots},
 };
 use crate::config::{ApiTlsFiles, ConfigError};
+use ringfence_connect::crypto_provider;
 use rustls::{
     ServerConfig,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
@@ -27,7 +28,7 @@ impl ApiSource {
     fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, ConfigError> {
         let key = "tls.client_ca_file";
         let Some(file) = &self.0.client_ca else { return Ok(WebPkiClientVerifier::no_client_auth()) };
-        let builder = WebPkiClientVerifier::builder_with_provider(roots(key, file)?, provider());
+        let builder = WebPkiClientVerifier::builder_with_provider(roots(key, file)?, crypto_provider());
         let builder = if self.0.require_client_cert { builder } else { builder.allow_unauthenticated() };
         builder.build().map_err(|error| file_error(key, file, &error))
     }
@@ -50,10 +51,11 @@ impl Source for ApiSource {
         let verifier = self.client_verifier()?;
         let unusable = |error| file_error("tls.api_cert_file", &self.0.cert, &with_key(&error, &self.0.key));
 
-        let config =
-            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().and_then(
-                |builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key),
-            );
+        let config = ServerConfig::builder_with_provider(crypto_provider())
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| {
+                builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key)
+            });
         let mut config = config.map_err(unusable)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(ApiTls { config: Arc::new(config), chain })
@@ -127,7 +129,7 @@ mod tests {
         let tls = ApiSource::new(files).load().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let builder = ClientConfig::builder_with_provider(provider())
+        let builder = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots("", &server.join("ca.pem")).unwrap());

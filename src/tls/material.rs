@@ -3,15 +3,9 @@ use crate::{clock, config::ConfigError};
 use ringfence_connect::IdentityError;
 use rustls::{
     RootCertStore,
-    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
 };
 use std::{path::Path, sync::Arc, time::Duration};
-
-/// Returns the cryptography provider for all TLS connections.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
 
 /// Builds the error for an unreadable or invalid file.
 pub(super) fn file_error(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigError {

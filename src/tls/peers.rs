@@ -2,9 +2,10 @@
 use super::status;
 use super::{
     PeerName, Source, Stream,
-    material::{file_error, identity, now, provider, roots},
+    material::{file_error, identity, now, roots},
 };
 use crate::config::{ConfigError, PeerTlsFiles};
+use ringfence_connect::crypto_provider;
 use rustls::{
     ClientConfig, Error, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
@@ -38,7 +39,7 @@ impl PeerSource {
         clients: &dyn ClientCertVerifier,
     ) -> Result<(), String> {
         let Some((leaf, intermediates)) = chain.split_first() else { return Ok(()) };
-        let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider())
+        let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), crypto_provider())
             .build()
             .map_err(|error| error.to_string())?;
         let refused = |error: Error| {
@@ -79,7 +80,7 @@ impl Source for PeerSource {
         let PeerTlsFiles { cert, key, ca } = &self.files;
         let roots = roots("tls.ca_file", ca)?;
         let (chain, private) = identity(("tls.peer_cert_file", cert), ("tls.peer_key_file", key))?;
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
             .build()
             .map_err(|error| file_error("tls.ca_file", ca, &error))?;
         let refuse = |reason: String| file_error("tls.peer_cert_file", cert, &reason);
@@ -108,13 +109,13 @@ impl PeerTls {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
-        let mut server = ServerConfig::builder_with_provider(provider())
+        let mut server = ServerConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        let mut client = ClientConfig::builder_with_provider(provider())
+        let mut client = ClientConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)?;

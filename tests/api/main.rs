@@ -2,7 +2,6 @@
 //!
 //! Every response is checked against the node's OpenAPI document. An error that is not documented for its
 //! route fails the test.
-#![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 mod http;
 mod stream;
 

@@ -51,7 +51,7 @@ fn child_that_appends_until_killed() {
     let (wal, recovered) = Wal::open(Path::new(&directory), options()).unwrap();
     let start = next_index(&recovered);
     let acknowledged = Arc::new(AtomicU64::new(start - 1));
-    for index in start.. {
+    for index in start..u64::MAX {
         while index > acknowledged.load(Ordering::Acquire) + IN_FLIGHT {
             std::thread::yield_now();
         }

@@ -180,7 +180,7 @@ impl Chain {
     /// Serializes the chain state for a segment's preamble.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a chain is always serializable")
+        postcard::to_vec(self).expect("a chain is always serializable")
     }
 
     /// Deserializes the output of [`Self::to_bytes`]. Returns `None` if it is invalid.

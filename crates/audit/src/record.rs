@@ -28,8 +28,7 @@ pub fn encode_with_cause(record: &AuditRecord, cause: Option<&Cause>) -> Vec<u8>
 #[doc(hidden)]
 pub fn encode_into(record: &AuditRecord, cause: Option<&Cause>, bytes: &mut Vec<u8>) {
     bytes.clear();
-    *bytes = postcard::to_extend(&(record, cause), std::mem::take(bytes))
-        .expect("a record is always serializable");
+    postcard::to_extend(&(record, cause), bytes).expect("a record is always serializable");
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(end);
 }

@@ -41,7 +41,6 @@ impl HttpClient {
 
 /// Starts HTTP on an open stream. Returns the sender of requests, and the future that drives the connection until it
 /// is closed or upgraded.
-#[must_use]
 pub fn handshake(
     options: &Builder,
     stream: MaybeHttpsStream<Stream>,

@@ -162,6 +162,10 @@ fn with_tls(config: ClientConfig, proxy: Option<&Proxy>) -> Connector {
 #[must_use]
 pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     #[cfg(feature = "ring")]
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, but builds much faster than AWS-LC"
+    )]
     return Arc::new(rustls::crypto::ring::default_provider());
     #[cfg(not(feature = "ring"))]
     return Arc::clone(ClientConfig::builder().crypto_provider());

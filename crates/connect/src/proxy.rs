@@ -112,7 +112,7 @@ impl ProxyConfig {
             url,
             authorization: self.authorization()?,
             connector,
-            matcher: matcher.build(),
+            matcher: matcher.build_strict().map_err(|error| format!("proxy.url: {error}"))?,
         })))
     }
 }

@@ -75,7 +75,7 @@ impl<'a> Head<'a> {
     /// Encodes this header and `body` as a frame, without the length prefix.
     #[must_use]
     pub fn with(&self, body: &[u8]) -> Vec<u8> {
-        let mut frame = postcard::to_extend(self, Vec::with_capacity(body.len() + HEAD_CAPACITY))
+        let mut frame = postcard::serialize_with_flavor(self, Vec::with_capacity(body.len() + HEAD_CAPACITY))
             .expect("postcard can serialize every frame header");
         frame.extend_from_slice(body);
         frame

@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(id.to_string().parse::<LeaseId>().unwrap(), id);
         let json = serde_json::to_string(&id).unwrap();
         assert_eq!(serde_json::from_str::<LeaseId>(&json).unwrap(), id);
-        let bytes = postcard::to_allocvec(&id).unwrap();
+        let bytes = postcard::to_vec(&id).unwrap();
         assert_eq!(postcard::from_bytes::<LeaseId>(&bytes).unwrap(), id);
     }
 

@@ -600,7 +600,7 @@ mod tests {
     #[test]
     fn a_code_is_stored_as_its_position() {
         for (position, code) in (0_u8..).zip(ErrorCode::ALL) {
-            assert_eq!(postcard::to_allocvec(code).unwrap(), [position]);
+            assert_eq!(postcard::to_vec(code).unwrap(), [position]);
             assert_eq!(postcard::from_bytes(&[position]), Ok(*code));
         }
     }

@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(at.to_string(), "2025-12-01T00:00:00.005Z");
         let json = serde_json::to_string(&at).unwrap();
         assert_eq!(serde_json::from_str::<Timestamp>(&json).unwrap(), at);
-        assert_eq!(postcard::from_bytes::<Timestamp>(&postcard::to_allocvec(&at).unwrap()).unwrap(), at);
+        assert_eq!(postcard::from_bytes::<Timestamp>(&postcard::to_vec(&at).unwrap()).unwrap(), at);
     }
 
     #[test]

@@ -182,7 +182,7 @@ impl SpoolWriter<'_> {
         };
         let more = length.saturating_sub(file.reserved.load(Ordering::Relaxed));
         let add = |used: u64| used.checked_add(more).filter(|used| used <= max_bytes);
-        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+        used.try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .map_err(|_| SpoolError::Full(*max_bytes))?;
         file.reserved.fetch_add(more, Ordering::Relaxed);
         Ok(())

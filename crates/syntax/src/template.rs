@@ -21,7 +21,7 @@ pub fn placeholders(template: &str) -> Vec<String> {
     let mut names = Vec::new();
     let Ok(_) = expand(template, |name| {
         names.push(name.to_owned());
-        Ok::<_, std::convert::Infallible>(String::new())
+        Ok::<_, !>(String::new())
     });
     names
 }

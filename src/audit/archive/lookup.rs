@@ -3,7 +3,6 @@ use super::{Archive, WRITE_TIMEOUT, key_tree::KeyTree, stored};
 use crate::audit::{FindError, View};
 use ringfence_core::{ArchiveEntry, ArchiveLookup, LookupKey, limits};
 use std::{
-    convert::Infallible,
     io, mem,
     ops::Range,
     path::{Path, PathBuf},
@@ -122,7 +121,7 @@ impl Archive {
         directory: &Path,
         is_corrupt: &mut bool,
         first_retained: &FirstRetained<'_>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         let archive = self.next_batch(0, first_retained).await?.origin.file_id();
         let (directory, discard) = (directory.to_owned(), *is_corrupt);
         let open = move || {
@@ -182,7 +181,7 @@ impl Archive {
         tree: &Arc<KeyTree>,
         mut through: u64,
         first_retained: &FirstRetained<'_>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         loop {
             let (view, tree) = (self.next_batch(through, first_retained).await?, Arc::clone(tree));
             through = spawn_blocking(move || index_segment(&view, &tree, through)).await??;
@@ -190,11 +189,7 @@ impl Archive {
         }
     }
 
-    async fn compact(
-        &self,
-        tree: &Arc<KeyTree>,
-        first_retained: &FirstRetained<'_>,
-    ) -> io::Result<Infallible> {
+    async fn compact(&self, tree: &Arc<KeyTree>, first_retained: &FirstRetained<'_>) -> io::Result<!> {
         loop {
             let removed = self.journal.view().and_then(|view| Some(view.segments.first()?.before));
             let (tree, removed) =
@@ -206,7 +201,7 @@ impl Archive {
 }
 
 /// Serves lookups in batches. A blocking task for each would start a thread per client.
-async fn serve(tree: &Arc<KeyTree>, mut queries: mpsc::Receiver<Query>) -> io::Result<Infallible> {
+async fn serve(tree: &Arc<KeyTree>, mut queries: mpsc::Receiver<Query>) -> io::Result<!> {
     let mut batch = Vec::new();
     while queries.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
         let (tree, (keys, replies)): (_, (Vec<_>, Vec<_>)) = (Arc::clone(tree), batch.drain(..).unzip());

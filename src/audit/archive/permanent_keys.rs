@@ -71,7 +71,8 @@ mod tests {
     fn record(number: u64) -> Vec<u8> {
         let [LookupKey(key), LookupKey(name)] = keys(number)[..] else { unreachable!() };
         let name = Some((name, "orchestrator:planner", None::<()>));
-        postcard::to_extend(&(key, name, Some((key, OperationState::Succeeded))), vec![4]).unwrap()
+        postcard::serialize_with_flavor(&(key, name, Some((key, OperationState::Succeeded))), vec![4])
+            .unwrap()
     }
 
     /// Writes `count` records, and returns them with the task that indexes them.

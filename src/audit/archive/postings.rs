@@ -41,7 +41,7 @@ impl Posting {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Self {
+    fn decode(bytes: &[u8; POSTING]) -> Self {
         let id = u128::from(u64_at(bytes, 8)) | u128::from(u64_at(bytes, 16)) << 64;
         Self { list: u64_at(bytes, 0), id: OperationId::from_bits(id), number: u64_at(bytes, 24) }
     }
@@ -120,7 +120,7 @@ impl PostingsFile {
         let count = usize::try_from(count.min(self.count.saturating_sub(at))).unwrap_or(0);
         let mut bytes = vec![0; count * POSTING];
         self.file.read_exact_at(&mut bytes, HEADER as u64 + at * POSTING as u64)?;
-        Ok(bytes.chunks_exact(POSTING).map(Posting::decode).collect())
+        Ok(bytes.as_chunks().0.iter().map(Posting::decode).collect())
     }
 
     /// Returns the position of the first posting at or after `from`.

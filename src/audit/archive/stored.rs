@@ -61,14 +61,14 @@ impl Record {
 pub(crate) fn encode(record: &ArchiveRecord) -> Vec<u8> {
     let encoded = match record {
         ArchiveRecord::Operation(ArchivedOperation { operation, entry: None }) => {
-            postcard::to_extend(&**operation, vec![WITHOUT_ENTRY])
+            postcard::serialize_with_flavor(&**operation, vec![WITHOUT_ENTRY])
         }
         ArchiveRecord::Operation(ArchivedOperation { operation, entry: Some(entry) }) => {
-            postcard::to_extend(&(&**entry, &**operation), vec![WITH_ENTRY])
+            postcard::serialize_with_flavor(&(&**entry, &**operation), vec![WITH_ENTRY])
         }
-        ArchiveRecord::Job(job) => postcard::to_extend(&(&*job.entry, &job.view), vec![JOB])
+        ArchiveRecord::Job(job) => postcard::serialize_with_flavor(&(&*job.entry, &job.view), vec![JOB])
             .map(|head| [&head[..], &job.bytes].concat()),
-        ArchiveRecord::PermanentKey(key) => postcard::to_extend(&**key, vec![PERMANENT_KEY]),
+        ArchiveRecord::PermanentKey(key) => postcard::serialize_with_flavor(&**key, vec![PERMANENT_KEY]),
     };
     encoded.expect("a record is always serializable")
 }

@@ -9,7 +9,7 @@ use ringfence_protocol::{
 use smallvec::SmallVec;
 
 /// A record's index keys. Most records have a tenant, a run and one scope.
-pub(in crate::audit) type IndexKeys = SmallVec<[u64; 4]>;
+pub(in crate::audit) type IndexKeys = SmallVec<u64, 4>;
 
 /// Returns a record's index keys.
 pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher) -> IndexKeys {

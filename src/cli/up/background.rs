@@ -9,7 +9,7 @@ use ringfence_cli::shared::{
     local::URL_FILE,
 };
 use ringfence_process::lock::{DirectoryLock, LockError};
-use std::{convert::Infallible, fs, io, net::TcpListener, path::Path, time::Duration};
+use std::{fs, io, net::TcpListener, path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The node's further settings, which bound its disk use. A single node needs no quick heartbeat.
@@ -65,7 +65,7 @@ fn choose_gateway_address(dir: &Path, config: &Path) -> io::Result<Option<String
 }
 
 /// Moves the content of a full log to a second file. Its writer appends, and so continues at the start.
-pub(super) async fn limit_logs(dir: &Path) -> Infallible {
+pub(super) async fn limit_logs(dir: &Path) -> ! {
     loop {
         for log in [LOG_FILE, "node-1/node.log"].map(|name| dir.join(name)) {
             if log.metadata().is_ok_and(|it| it.len() > MAX_LOG_BYTES) {

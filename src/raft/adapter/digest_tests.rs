@@ -29,7 +29,7 @@ fn digests(level: u32) -> [String; 2] {
         state.encode_in_chunks(&mut |chunk| chunks.extend_from_slice(chunk));
         assert_eq!(chunks, state.to_bytes());
         states.update(chunks);
-        states.update(postcard::to_allocvec(&archived).unwrap());
+        states.update(postcard::to_vec(&archived).unwrap());
     }
     journal.close();
     let mut files: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|it| it.unwrap().path()).collect();
@@ -59,7 +59,7 @@ fn rejections_that_a_short_log_cannot_cause_keep_their_code_sentence_and_bytes()
     let mut digest = Sha256::new();
     for refusal in rejections::rare() {
         let stored = (refusal.code().as_str(), refusal.operation(), sentences::of_refusal(&refusal));
-        digest.update(postcard::to_allocvec(&(stored, Cause::of(refusal))).unwrap());
+        digest.update(postcard::to_vec(&(stored, Cause::of(refusal))).unwrap());
     }
     assert_eq!(hex::encode(&digest.finalize()[..16]), "4573c12e15018cbe89914febb02b465f");
 }
@@ -76,7 +76,7 @@ fn every_rejection_of_a_write_can_be_worded_from_its_stored_cause() {
     let mut state = State::new();
     let applied = rejections::log(10).into_iter().filter_map(|command| state.apply(command).reply.err());
     for refusal in applied.chain(rejections::rare()) {
-        let stored = postcard::to_allocvec(&Cause::of(refusal.clone())).unwrap();
+        let stored = postcard::to_vec(&Cause::of(refusal.clone())).unwrap();
         let worded = ringfence_messages::text::of_cause(&postcard::from_bytes(&stored).unwrap());
         assert_eq!(worded, ringfence_messages::problem(refusal).detail);
     }

@@ -29,7 +29,7 @@ pub(crate) fn encode(value: &impl Stable) -> io::Result<Vec<u8>> {
     // Most values are small entries, which then take one allocation of their exact size.
     let layout = value.to_layout();
     let small = postcard::to_slice(&layout, &mut [0; 512]).map(|bytes| bytes.to_vec());
-    small.or_else(|_| postcard::to_allocvec(&layout)).map_err(io::Error::other)
+    small.or_else(|_| postcard::to_vec(&layout)).map_err(io::Error::other)
 }
 
 /// Decodes a stored record. `name` identifies it in the error.

@@ -6,7 +6,6 @@
 use crate::clock;
 use std::{
     collections::VecDeque,
-    convert::Infallible,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -37,7 +36,7 @@ pub(crate) async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>,
 }
 
 /// A guard that is dropped when a round has ended.
-pub(crate) type RoundGuard = oneshot::Sender<Infallible>;
+pub(crate) type RoundGuard = oneshot::Sender<!>;
 
 /// Decides when the next round starts.
 ///
@@ -46,7 +45,7 @@ pub(crate) type RoundGuard = oneshot::Sender<Infallible>;
 pub(crate) struct Pacer {
     /// Number of rounds in flight under a heavy load.
     depth: usize,
-    latest: VecDeque<oneshot::Receiver<Infallible>>,
+    latest: VecDeque<oneshot::Receiver<!>>,
     /// When the recent requests would all have arrived under a light load. This is a leaky bucket.
     drained_at: Instant,
 }

@@ -16,8 +16,7 @@ const LENGTH_BYTES: usize = 4;
 pub(super) fn push<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; LENGTH_BYTES]);
-    let encoded = postcard::to_extend(value, std::mem::take(buffer));
-    *buffer = encoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
+    postcard::to_extend(value, buffer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let length = buffer.len() - start - LENGTH_BYTES;
     let prefix = u32::try_from(length).ok().filter(|_| length <= MAX_FRAME_BYTES);
     let prefix = prefix.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, too_large(length)))?;

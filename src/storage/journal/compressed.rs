@@ -91,8 +91,7 @@ impl Reader {
             rows.push(Row { first_offset: *first_offset, start, length, crc });
             body.extend_from_slice(block);
         }
-        let table =
-            postcard::to_allocvec(&Table { preamble, blocks: rows }).expect("a table is serializable");
+        let table = postcard::to_vec(&Table { preamble, blocks: rows }).expect("a table is serializable");
         let length = u32::try_from(table.len()).expect("a segment is smaller than 4 GiB");
         let header = segment::header(FORMAT, number, TABLE + table.len() + body.len(), self.id());
         let parts: [&[u8]; 5] =

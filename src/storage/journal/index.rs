@@ -122,7 +122,7 @@ impl SegmentIndex {
             });
             buckets[bucket_of(list[0].0)].push((list[0].0.to_le_bytes(), steps.collect()));
         }
-        let encode = |bucket| postcard::to_allocvec(bucket).expect("a bucket is serializable");
+        let encode = |bucket| postcard::to_vec(bucket).expect("a bucket is serializable");
         let buckets: Vec<_> = buckets
             .iter()
             .map(|bucket| if bucket.is_empty() { Vec::new() } else { encode(bucket) })

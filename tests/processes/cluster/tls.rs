@@ -6,7 +6,6 @@ use crate::harness::{
 use ringfence_client::{Client, Error};
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use std::{fs, path::Path, sync::Arc};
@@ -20,7 +19,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 async fn connect(api: &str, certificates: &Path) -> TlsStream<TcpStream> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificates.join("ca.pem")).unwrap()).unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(ringfence_connect::crypto_provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)

@@ -9,7 +9,7 @@ use ringfence_protocol::{
     gateway::{AGENT_BY_NAME, AGENT_LABEL},
 };
 use sha2::{Digest, Sha256};
-use std::{convert::Infallible, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 /// The maximum that the cluster allows.
 pub(super) const LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
@@ -35,7 +35,7 @@ impl CommandRun {
         }
     }
 
-    pub(super) async fn keep(&self, client: &Client) -> Infallible {
+    pub(super) async fn keep(&self, client: &Client) -> ! {
         match self {
             Self::Own(run) => keep(client, run, false).await,
             Self::Shared(shared) => shared.keep(client).await,
@@ -109,7 +109,7 @@ pub(super) async fn join(
 }
 
 /// Keeps a run from ending as idle. One that is not shared ends that way only after the first such request.
-pub(super) async fn keep(client: &Client, run: &Run, is_shared: bool) -> Infallible {
+pub(super) async fn keep(client: &Client, run: &Run, is_shared: bool) -> ! {
     tokio::time::sleep(if is_shared { REJOIN_INTERVAL } else { FIRST_REPORT }).await;
     loop {
         // Joining a run that has ended would create another.

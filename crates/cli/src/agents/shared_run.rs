@@ -19,7 +19,6 @@ use rustix::fs::{Mode, OFlags};
 use sha2::{Digest, Sha256};
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
     fs::{self, File, TryLockError},
     io::{self, Read},
     os::unix::fs::{FileExt, MetadataExt},
@@ -160,7 +159,7 @@ impl SharedRun {
     }
 
     /// Keeps the run from ending as idle, and from passing to another command.
-    pub(super) async fn keep(&self, client: &Client) -> Infallible {
+    pub(super) async fn keep(&self, client: &Client) -> ! {
         loop {
             tokio::time::sleep(REJOIN_INTERVAL).await;
             if let Err(error) = self.report(client, false).await {

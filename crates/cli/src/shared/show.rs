@@ -79,7 +79,7 @@ pub fn print_result(
 /// Formats a table without borders, so that `awk` can parse it.
 pub(crate) fn columns(header: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header);
     table.add_rows(rows.into_iter().map(|row| row.into_iter().map(|cell| output::escape(&cell))));
     let text = table.trim_fmt();

@@ -7,7 +7,6 @@ use crate::{attempts::Link, client::Client, follow::Follow};
 use ringfence_protocol::{ErrorCode, LeaseId, api::Revocation};
 use std::{
     collections::VecDeque,
-    convert::Infallible,
     future::pending,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
@@ -45,7 +44,7 @@ impl Ended {
 
 impl Revocations {
     /// Ends `view` when its lease is revoked. Runs until dropped.
-    pub(super) async fn watch(&self, client: &Client, view: &LeaseView) -> Infallible {
+    pub(super) async fn watch(&self, client: &Client, view: &LeaseView) -> ! {
         if client.link.transport.supports_streams() {
             tokio::time::sleep(CONNECT_AFTER).await;
             let subscription = self.subscribe(client);

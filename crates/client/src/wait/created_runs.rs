@@ -8,7 +8,6 @@ use crate::{api::extension, call::fresh_key, client::Client, error::Error, token
 use ringfence_protocol::{RunId, api::Run, idempotency::IdempotencyKey};
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     fmt,
     future::pending,
     pin::pin,
@@ -212,7 +211,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-async fn extend_when_due(client: &Client, run: &Arc<CreatedRun>) -> Infallible {
+async fn extend_when_due(client: &Client, run: &Arc<CreatedRun>) -> ! {
     while let Some(pause) = run.until_due() {
         if pause < MIN_EXTENSION_INTERVAL {
             drop(start_extension(client, run, MIN_WAIT));

@@ -20,7 +20,7 @@ use ringfence_protocol::{
     idempotency::IdempotencyKey,
     problem::EndReason,
 };
-use std::{convert::Infallible, fmt, future::pending, sync::Arc, time::Duration};
+use std::{fmt, future::pending, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout_at},
@@ -214,8 +214,8 @@ impl<'a> Wait<'a> {
     }
 
     /// Reports to the client's observer, if it has one.
-    async fn report(&self) -> Infallible {
-        let Some(WaitObserver(report)) = &self.client.wait_observer else { return pending().await };
+    async fn report(&self) -> ! {
+        let Some(WaitObserver(report)) = &self.client.wait_observer else { pending::<!>().await };
         sleep(FIRST_REPORT).await;
         loop {
             let described = match self.waiter() {

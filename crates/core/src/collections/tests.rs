@@ -182,14 +182,14 @@ proptest! {
     #[test]
     fn encoding_matches_the_standard_collections(entries in prop::collection::btree_map(any::<u32>(), any::<u64>(), 0..500)) {
         let map: OrdMap<u32, u64> = entries.iter().map(|(key, value)| (*key, *value)).collect();
-        let bytes = postcard::to_allocvec(&entries).unwrap();
-        prop_assert_eq!(&postcard::to_allocvec(&map).unwrap(), &bytes);
+        let bytes = postcard::to_vec(&entries).unwrap();
+        prop_assert_eq!(&postcard::to_vec(&map).unwrap(), &bytes);
         prop_assert_eq!(postcard::from_bytes::<OrdMap<u32, u64>>(&bytes).unwrap(), map);
 
         let members: BTreeSet<u32> = entries.into_keys().collect();
         let set: OrdSet<u32> = members.iter().rev().copied().collect();
-        let bytes = postcard::to_allocvec(&members).unwrap();
-        prop_assert_eq!(&postcard::to_allocvec(&set).unwrap(), &bytes);
+        let bytes = postcard::to_vec(&members).unwrap();
+        prop_assert_eq!(&postcard::to_vec(&set).unwrap(), &bytes);
         prop_assert_eq!(postcard::from_bytes::<OrdSet<u32>>(&bytes).unwrap(), set);
     }
 }
@@ -200,7 +200,7 @@ proptest! {
         filled in prop::collection::btree_map(0..40_000_u32, any::<u64>(), 0..9000),
         changes in prop::collection::vec((0..40_000_u32, any::<bool>()), 0..300),
     ) {
-        let mut map: OrdMap<u32, u64> = postcard::from_bytes(&postcard::to_allocvec(&filled).unwrap()).unwrap();
+        let mut map: OrdMap<u32, u64> = postcard::from_bytes(&postcard::to_vec(&filled).unwrap()).unwrap();
         let mut model = filled;
         check_shape(&map);
         for (key, comes) in changes {
@@ -229,10 +229,8 @@ fn an_inverted_range_is_empty() {
 fn unsorted_or_duplicate_keys_are_rejected() {
     for keys in [[1_u32, 1], [2, 1]] {
         let entries: Vec<(u32, u32)> = keys.iter().map(|key| (*key, 0)).collect();
-        assert!(postcard::from_bytes::<OrdMap<u32, u32>>(&postcard::to_allocvec(&entries).unwrap()).is_err());
-        assert!(
-            postcard::from_bytes::<OrdSet<u32>>(&postcard::to_allocvec(&keys.to_vec()).unwrap()).is_err()
-        );
+        assert!(postcard::from_bytes::<OrdMap<u32, u32>>(&postcard::to_vec(&entries).unwrap()).is_err());
+        assert!(postcard::from_bytes::<OrdSet<u32>>(&postcard::to_vec(&keys.to_vec()).unwrap()).is_err());
     }
 }
 

@@ -12,8 +12,10 @@ struct Chunks<'a> {
 
 impl Flavor for Chunks<'_> {
     type Output = ();
+    type PushError = !;
+    type FinalizeError = !;
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         if self.buffer.len() + bytes.len() > CHUNK_BYTES {
             (self.consume)(&self.buffer);
             self.buffer.clear();
@@ -22,11 +24,11 @@ impl Flavor for Chunks<'_> {
         Ok(())
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), !> {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), !> {
         (self.consume)(&self.buffer);
         Ok(())
     }

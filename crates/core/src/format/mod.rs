@@ -34,6 +34,8 @@ const FINISHED_KEYS_STATE_VERSION: u8 = 17;
 /// `cluster backup` takes the state for corrupt, and discards a good backup.
 const LEVEL_FIRST_STATE_VERSION: u8 = 18;
 
+type PostcardError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
+
 /// An error decoding a command or state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodeError {
@@ -47,7 +49,7 @@ pub enum DecodeError {
         known: u8,
     },
     /// The version is supported, but the data is malformed.
-    Malformed(postcard::Error),
+    Malformed(PostcardError),
     /// The state has a feature level that this build does not support.
     UnknownLevel {
         /// The state's feature level.
@@ -79,6 +81,9 @@ impl fmt::Display for DecodeError {
                      upgrade ringfence"
                 )
             }
+            Self::Malformed(PostcardError::Decode(postcard::DecodeError::Pop(_))) => {
+                f.write_str("malformed data: it is truncated")
+            }
             Self::Malformed(error) => write!(f, "malformed data: {error}"),
             Self::UnknownField(tag) => {
                 write!(f, "state field {tag} is unknown to this build; upgrade ringfence")
@@ -94,7 +99,7 @@ impl core::error::Error for DecodeError {}
 const STACK_BUFFER_BYTES: usize = 512;
 
 fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    postcard::to_extend(value, Vec::from([version])).expect("encoding to memory cannot fail")
+    postcard::serialize_with_flavor(value, Vec::from([version])).expect("encoding to memory cannot fail")
 }
 
 /// Encodes a value after `prefix`, into a buffer that has room for `spare_bytes` more.
@@ -102,10 +107,10 @@ fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
 /// It measures the value first. A growing buffer leaves its earlier copies with the allocator for a while, which would
 /// triple the memory that a snapshot needs.
 fn encode_large<T: Serialize>(prefix: &[u8], value: &T, spare_bytes: usize) -> Vec<u8> {
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let size = postcard::serialized_size(value);
     let mut bytes = Vec::with_capacity(prefix.len() + size.expect("counting cannot fail") + spare_bytes);
     bytes.extend_from_slice(prefix);
-    postcard::to_extend(value, bytes).expect("encoding to memory cannot fail")
+    postcard::serialize_with_flavor(value, bytes).expect("encoding to memory cannot fail")
 }
 
 fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, DecodeError> {
@@ -165,11 +170,11 @@ impl State {
             let spare_bytes = 1 + finished_keys.encoded_bytes();
             let bytes =
                 encode_large(&[LEVEL_FIRST_STATE_VERSION], &(self.level(), self, fields), spare_bytes);
-            postcard::to_extend(&keys, bytes).expect("encoding to memory cannot fail")
+            postcard::serialize_with_flavor(&keys, bytes).expect("encoding to memory cannot fail")
         } else if finished_keys.len() > 0 {
             let bytes =
                 encode_large(&[FINISHED_KEYS_STATE_VERSION], &(self, fields), finished_keys.encoded_bytes());
-            postcard::to_extend(finished_keys, bytes).expect("encoding to memory cannot fail")
+            postcard::serialize_with_flavor(finished_keys, bytes).expect("encoding to memory cannot fail")
         } else if fields.first_tag().is_none() {
             encode_large(&[STATE_VERSION], self, 0)
         } else {

@@ -16,8 +16,8 @@ fn assert_stored_as<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(
     value: &T,
     released: &impl Serialize,
 ) {
-    let bytes = postcard::to_allocvec(released).unwrap();
-    assert_eq!(postcard::to_allocvec(value).unwrap(), bytes);
+    let bytes = postcard::to_vec(released).unwrap();
+    assert_eq!(postcard::to_vec(value).unwrap(), bytes);
     assert_eq!(&postcard::from_bytes::<T>(&bytes).unwrap(), value);
 }
 
@@ -98,6 +98,6 @@ fn an_unknown_table_or_a_dangling_side_table_is_rejected() {
     };
     assert_eq!(with_table(1, vec![3]).map(|state| state.lessor.fence_skips()), Ok(3));
     assert_eq!(with_table(999, vec![1]), Err(DecodeError::UnknownField(999)));
-    let tokens = postcard::to_allocvec(&vec![TokenId::from_bits(1)]).unwrap();
+    let tokens = postcard::to_vec(&vec![TokenId::from_bits(1)]).unwrap();
     assert!(matches!(with_table(5, tokens), Err(DecodeError::Malformed(_))));
 }

@@ -2,6 +2,7 @@
 //!
 //! That release had no tagged fields. It added a field to a command as a second variant, and a field to a record as a
 //! side table. This module converts between those forms and the fields. Nothing is to be added to it.
+use super::PostcardError;
 use super::variants::{self, Variants, write};
 use crate::{
     State,
@@ -216,8 +217,8 @@ pub(super) fn write_side_tables(state: &State, fields: &mut TaggedFields) {
     fields.put(UNADMITTED_RUNS, &runs.map(|(id, _)| *id).collect::<Vec<_>>());
 }
 
-pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> postcard::Result<()> {
-    fn policies<'a>(state: &'a mut State, tenant: &Tenant) -> postcard::Result<&'a mut Policies> {
+pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> Result<(), PostcardError> {
+    fn policies<'a>(state: &'a mut State, tenant: &Tenant) -> Result<&'a mut Policies, PostcardError> {
         state
             .operations
             .tables_mut()
@@ -227,19 +228,19 @@ pub(super) fn read_side_tables(state: &mut State, fields: &mut TaggedFields) -> 
             .map(|record| Arc::make_mut(&mut record.policies))
             .ok_or_else(dangling)
     }
-    for (tenant, rules) in fields.take::<Vec<(Tenant, Vec<usize>)>, postcard::Error>(AT_START)? {
-        set_at_start::<postcard::Error>(policies(state, &tenant)?, rules)?;
+    for (tenant, rules) in fields.take::<Vec<(Tenant, Vec<usize>)>, PostcardError>(AT_START)? {
+        set_at_start::<PostcardError>(policies(state, &tenant)?, rules)?;
     }
-    for (tenant, days) in fields.take::<Vec<(Tenant, u16)>, postcard::Error>(RETENTIONS)? {
+    for (tenant, days) in fields.take::<Vec<(Tenant, u16)>, PostcardError>(RETENTIONS)? {
         policies(state, &tenant)?.operation_retention_days = Some(days);
     }
-    for id in fields.take::<Vec<TokenId>, postcard::Error>(GATEWAY_TOKENS)? {
+    for id in fields.take::<Vec<TokenId>, PostcardError>(GATEWAY_TOKENS)? {
         let token = state.access.tables_mut().tokens.get_mut(&id);
-        token.ok_or_else(dangling::<postcard::Error>)?.role = TokenRole::Gateway;
+        token.ok_or_else(dangling::<PostcardError>)?.role = TokenRole::Gateway;
     }
-    for id in fields.take::<Vec<RunId>, postcard::Error>(UNADMITTED_RUNS)? {
+    for id in fields.take::<Vec<RunId>, PostcardError>(UNADMITTED_RUNS)? {
         let run = state.lessor.tables_mut().runs.get_mut(&id);
-        run.ok_or_else(dangling::<postcard::Error>)?.awaits_admission = true;
+        run.ok_or_else(dangling::<PostcardError>)?.awaits_admission = true;
     }
     Ok(())
 }

@@ -146,7 +146,7 @@ impl State {
         let name = Name::of_job(&tenant, &view.created_by, &view.job, stored.assignment.job);
         self.operations.keep_name(name, None, apply, self.features());
 
-        let (job, bytes) = (stored.assignment.job, postcard::to_allocvec(&stored).ok()?);
+        let (job, bytes) = (stored.assignment.job, postcard::to_vec(&stored).ok()?);
         let (leading, last) = bytes.split_at(if bytes.len() > MAX_INLINE_BYTES { bytes.len() } else { 0 });
         let leading = leading.chunks(PART_BYTES).map(|bytes| (JobPart::Leading, None, bytes));
         let summary = JobSummary {

@@ -55,7 +55,7 @@ impl Sha256 {
     pub(crate) fn with_encoded(self, value: &impl Serialize) -> Self {
         match postcard::to_slice(value, &mut [0; 256]) {
             Ok(bytes) => self.with(bytes),
-            Err(_) => self.with(postcard::to_allocvec(value).expect("encoding to memory cannot fail")),
+            Err(_) => self.with(postcard::to_vec(value).expect("encoding to memory cannot fail")),
         }
     }
 

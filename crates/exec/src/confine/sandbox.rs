@@ -222,8 +222,8 @@ impl<'a> Sandbox<'a> {
         let place = |file: &Path| {
             let directory = file.parent()?.canonicalize().ok()?;
             let environment = directory.parent().filter(|it| it.join("pyvenv.cfg").exists());
-            Some(environment.unwrap_or(&directory).to_owned())
-                .filter(|_| !self.layout.is_visible(&directory.join(file.file_name().unwrap_or_default())))
+            let is_visible = self.layout.is_visible(&directory.join(file.file_name().unwrap_or_default()));
+            (!is_visible).then(|| environment.unwrap_or(&directory).to_owned())
         };
         let places = [place(file), place(&file.canonicalize().unwrap_or_default())];
         let mut options: Vec<_> =

@@ -48,7 +48,7 @@ impl Proxy {
         for (address, host) in &egress.listeners {
             if let Ok(listener) = network.listen(*address) {
                 let is_upstream = !egress.own.contains(host) && shared.is_upstream(&host.authority());
-                shared.spawn(|shared| shared.stand_in(listener, Some(host.clone()).filter(|_| !is_upstream)));
+                shared.spawn(|shared| shared.stand_in(listener, (!is_upstream).then(|| host.clone())));
             }
         }
         if let Ok(socket) = network.receive_at((RESOLVER, DNS_PORT).into()) {

@@ -86,7 +86,7 @@ impl Passage {
         // The matcher applies `*` to names only.
         let excludes_all = exclusions.is_some_and(|list| list.split(',').any(|entry| entry.trim() == "*"));
         Self {
-            proxies: if excludes_all { Matcher::builder().build() } else { Matcher::from_env() },
+            proxies: if excludes_all { Matcher::builder().build_lossy() } else { Matcher::from_env() },
             confinement: OnceLock::new(),
         }
     }
@@ -224,7 +224,7 @@ impl Shared {
                     .headers()
                     .get("user-agent")
                     .is_some_and(|agent| agent.as_bytes().starts_with(b"Wget/"));
-                Some(self.unreachable(host, &*error)).filter(|_| is_wget || is_refused).ok_or(error)
+                (is_wget || is_refused).then(|| self.unreachable(host, &*error)).ok_or(error)
             }
         }
     }

@@ -17,7 +17,6 @@ use ringfence_syntax::{
     git::{PUSH_RESULT, Push, repository_names},
 };
 use std::{
-    convert::Infallible,
     sync::atomic::Ordering,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -107,7 +106,7 @@ fn blocker(report: &ResourceReport, began_ms: u128) -> Option<String> {
 
 impl Shared {
     /// Reports each new reason for which a push waits.
-    pub(super) async fn explain_wait(&self, held: &Held, refs: &[ResourceId]) -> Infallible {
+    pub(super) async fn explain_wait(&self, held: &Held, refs: &[ResourceId]) -> ! {
         #[expect(clippy::disallowed_methods, reason = "the cluster reports wall times")]
         let began_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let mut reported = String::new();

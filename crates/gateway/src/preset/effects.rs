@@ -7,7 +7,7 @@ use crate::syntax::{
 use ringfence_protocol::api::{Actions, RuleCondition};
 use serde::Deserialize;
 use serde_json::Value;
-use std::{collections::BTreeMap, convert::Infallible, sync::OnceLock};
+use std::{collections::BTreeMap, sync::OnceLock};
 
 /// Stands for `*` until the names around it have been escaped. A name that equals it only widens the effect.
 pub(crate) const ANY_SEGMENT: &str = "ringfence-any-segment";
@@ -144,7 +144,7 @@ impl Effect {
                 let before = plain.split(&format!("{{{names}}}")).next().unwrap_or_default();
                 // A request can name a ref with or without its prefix.
                 let prefix = before.rfind("refs/").map_or("", |start| &before[start..]);
-                Ok::<_, Infallible>(match value {
+                Ok::<_, !>(match value {
                     Some(value) if is_repository => value.to_lowercase(),
                     Some(value) if names == "number" => value.trim_start_matches('0').to_owned(),
                     Some(value) => value.strip_prefix(prefix).unwrap_or(&value).to_owned(),

@@ -6,7 +6,6 @@ use ringfence_connect::CertificateFacts;
 use ringfence_protocol::{Reason, Timestamp, gateway::Condition};
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -75,7 +74,7 @@ impl Shared {
     }
 
     /// Keeps the MCP servers of each configuration started, so that the first call need not wait and a fault shows at once.
-    pub(super) async fn start_servers(&self) -> Infallible {
+    pub(super) async fn start_servers(&self) -> ! {
         let (mut configurations, mut is_new) = (self.active.subscribe(), true);
         loop {
             let active = Arc::clone(&configurations.borrow_and_update());

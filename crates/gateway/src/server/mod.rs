@@ -30,7 +30,6 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use reload::Active;
 use ringfence_client::Client;
 use std::{
-    convert::Infallible,
     path::{Path, PathBuf},
     pin::pin,
     sync::Arc,
@@ -219,7 +218,7 @@ impl Server {
     }
 }
 
-async fn accept(listener: Listener, permits: &Arc<Semaphore>, shared: &Arc<Shared>) -> Infallible {
+async fn accept(listener: Listener, permits: &Arc<Semaphore>, shared: &Arc<Shared>) -> ! {
     loop {
         match listener.socket.accept().await {
             // An idle listener must not hold a permit. Further connections wait in the backlog.

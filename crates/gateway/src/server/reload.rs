@@ -9,12 +9,10 @@ use ringfence_connect::CertificateFacts;
 use ringfence_input::file::{read_config, read_pem};
 use rustls::{
     ServerConfig,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -45,7 +43,7 @@ fn acceptor(tls: &Tls) -> Result<(TlsAcceptor, Option<CertificateFacts>), Config
     let chain = chain.map_err(|error| invalid(&error))?;
     let leaf = chain.first().and_then(|leaf| CertificateFacts::of(leaf));
     let key = PrivateKeyDer::from_pem_slice(&read_pem(&tls.key_file)?).map_err(|error| invalid(&error))?;
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(ringfence_connect::crypto_provider())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     Ok((Arc::new(config.map_err(|error| invalid(&error))?).into(), leaf))
@@ -119,7 +117,7 @@ pub(super) async fn follow(
     file: &Path,
     active: &watch::Sender<Arc<Active>>,
     is_failing: &watch::Sender<bool>,
-) -> Infallible {
+) -> ! {
     let mut last_error = None;
     loop {
         is_failing.send_replace(last_error.is_some());

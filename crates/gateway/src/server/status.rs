@@ -15,7 +15,6 @@ use ringfence_protocol::{
     },
 };
 use std::{
-    convert::Infallible,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -142,7 +141,7 @@ impl<'a> Reporter<'a> {
         self.send(TIMEOUT / 4).await.ok();
     }
 
-    pub(super) async fn run(&self) -> Infallible {
+    pub(super) async fn run(&self) -> ! {
         let (shared, mut failures) = (self.shared, 0_u64);
         let mut configurations = shared.active.subscribe();
         loop {

@@ -111,8 +111,8 @@ impl Ssh {
             .filter(|line| !line.starts_with("-----") && line.len() > 32)
             .for_each(|line| context.secrets.add(line));
         let key = PrivateKeyWithHashAlg::new(Arc::new(private_key(&text)?), None);
-        let mut config =
-            client::Config { keepalive_interval: Some(Duration::from_secs(15)), ..client::Config::default() };
+        let mut config = client::Config::default();
+        config.keepalive_interval = Some(Duration::from_secs(15));
         config.preferred.key.to_mut().sort_by_key(|algorithm| *algorithm != self.host_key.algorithm());
         let stream =
             self.transport.clone().oneshot(self.address.clone()).await.map_err(UpstreamError::Connect)?;

@@ -15,10 +15,7 @@ use ringfence_guard::{
 };
 use ringfence_testkit::postgres::{dsn, fresh_database};
 use sqlx::{PgConnection, PgPool, query, raw_sql};
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 use tower_service::Service;
 
 const PATH: &str = "/products/{id}";
@@ -62,7 +59,7 @@ async fn agent(head: Parts) -> Result<Option<String>, StatusCode> {
 
 /// Times one write. With a grant, it is an agent's, whose read is not measured.
 async fn time_write(
-    app: &mut impl Service<Request, Response = Response, Error = Infallible>,
+    app: &mut impl Service<Request, Response = Response, Error = !>,
     grant: Option<&str>,
     number: usize,
 ) -> Duration {

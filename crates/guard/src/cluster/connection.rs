@@ -4,7 +4,6 @@ use crate::{Guard, receipt_for_cluster};
 use ringfence_client::EventBatch;
 use ringfence_protocol::api::TargetEvent;
 use std::{
-    convert::Infallible,
     error::Error,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -91,10 +90,7 @@ impl<S: SharedStore> Connection<S> {
         }
     }
 
-    async fn receive(
-        &self,
-        sender: &mpsc::Sender<EventBatch<TargetEvent>>,
-    ) -> Result<Infallible, ConnectError> {
+    async fn receive(&self, sender: &mpsc::Sender<EventBatch<TargetEvent>>) -> Result<!, ConnectError> {
         let mut stream = self.client().target_events(None);
         loop {
             let batch = stream.next().await.map_err(ConnectError::Stream)?;
@@ -108,7 +104,7 @@ impl<S: SharedStore> Connection<S> {
         &self,
         mut batches: mpsc::Receiver<EventBatch<TargetEvent>>,
         ready: &mut Option<Ready>,
-    ) -> Result<Infallible, ConnectError> {
+    ) -> Result<!, ConnectError> {
         let mut is_snapshot = true;
         loop {
             let batch = batches.recv().await.expect("the sender outlives this call");

@@ -26,7 +26,6 @@ use ringfence_protocol::{
     api::Lookup,
 };
 use std::{
-    convert::Infallible,
     fmt, mem,
     pin::Pin,
     sync::Arc,
@@ -395,15 +394,9 @@ fn reject(code: ErrorCode, detail: &str) -> Response {
 }
 
 /// The application beneath the layer.
-trait Inner:
-    Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static
-{
-}
+trait Inner: Service<Request, Response = Response, Error = !, Future: Send> + Clone + Send + 'static {}
 
-impl<S: Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static>
-    Inner for S
-{
-}
+impl<S: Service<Request, Response = Response, Error = !, Future: Send> + Clone + Send + 'static> Inner for S {}
 
 async fn call(mut service: impl Inner, request: Request) -> Response {
     let Ok(response) = service.call(request).await;
@@ -433,13 +426,13 @@ pub struct ProtectService<S> {
 
 impl<S> Service<Request> for ProtectService<S>
 where
-    S: Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static,
+    S: Service<Request, Response = Response, Error = !, Future: Send> + Clone + Send + 'static,
 {
     type Response = Response;
-    type Error = Infallible;
-    type Future = BoxFuture<Result<Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<Result<Response, !>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(context)
     }
 

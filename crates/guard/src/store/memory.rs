@@ -25,7 +25,6 @@ use ringfence_protocol::{
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     ops::Bound::{Included, Unbounded},
 };
 
@@ -78,31 +77,31 @@ impl<D: Clone> MemoryStore<D> {
 impl<D: Clone + Send> InProcess for MemoryTransaction<'_, D> {}
 
 impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
-    type Error = Infallible;
+    type Error = !;
     type Target = D;
 
-    async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<Infallible>> {
+    async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<!>> {
         check_admission(&mut self.working.rows, admission).map_err(GuardError::Store)
     }
 
-    async fn command_key(&mut self) -> Result<Vec<u8>, GuardError<Infallible>> {
+    async fn command_key(&mut self) -> Result<Vec<u8>, GuardError<!>> {
         Ok(b"the key of a store for tests".to_vec())
     }
 
-    async fn undo(&mut self) -> Result<(), GuardError<Infallible>> {
+    async fn undo(&mut self) -> Result<(), GuardError<!>> {
         self.working.data = self.store.data.clone();
         Ok(())
     }
 
-    async fn settle(&mut self, record: &Record) -> Result<bool, GuardError<Infallible>> {
+    async fn settle(&mut self, record: &Record) -> Result<bool, GuardError<!>> {
         self.working.rows.settle(record).map_err(GuardError::Store)
     }
 
-    async fn free(&mut self, record: &Record) -> Result<bool, GuardError<Infallible>> {
+    async fn free(&mut self, record: &Record) -> Result<bool, GuardError<!>> {
         self.working.rows.release_key(record).map_err(GuardError::Store)
     }
 
-    async fn commit(self) -> Result<(), GuardError<Infallible>> {
+    async fn commit(self) -> Result<(), GuardError<!>> {
         *self.store = self.working;
         Ok(())
     }
@@ -115,7 +114,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         &mut self.working.data
     }
 
-    async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<Infallible>> {
+    async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<!>> {
         let Ok(_) = self.working.rows.bind_fence(grant);
         observe_grant(&mut self.working.rows, grant).map(drop).map_err(GuardError::Store)
     }
@@ -125,7 +124,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         events: &[FenceEvent],
         now_unix_ms: u64,
-    ) -> Result<(), GuardError<Infallible>> {
+    ) -> Result<(), GuardError<!>> {
         learn(&mut self.working.rows, realm, events, now_unix_ms).map_err(GuardError::Store)
     }
 
@@ -134,25 +133,18 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         withdrawals: &[Withdrawal],
         now_unix_ms: u64,
-    ) -> Result<(), GuardError<Infallible>> {
+    ) -> Result<(), GuardError<!>> {
         let known = &mut self.working.rows.withdrawals;
         known.retain(|_, until| *until > now_unix_ms);
         known.extend(withdrawals.iter().map(|item| ((realm.cluster, item.withdrawn), item.until_unix_ms)));
         Ok(())
     }
 
-    async fn reseed(
-        &mut self,
-        grant: &GrantClaims,
-        scopes: &[Scope],
-    ) -> Result<Reseeded, GuardError<Infallible>> {
+    async fn reseed(&mut self, grant: &GrantClaims, scopes: &[Scope]) -> Result<Reseeded, GuardError<!>> {
         local::reseed(&mut self.working.rows, grant, scopes).map_err(GuardError::Store)
     }
 
-    async fn undecided_clusters(
-        &mut self,
-        realm: &Realm,
-    ) -> Result<Vec<UndecidedCluster>, GuardError<Infallible>> {
+    async fn undecided_clusters(&mut self, realm: &Realm) -> Result<Vec<UndecidedCluster>, GuardError<!>> {
         local::undecided_clusters(&mut self.working.rows, realm).map_err(GuardError::Store)
     }
 
@@ -161,19 +153,19 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         other: ClusterId,
         decision: ClusterDecision,
-    ) -> Result<(), GuardError<Infallible>> {
+    ) -> Result<(), GuardError<!>> {
         local::decide_cluster(&mut self.working.rows, realm, other, decision)
     }
 
-    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<Infallible>> {
+    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<!>> {
         self.working.rows.at(realm, scope).map_err(GuardError::Store)
     }
 
-    async fn record(&mut self, id: &RecordId) -> Result<Option<Record>, GuardError<Infallible>> {
+    async fn record(&mut self, id: &RecordId) -> Result<Option<Record>, GuardError<!>> {
         self.working.rows.find(id).map_err(GuardError::Store)
     }
 
-    async fn refer(&mut self, id: &RecordId, reference: &str) -> Result<(), GuardError<Infallible>> {
+    async fn refer(&mut self, id: &RecordId, reference: &str) -> Result<(), GuardError<!>> {
         self.working.rows.refer(id, reference).map_err(GuardError::Store)
     }
 
@@ -182,7 +174,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         now_unix_ms: u64,
         limit: u32,
-    ) -> Result<Vec<Record>, GuardError<Infallible>> {
+    ) -> Result<Vec<Record>, GuardError<!>> {
         local::unknown_at(&mut self.working.rows, realm, now_unix_ms, limit).map_err(GuardError::Store)
     }
 
@@ -191,11 +183,11 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         resource: &ResourceId,
         version: Version,
-    ) -> Result<Vec<String>, GuardError<Infallible>> {
+    ) -> Result<Vec<String>, GuardError<!>> {
         self.working.rows.changed_since(realm, resource, version).map_err(GuardError::Store)
     }
 
-    async fn post(&mut self, realm: &Realm, message: &OutboxMessage) -> Result<(), GuardError<Infallible>> {
+    async fn post(&mut self, realm: &Realm, message: &OutboxMessage) -> Result<(), GuardError<!>> {
         let outbox = &mut self.working.rows.outbox;
         let number = outbox.last_key_value().map_or(1, |(last, _)| last + 1);
         outbox.insert(number, (realm.clone(), message.clone()));
@@ -207,7 +199,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         topic: &str,
         limit: u32,
-    ) -> Result<Vec<PendingMessage>, GuardError<Infallible>> {
+    ) -> Result<Vec<PendingMessage>, GuardError<!>> {
         let all = self.working.rows.outbox.iter();
         let waiting = all.filter(|(_, (of, message))| of == realm && message.topic == topic);
         let waiting =
@@ -216,20 +208,16 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     /// Only one process can open this store.
-    async fn claim_message(&mut self, _: u64, _: &MessageClaim) -> Result<bool, GuardError<Infallible>> {
+    async fn claim_message(&mut self, _: u64, _: &MessageClaim) -> Result<bool, GuardError<!>> {
         Ok(true)
     }
 
-    async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<Infallible>> {
+    async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<!>> {
         self.working.rows.outbox.remove(&number);
         Ok(())
     }
 
-    async fn retire_before(
-        &mut self,
-        realm: &Realm,
-        ended_unix_ms: u64,
-    ) -> Result<u64, GuardError<Infallible>> {
+    async fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, GuardError<!>> {
         local::retire_before(&mut self.working.rows, realm, ended_unix_ms).map_err(GuardError::Store)
     }
 }
@@ -241,20 +229,20 @@ impl Rows {
 }
 
 impl HighWaterMarks for Rows {
-    type Error = Infallible;
+    type Error = !;
 
-    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), Infallible> {
+    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), !> {
         let scopes = self.realms.entry(realm.clone()).or_default();
         scopes.entry(scope.as_str().into()).or_default().raise(marks);
         Ok(())
     }
 
-    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, Infallible> {
+    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, !> {
         let marks = self.of(realm).and_then(|scopes| scopes.get(scope));
         Ok(marks.copied().unwrap_or_default())
     }
 
-    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeMarks, Infallible> {
+    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeMarks, !> {
         let mut greatest = ModeMarks::default();
         if let Some(scopes) = self.of(realm) {
             let from_prefix = scopes.range::<str, _>((Included(prefix), Unbounded));
@@ -265,20 +253,20 @@ impl HighWaterMarks for Rows {
         Ok(greatest)
     }
 
-    fn latest_incarnation(&mut self, cluster: ClusterId) -> Result<Option<KnownIncarnation>, Infallible> {
+    fn latest_incarnation(&mut self, cluster: ClusterId) -> Result<Option<KnownIncarnation>, !> {
         Ok(self.incarnations.get(&cluster).copied())
     }
 
-    fn set_incarnation(&mut self, cluster: ClusterId, known: &KnownIncarnation) -> Result<(), Infallible> {
+    fn set_incarnation(&mut self, cluster: ClusterId, known: &KnownIncarnation) -> Result<(), !> {
         self.incarnations.insert(cluster, *known);
         Ok(())
     }
 
-    fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> Result<bool, Infallible> {
+    fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> Result<bool, !> {
         Ok(self.withdrawals.contains_key(&(cluster, approval)))
     }
 
-    fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Infallible> {
+    fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, !> {
         let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
         let bound = self.fence_holders.entry(realm).or_default();
         if bindings::is_pruning_due(grant.lease) && !bound.contains_key(&grant.fence) {
@@ -294,41 +282,41 @@ impl HighWaterMarks for Rows {
         cluster: ClusterId,
         lease: LeaseId,
         end: &LeaseTombstone,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         self.ends.insert((cluster, lease), *end);
         Ok(())
     }
 
-    fn end_of(&mut self, cluster: ClusterId, lease: LeaseId) -> Result<Option<Fence>, Infallible> {
+    fn end_of(&mut self, cluster: ClusterId, lease: LeaseId) -> Result<Option<Fence>, !> {
         Ok(self.ends.get(&(cluster, lease)).map(|end| end.fence))
     }
 
-    fn evict_lease_ends(&mut self, now_unix_ms: u64) -> Result<(), Infallible> {
+    fn evict_lease_ends(&mut self, now_unix_ms: u64) -> Result<(), !> {
         self.ends.retain(|_, end| end.until_unix_ms > now_unix_ms);
         Ok(())
     }
 }
 
 impl Records for Rows {
-    type Error = Infallible;
+    type Error = !;
 
-    fn history(&mut self) -> Result<History, Infallible> {
+    fn history(&mut self) -> Result<History, !> {
         let mut history = self.history.clone();
         history.clusters = self.incarnations.keys().copied().collect();
         Ok(history)
     }
 
-    fn set_history(&mut self, history: &History) -> Result<(), Infallible> {
+    fn set_history(&mut self, history: &History) -> Result<(), !> {
         self.history = history.clone();
         Ok(())
     }
 
-    fn visit(&mut self, cluster: ClusterId, visitor: &mut dyn FnMut(Record)) -> Result<(), Infallible> {
+    fn visit(&mut self, cluster: ClusterId, visitor: &mut dyn FnMut(Record)) -> Result<(), !> {
         self.records.values().filter(|record| record.id.realm.cluster == cluster).cloned().for_each(visitor);
         Ok(())
     }
 
-    fn find(&mut self, id: &RecordId) -> Result<Option<Record>, Infallible> {
+    fn find(&mut self, id: &RecordId) -> Result<Option<Record>, !> {
         Ok(self.records.get(id).cloned())
     }
 
@@ -337,7 +325,7 @@ impl Records for Rows {
         realm: &Realm,
         request: &Request,
         business_key: &str,
-    ) -> Result<Option<Record>, Infallible> {
+    ) -> Result<Option<Record>, !> {
         let holds = |record: &&Record| {
             record.concerns(realm, &request.resource)
                 && record.request.action == request.action
@@ -352,14 +340,14 @@ impl Records for Rows {
         realm: &Realm,
         resource: &ResourceId,
         except: &RecordId,
-    ) -> Result<Option<Record>, Infallible> {
+    ) -> Result<Option<Record>, !> {
         let other = self.records.values().find(|record| {
             record.id != *except && record.is_unresolved() && record.concerns(realm, resource)
         });
         Ok(other.cloned())
     }
 
-    fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32) -> Result<Vec<Record>, Infallible> {
+    fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32) -> Result<Vec<Record>, !> {
         let of_realm = self.records.values().filter(|record| record.id.realm == *realm);
         let mut unknown: Vec<_> = of_realm
             .filter(|record| record.state_at(now_unix_ms) == OperationState::Unknown)
@@ -375,7 +363,7 @@ impl Records for Rows {
         realm: &Realm,
         approval: OperationId,
         key: &str,
-    ) -> Result<Option<RecordId>, Infallible> {
+    ) -> Result<Option<RecordId>, !> {
         let used = |record: &&Record| {
             record.id.realm == *realm && record.approval == Some(approval) && *record.id.key == *key
         };
@@ -387,7 +375,7 @@ impl Records for Rows {
         realm: &Realm,
         resource: &ResourceId,
         version: Version,
-    ) -> Result<Vec<String>, Infallible> {
+    ) -> Result<Vec<String>, !> {
         let on_it = self.records.values().filter(|record| record.concerns(realm, resource));
         let mut changes: Vec<_> =
             on_it.filter(|record| record.made > Some(version) && !record.changed_fields.is_empty()).collect();
@@ -400,17 +388,17 @@ impl Records for Rows {
         Ok(fields.into_iter().collect())
     }
 
-    fn save(&mut self, record: &Record) -> Result<(), Infallible> {
+    fn save(&mut self, record: &Record) -> Result<(), !> {
         self.records.insert(record.id.clone(), record.clone());
         Ok(())
     }
 
-    fn delete(&mut self, id: &RecordId) -> Result<(), Infallible> {
+    fn delete(&mut self, id: &RecordId) -> Result<(), !> {
         self.records.remove(id);
         Ok(())
     }
 
-    fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, Infallible> {
+    fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, !> {
         let mut retired = 0;
         for record in self.records.values_mut().filter(|record| record.id.realm == *realm) {
             let old = record.ended_unix_ms.is_some_and(|ended| ended < ended_unix_ms);

@@ -14,7 +14,6 @@ use ringfence_guard::{
 };
 use rusqlite::Connection;
 use std::{
-    convert::Infallible,
     fmt::Debug,
     sync::{
         Arc, LazyLock,
@@ -45,7 +44,7 @@ pub(crate) fn wait<T>(work: impl Future<Output = T>) -> T {
 }
 
 impl Bench for MemoryStore<i64> {
-    type Error = Infallible;
+    type Error = !;
     type Tx<'s> = MemoryTransaction<'s, i64>;
 
     fn fresh() -> Self {

@@ -65,7 +65,7 @@ async fn pass_on(client: DuplexStream, socket: PathBuf, instead: Instead, left: 
         is_first = false;
         let is_meant = message.starts_with(b"Q") && message[5..].starts_with(instead.0.as_bytes());
         let one_less = |left: u32| left.checked_sub(1);
-        let is_replaced = is_meant && left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
+        let is_replaced = is_meant && left.try_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
         to_server.write_all(&if is_replaced { instead.message() } else { message }).await.unwrap();
     }
 }

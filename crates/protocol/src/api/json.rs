@@ -114,7 +114,7 @@ mod tests {
         let json = Json::from(&value);
         assert_eq!(serde_json::to_value(&json).unwrap(), value);
         assert_eq!(serde_json::from_value::<Json>(value).unwrap(), json);
-        assert_eq!(postcard::from_bytes::<Json>(&postcard::to_allocvec(&json).unwrap()).unwrap(), json);
+        assert_eq!(postcard::from_bytes::<Json>(&postcard::to_vec(&json).unwrap()).unwrap(), json);
     }
 
     #[test]

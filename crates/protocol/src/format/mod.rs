@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(expect_v1(&tagged), Err(UnsupportedFormat { found: 2 }));
         assert!(postcard::from_bytes::<u64>(&tagged).is_err());
         assert!(postcard::from_bytes::<Option<u8>>(&tagged).is_err());
-        assert_eq!(expect_v1(&postcard::to_allocvec(&(u64::MAX, u64::MAX)).unwrap()), Ok(()));
+        assert_eq!(expect_v1(&postcard::to_vec(&(u64::MAX, u64::MAX)).unwrap()), Ok(()));
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl TaggedFields {
     /// Adds a field, unless it has its default value.
     pub fn put<T: Serialize + Default + PartialEq>(&mut self, tag: u32, value: &T) {
         if is_set(value) {
-            let bytes = postcard::to_allocvec(value).expect("encoding to memory cannot fail");
+            let bytes = postcard::to_vec(value).expect("encoding to memory cannot fail");
             self.put_encoded(tag, bytes);
         }
     }
@@ -234,7 +234,7 @@ mod tests {
     });
 
     fn encode(value: &impl Serialize) -> Vec<u8> {
-        postcard::to_allocvec(value).unwrap()
+        postcard::to_vec(value).unwrap()
     }
 
     #[test]

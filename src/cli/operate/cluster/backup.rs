@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Downloads a backup, verifies it, and then renames it into place.
-pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failure> {
+pub(super) async fn run(file: &Path, client: &Client) -> Result<(), Failure> {
     expect_file(file)?;
     let mut download = client.stream_backup().await?;
     let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
@@ -46,7 +46,7 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
         Timestamp::from_unix_ms(head.taken_unix_ms),
         state.len()
     ));
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Makes the checks of `restore`. A backup that another clock or release can restore is kept.

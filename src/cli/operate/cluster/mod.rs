@@ -72,7 +72,9 @@ pub(crate) async fn run(
         ClusterCommand::Add(args) => members::add(args, &client()?, how).await,
         ClusterCommand::Remove { id } => members::remove(id, &client()?).await,
         ClusterCommand::Leader { id } => show(how, &client()?.move_leader(id).await?),
-        ClusterCommand::Backup { file, keep: None } => backup::run(&file, &client()?).await,
+        ClusterCommand::Backup { file, keep: None } => {
+            backup::run(&file, &client()?).await.map(|()| ExitCode::SUCCESS)
+        }
         ClusterCommand::Backup { file, keep: Some(keep) } => {
             backup::rotate(&file, keep.into(), &client()?).await
         }

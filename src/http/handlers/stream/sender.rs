@@ -3,7 +3,7 @@ use crate::http::connection::ConnectionHandle;
 use axum::body::{Body, Bytes};
 use futures_util::stream;
 use ringfence_protocol::sse;
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -45,7 +45,7 @@ pub(super) fn open(link: ConnectionHandle, heartbeats: Option<watch::Receiver<()
             message = waiting.recv() => message?,
             Some(()) = async { heartbeats.as_mut()?.changed().await.ok() } => sse::HEARTBEAT.into(),
         };
-        Some((Ok::<_, Infallible>(message), (waiting, heartbeats, gone)))
+        Some((Ok::<_, !>(message), (waiting, heartbeats, gone)))
     });
     (EventSender { messages, gone, link }, Body::from_stream(frames))
 }

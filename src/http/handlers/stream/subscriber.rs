@@ -10,7 +10,7 @@ use crate::{
 };
 use ringfence_core::{Actor, Permission, Refusal, Subject};
 use ringfence_protocol::{Tenant, id::Incarnation, sse};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     task::yield_now,
     time::{Instant, Interval, interval_at},
@@ -159,7 +159,7 @@ impl Subscriber {
         }
     }
 
-    async fn follow(&mut self) -> Result<Infallible, CloseReason> {
+    async fn follow(&mut self) -> Result<!, CloseReason> {
         match self.begin {
             StartPosition::Behind(_) => {}
             StartPosition::Now(_) => self.send_keep_alive().await?,

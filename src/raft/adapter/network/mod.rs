@@ -369,7 +369,7 @@ mod tests {
     }
 
     async fn say<T: Serialize>(stream: &mut TcpStream, value: &T) {
-        let bytes = postcard::to_allocvec(value).unwrap();
+        let bytes = postcard::to_vec(value).unwrap();
         stream.write_u32_le(u32::try_from(bytes.len()).unwrap()).await.unwrap();
         stream.write_all(&bytes).await.unwrap();
     }

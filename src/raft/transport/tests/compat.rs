@@ -16,8 +16,8 @@ fn fixtures(name: &str) -> Vec<PathBuf> {
     entries.filter(|path| path.is_dir()).map(|release| release.join(name)).collect()
 }
 
-fn reencode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> postcard::Result<Vec<u8>> {
-    postcard::to_allocvec(&postcard::from_bytes::<T>(bytes)?)
+fn reencode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> anyhow::Result<Vec<u8>> {
+    Ok(postcard::to_vec(&postcard::from_bytes::<T>(bytes)?)?)
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn captured_frames_reencode_to_the_same_bytes() {
             "forward-response" => reencode::<Envelope<ForwardResponse>>(&bytes),
             other => panic!("unknown frame kind {other}"),
         };
-        assert_eq!(again, Ok(bytes), "{line}");
+        assert_eq!(again.expect(line), bytes, "{line}");
         kinds.insert(kind);
     }
     assert_eq!(kinds.len(), 6);

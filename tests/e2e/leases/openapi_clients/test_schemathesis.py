@@ -23,7 +23,7 @@ UNSTATED = re.compile(
     # Rules between the fields of a policy.
     "|retention class .* is not defined|cannot be approved|would lift the limit|to a later rule"
     # JSON Schema cannot exclude the timestamps before 1970.
-    '|^(?=.*"field":"[^"]*[._]at").*out of range'
+    '|^(?=.*"field":"[^"]*[._]at").*number too small'
 )
 
 

@@ -47,7 +47,7 @@ def shell(script, directory, env):
 
 def locate(script):
     result = shell(script, REPOSITORY, environment({"RUSTUP_AUTO_INSTALL": "0"}))
-    assert result.returncode == 0, f"`{script}` failed; run `scripts/setup llvm`\n{result.stderr}"
+    assert result.returncode == 0, f"`{script}` failed\n{result.stderr}"
     return Path(result.stdout.strip())
 
 
@@ -86,7 +86,9 @@ class Toy:
         (self.directory / name).chmod(0o755)
 
     def let_setup_install_profdata(self):
-        profdata = locate('command -v "$(find_profdata)"')
+        profdata = locate('command -v "$(find_profdata)" || true')
+        if not profdata.is_file():
+            pytest.skip("no llvm-profdata matches the compiler; run `scripts/setup llvm`")
         self.script("llvm-profdata", f'exec "{profdata}" "$@"')
         self.script("scripts/setup", '[ "$*" = llvm ] && cp llvm-profdata bin')
 

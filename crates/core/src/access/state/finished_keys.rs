@@ -222,7 +222,7 @@ mod tests {
         let taken =
             allocation_counter::measure(|| (0..count).for_each(|number| insert(&mut keys, number, 9, 0)));
         assert!(taken.bytes_current.unsigned_abs() < 48 * count, "{taken:?}");
-        assert!(postcard::to_allocvec(&keys).unwrap().len() <= keys.encoded_bytes());
+        assert!(postcard::to_vec(&keys).unwrap().len() <= keys.encoded_bytes());
         assert!((0..2 * count).all(|number| keys.get(key(number), 8).is_some() == (number < count)));
     }
 

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 #[derive(Default)]
 pub(crate) struct Rechecks {
     /// Scopes whose waiters may be unblocked.
-    pub(super) freed: SmallVec<[FreedScopes; 1]>,
+    pub(super) freed: SmallVec<FreedScopes, 1>,
     /// Waiters whose clients have returned.
     pub(super) reconnected: Vec<(Seq, LeaseId)>,
     /// Waiting runs that may have become part of a wait-for cycle without a new request.

@@ -36,7 +36,7 @@ use futures_util::{Stream, StreamExt};
 use http::{Method, StatusCode, request::Parts};
 use ringfence_protocol::{Problem, RunId};
 use running::Running;
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +61,7 @@ fn frame(line: &str) -> String {
 fn event_stream(frames: impl Stream<Item = String> + Send + 'static) -> Response {
     let headers =
         [("content-type", headers::EVENT_STREAM), ("cache-control", "no-cache"), ("x-accel-buffering", "no")];
-    (headers, Body::from_stream(frames.map(Ok::<_, Infallible>))).into_response()
+    (headers, Body::from_stream(frames.map(Ok::<_, !>))).into_response()
 }
 
 /// Returns the status of a reply. A legacy host would take an error status for the end of its session.
@@ -73,7 +73,7 @@ fn status_of(reply: &Reply, is_modern: bool) -> StatusCode {
     }
 }
 
-pub(super) async fn sweep_sessions(shared: &Shared) -> Infallible {
+pub(super) async fn sweep_sessions(shared: &Shared) -> ! {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let active = Arc::clone(&shared.active.borrow());

@@ -32,7 +32,7 @@ use axum_core::{extract::Request, response::IntoResponse};
 use database::Database;
 use http::{Method, request::Parts};
 use sqlx::PgPool;
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use table::RouteTable;
 use tower_layer::Layer;
 use tower_service::Service;
@@ -310,7 +310,7 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
         L: Layer<routing::Route> + Clone + Send + Sync + 'static,
         L::Service: Service<Request> + Clone + Send + Sync + 'static,
         <L::Service as Service<Request>>::Response: IntoResponse + 'static,
-        <L::Service as Service<Request>>::Error: Into<Infallible> + 'static,
+        <L::Service as Service<Request>>::Error: Into<!> + 'static,
         <L::Service as Service<Request>>::Future: Send + 'static,
     {
         Self { router: self.router.layer(layer), table: self.table.settled() }
@@ -323,7 +323,7 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
         L: Layer<routing::Route> + Clone + Send + Sync + 'static,
         L::Service: Service<Request> + Clone + Send + Sync + 'static,
         <L::Service as Service<Request>>::Response: IntoResponse + 'static,
-        <L::Service as Service<Request>>::Error: Into<Infallible> + 'static,
+        <L::Service as Service<Request>>::Error: Into<!> + 'static,
         <L::Service as Service<Request>>::Future: Send + 'static,
     {
         Self { router: self.router.route_layer(layer), table: self.table.settled() }

@@ -7,10 +7,7 @@ use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use std::{
-    convert::Infallible,
-    task::{Context, Poll},
-};
+use std::task::{Context, Poll};
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -57,7 +54,7 @@ impl ProtectedRouter {
         L: Layer<Route> + Clone + Send + Sync + 'static,
         L::Service: Service<Request> + Clone + Send + Sync + 'static,
         <L::Service as Service<Request>>::Response: IntoResponse + 'static,
-        <L::Service as Service<Request>>::Error: Into<Infallible> + 'static,
+        <L::Service as Service<Request>>::Error: Into<!> + 'static,
         <L::Service as Service<Request>>::Future: Send + 'static,
     {
         Self(self.0.layer(layer))
@@ -73,10 +70,10 @@ impl ProtectedRouter {
 
 impl Service<Request> for ProtectedRouter {
     type Response = Response;
-    type Error = Infallible;
-    type Future = RouteFuture<Infallible>;
+    type Error = !;
+    type Future = RouteFuture<!>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         <Router as Service<Request>>::poll_ready(&mut self.0, context)
     }
 

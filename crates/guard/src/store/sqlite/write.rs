@@ -7,7 +7,7 @@ use crate::{
 };
 use rusqlite::{
     Connection, Params, Row, ToSql,
-    types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
+    types::{Assign, FromSql, FromSqlError, FromSqlResult, ValueRef},
 };
 
 /// The write also dereferences to the connection. Do not run `COMMIT` or `ROLLBACK`, or modify the
@@ -50,15 +50,15 @@ impl Write<Transaction<'_>> {
 
 /// The versions that may be replaced, as a JSON array for `json_each`.
 impl ToSql for Expected {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
+    fn to_sql(&self, parameter: Assign<'_>) -> rusqlite::Result<()> {
         let numbers: Vec<_> = self.versions().iter().map(|version| version.get().to_string()).collect();
-        Ok(format!("[{}]", numbers.join(",")).into())
+        parameter.assign_transient_text(format!("[{}]", numbers.join(",")))
     }
 }
 
 impl ToSql for Version {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(self.get().cast_signed().into())
+    fn to_sql(&self, parameter: Assign<'_>) -> rusqlite::Result<()> {
+        parameter.assign_int(self.get().cast_signed())
     }
 }
 

@@ -13,7 +13,6 @@ use ringfence_guard::{
     protocol::Mode,
 };
 use std::{
-    convert::Infallible,
     sync::{
         Arc, Mutex, PoisonError,
         mpsc::{Receiver, Sender, channel},
@@ -65,7 +64,7 @@ async fn write(State(service): State<Service>, write: GuardedWrite) -> Result<Do
             Ok(WriteResponse::new(200))
         })?;
         service.left.send(*store.data()).unwrap();
-        Ok::<_, GuardError<Infallible>>(done)
+        Ok::<_, GuardError<!>>(done)
     })
     .await
 }

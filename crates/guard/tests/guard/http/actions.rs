@@ -15,10 +15,7 @@ use ringfence_guard::{
     protocol::Mode,
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +42,7 @@ async fn open(
         let mut store = tickets.store.lock().unwrap_or_else(PoisonError::into_inner);
         tickets.guard.write(store.begin(), &attempt, |tx| {
             tx.push(title);
-            Ok::<_, GuardError<Infallible>>(
+            Ok::<_, GuardError<!>>(
                 WriteResponse::json(201, &tx.len())?
                     .with_header("Location", format!("/tickets/{}", tx.len()))
                     .with_header("Set-Cookie", "session=of-the-first-caller")
@@ -61,7 +58,7 @@ async fn close(State(tickets): State<Tickets>, write: GuardedWrite) -> Result<Do
         let mut store = tickets.store.lock().unwrap_or_else(PoisonError::into_inner);
         let command = Command::new("tickets/ops", "close", &())?;
         tickets.guard.write(store.begin(), &write.attempt(command), |_| {
-            Err::<WriteResponse, GuardError<Infallible>>(write.expected.stale(None).into())
+            Err::<WriteResponse, GuardError<!>>(write.expected.stale(None).into())
         })
     })
     .await

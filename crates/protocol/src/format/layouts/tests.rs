@@ -133,7 +133,7 @@ fn parse<T: DeserializeOwned>(value: &Value) -> T {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).unwrap()
+    postcard::to_vec(value).unwrap()
 }
 
 #[track_caller]

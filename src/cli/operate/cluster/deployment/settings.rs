@@ -26,13 +26,13 @@ const FROM_CA: [(&str, &str); 4] =
 #[derive(Default)]
 struct Walk {
     files: Vec<PathBuf>,
-    tables: usize,
+    tables: isize,
 }
 
 impl VisitMut for Walk {
     fn visit_table_mut(&mut self, table: &mut toml_edit::Table) {
         self.tables += 1;
-        table.set_position(self.tables);
+        table.set_position(Some(self.tables));
         toml_edit::visit_mut::visit_table_mut(self, table);
     }
 

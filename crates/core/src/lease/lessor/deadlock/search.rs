@@ -41,8 +41,8 @@ const SUSPECT: NodeId = 1;
 
 struct Node<'a> {
     subject: Subject<'a>,
-    needs: SmallVec<[Edge<'a>; 2]>,
-    needed_by: SmallVec<[NodeId; 2]>,
+    needs: SmallVec<Edge<'a>, 2>,
+    needed_by: SmallVec<NodeId, 2>,
     /// Number of further nodes in `needs` that must be able to finish.
     missing: usize,
     can_finish: bool,
@@ -272,7 +272,7 @@ impl<'a> Search<'a> {
 
     /// Marks a node, and each node that then lacks nothing.
     fn mark_able_to_finish(&mut self, node: NodeId) {
-        let mut able: SmallVec<[NodeId; 8]> = SmallVec::from_slice(&[node]);
+        let mut able: SmallVec<NodeId, 8> = SmallVec::from([node]);
         while let Some(node) = able.pop() {
             self.nodes[node].can_finish = true;
             for waiting in core::mem::take(&mut self.nodes[node].needed_by) {

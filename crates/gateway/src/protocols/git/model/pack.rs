@@ -162,9 +162,9 @@ impl Pack {
         let length = (end - entry.data_offset).min(2 * MAX_COMMIT_BYTES as u64);
         self.body.reader(self.start + entry.data_offset).take(length).read_to_end(&mut bytes).ok()?;
         bytes.extend(self.hash.null().as_bytes());
-        let pack = data::File::from_data(bytes, "".into(), self.hash)
-            .ok()?
-            .with_alloc_limit_bytes(Some(4 * MAX_COMMIT_BYTES));
+        let limit = Some(4 * MAX_COMMIT_BYTES as u64);
+        let limits = data::DecodeLimits { max_entry_bytes: limit, max_decode_workspace_bytes: limit };
+        let pack = data::File::from_data(bytes, "".into(), self.hash).ok()?.with_decode_limits(limits);
 
         let resolve = |_: &gix_hash::oid, out: &mut Vec<u8>| {
             base.clone_into(out);

@@ -1,7 +1,6 @@
 //! The whole Rust programs of the manual. Each module also works as the `main.rs` of a crate of its own.
 //!
 //! They share one binary, because each further one would have to be linked in every build of the tests.
-#![expect(clippy::print_stdout, reason = "the guides show what these programs print")]
 
 mod discount;
 mod hold;

@@ -1,4 +1,7 @@
 //! YAML without implicit conversions.
+mod rounded;
+
+use rounded::Rounded;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_saphyr::{
@@ -23,7 +26,7 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// # Errors
 /// A message with the line and column.
 pub fn lenient(text: &str) -> Result<Value, String> {
-    deserialize(text)
+    deserialize(text).map(|Rounded(value)| value)
 }
 
 /// [`from_str`], converted to JSON text.
@@ -49,9 +52,9 @@ fn check_scalars(text: &str) -> Result<(), String> {
         let (event, span) = event.map_err(|error| error.to_string())?;
         let located =
             |message: &str| format!("line {}, column {}: {message}", span.start.line(), span.start.col() + 1);
-        if let Event::Scalar(.., Some(tag))
-        | Event::MappingStart(.., Some(tag))
-        | Event::SequenceStart(.., Some(tag)) = &event
+        if let Event::Scalar { tag: Some(tag), .. }
+        | Event::MappingStart { tag: Some(tag), .. }
+        | Event::SequenceStart { tag: Some(tag), .. } = &event
             && !matches!(tag.core_suffix(), Some("str" | "int" | "float" | "bool" | "null" | "map" | "seq"))
         {
             return Err(located("tags are not supported; quote a value that starts with `!`"));
@@ -59,18 +62,21 @@ fn check_scalars(text: &str) -> Result<(), String> {
         let is_key = open.last() == Some(&Some(true));
         if matches!(
             event,
-            Event::Scalar(..) | Event::Alias(..) | Event::MappingStart(..) | Event::SequenceStart(..)
+            Event::Scalar { .. }
+                | Event::Alias { .. }
+                | Event::MappingStart { .. }
+                | Event::SequenceStart { .. }
         ) && let Some(Some(expects_key)) = open.last_mut()
         {
             *expects_key = !is_key;
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other events do not affect values")]
         match event {
-            Event::MappingStart(..) => open.push(Some(true)),
-            Event::SequenceStart(..) => open.push(None),
-            Event::MappingEnd | Event::SequenceEnd => drop(open.pop()),
-            Event::Scalar(key, ..) if is_key => field = key.into_owned(),
-            Event::Scalar(written, ScalarStyle::Plain, _, None) => {
+            Event::MappingStart { .. } => open.push(Some(true)),
+            Event::SequenceStart { .. } => open.push(None),
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => drop(open.pop()),
+            Event::Scalar { value: key, .. } if is_key => field = key.into_owned(),
+            Event::Scalar { value: written, style: ScalarStyle::Plain { .. }, tag: None, .. } => {
                 check_value(&field, if span.is_empty() { "" } else { &written })
                     .map_err(|message| located(&message))?;
             }
@@ -124,17 +130,18 @@ pub fn line_of_item(text: &str, list: &str, index: usize) -> Option<usize> {
     let (mut depth, mut is_inside, mut items) = (0, false, 0);
     for event in Parser::new_from_str(text) {
         let (event, span) = event.ok()?;
-        let opens = matches!(event, Event::MappingStart(..) | Event::SequenceStart(..));
-        if is_inside && depth == 2 && (opens || matches!(event, Event::Scalar(..) | Event::Alias(..))) {
+        let opens = matches!(event, Event::MappingStart { .. } | Event::SequenceStart { .. });
+        if is_inside && depth == 2 && (opens || matches!(event, Event::Scalar { .. } | Event::Alias { .. })) {
             if items == index {
                 return Some(span.start.line());
             }
             items += 1;
         }
-        if let (Event::Scalar(name, ..), 1) = (&event, depth) {
+        if let (Event::Scalar { value: name, .. }, 1) = (&event, depth) {
             is_inside = name == list;
         }
-        depth += i32::from(opens) - i32::from(matches!(event, Event::MappingEnd | Event::SequenceEnd));
+        depth += i32::from(opens)
+            - i32::from(matches!(event, Event::MappingEnd { .. } | Event::SequenceEnd { .. }));
     }
     None
 }
@@ -163,6 +170,13 @@ mod tests {
     }
 
     #[test]
+    fn a_lenient_document_reads_like_json() {
+        let text = r#"{"a": [18446744073709552000, -9223372036854776000, 18446744073709551615, -1, 0.5, "1", true, null, {}]}"#;
+        assert_eq!(lenient(text).unwrap(), serde_json::from_str::<Value>(text).unwrap());
+        assert_eq!(lenient("200:").unwrap(), serde_json::json!({"200": null}));
+    }
+
+    #[test]
     fn no_value_changes_silently() {
         for text in [
             "0089",
@@ -177,7 +191,7 @@ mod tests {
         ] {
             match to_json(&format!("a:\n  - {text}")) {
                 Ok(json) => assert_eq!(json, format!(r#"{{"a":["{text}"]}}"#)),
-                Err(error) => assert!(error.starts_with("line 2, column 5"), "{error}"),
+                Err(error) => assert!(error.replace(',', "").contains("line 2 column 5"), "{error}"),
             }
         }
     }
