@@ -110,9 +110,10 @@ def test_a_run_overwrites_its_own_write_but_no_later_outside_change(web, script)
 
 
 @pytest.mark.matrix
-def test_an_identical_write_after_a_change_and_a_read_is_sent(web):
+def test_an_identical_write_after_a_change_a_rejection_and_a_read_is_sent(web):
     web.agent.run(f"{SET_IMAGE}:v2")
     web.direct().run(HOTFIX)
+    assert_stale(web.agent.attempt(f"{GET}; {SET_IMAGE}:v2"), "Its later read does not count")
     web.agent.run(f"{GET}; {SET_IMAGE}:v2")
     assert web.tag() == "v2"
 
@@ -192,7 +193,11 @@ def test_helm_in_one_run_works_as_directly(namespace, options):
 @pytest.mark.matrix
 def test_runs_take_turns_with_a_helm_release(namespace):
     for number, actor in enumerate([namespace.agent, namespace.rival, namespace.direct()] * 2):
-        finished = actor.attempt(f"{HELM} upgrade --install demo ./chart --set tag=r{number} --history-max=2")
+        upgrade = f"{HELM} upgrade --install demo ./chart --set tag=r{number} --history-max=2"
+        if number in (3, 4):
+            # The run has read the release before, so the gateway cannot tell which copy it writes from.
+            assert_stale(actor.attempt(upgrade))
+        finished = actor.attempt(upgrade)
         assert (finished.returncode, finished.stderr, namespace.tag()) == (0, "", f"r{number}")
 
 

@@ -95,8 +95,9 @@ def test_boto3_clears_a_rejection_after_a_deletion(s3, is_outside):
     (s3.store if is_outside else s3.rival_run()).delete("a")
     assert_stale(agent.attempt(upload))
     assert "(404) when calling the HeadObject" in agent.attempt(download).stderr
-    agent.run(upload)
-    assert s3.store.get("a") == b"start"
+    assert_stale(agent.attempt(upload))
+    agent.run(boto3('s3.put_object(Bucket="BUCKET", Key="a", Body=b"new")'))
+    assert s3.store.get("a") == b"new"
 
 
 @pytest.mark.matrix

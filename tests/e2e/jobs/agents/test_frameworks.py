@@ -119,7 +119,7 @@ def test_failures(workers, shop):
 
 @pytest.mark.matrix
 def test_the_model_learns_of_a_success_whose_response_is_lost(workers, order):
-    order.network_faults = [lose_response, no_fault, time_out]
+    order.network_faults = [lose_response, time_out]
     seen = script(workers, [PAY], [{"name": "add", "args": {"action": "pack", "words": "return"}}])
     assert workers.attempt(order) == "finished"
     assert all("has succeeded, but its result is lost" in each for each in seen[:2])
