@@ -85,10 +85,12 @@ def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, 
         # A receipt that arrives after the next claim would be matched to that operation, and show no twin.
         wait_for_receipts(tenant, 2 if key == A else 3)
 
-    expect_verdict(visit("resource", resource), TWICE, "repeated")
+    # A receipt with an operation's command but another key leaves the count uncertain.
+    headline = "Same command executed at least 2 times" if claimed else TWICE
+    expect_verdict(visit("resource", resource), headline, "repeated")
     if claimed:
         page = visit("key", claimed)
-        expect_verdict(page, re.compile("xecuted 2 times"), "repeated")
+        expect_verdict(page, re.compile("xecuted at least 2 times"), "repeated")
     if claimed == B:
         twins(page).get_by_role("link", name="without an operation").click()
         expect(page).to_have_url(re.compile(f"/ui/resources/{resource}$"))
