@@ -11,6 +11,7 @@ import {
   client,
   creation,
   membersUrl,
+  mustNotRun,
   newRun,
   newScope,
   service,
@@ -143,7 +144,7 @@ describe("a step", { timeout: 120_000 }, () => {
           lease.step("a", null, () => outside(refused)),
           misuse(/AsyncResource\.bind/),
         );
-      await assert.rejects(lease.step("a", null, other.once(slotOn(), assert.fail)), misuse(/another run/));
+      await assert.rejects(lease.step("a", null, other.once(slotOn(), mustNotRun)), misuse(/another run/));
       assert.equal(await lease.step("a", null, () => outside(AsyncResource.bind(write))), "200");
 
       await outside(write);
