@@ -171,7 +171,9 @@ class Inventory(ExitStack):
 
         cluster = self.tenant.cluster
         env = cluster.cli_env(self.tenant.orchestrator.token) | {"RINGFENCE_GATEWAY_URL": self._gateway.url}
-        command = [cluster.binaries.ringfence, "exec", "--", "sh", "-c", f"{read} && {send}"]
+        # A shared run would have read the rows of an earlier test.
+        name = f"agent-{uuid.uuid4().hex[:8]}"
+        command = [cluster.binaries.ringfence, "exec", "--name", name, "--", "sh", "-c", f"{read} && {send}"]
         return self._spawn("exec", command, env)
 
     def _ask_under_exec(self, write: Write) -> Asked:

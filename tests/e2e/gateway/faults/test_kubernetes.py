@@ -9,6 +9,7 @@ import pytest
 from harness import wait_until
 from harness.selection import in_ci
 
+from ..collisions.actors import assert_stale
 from ..collisions.kubernetes_testbed import APPLY, GET, HELM, KUBECTL, Namespace, deployment
 from ..presets.exec_support import deny, operations, pending_approval
 from .comparison import compare, observe
@@ -206,7 +207,11 @@ def test_scaling_again_after_a_later_change_is_a_new_write(site, read, rival):
     site.unseen_changes = "reject" if read == "object" else "warn"
     give_up_on(site, f"{SCALE}=3")
     (site.rival if rival == "run" else site.direct()).run(f"{SCALE}=0")
-    assert "scaled" in site.agent.run(f"{READS[read]}; {SCALE}=3")
+    script = f"{READS[read]}; {SCALE}=3"
+    if read == "object":
+        # A second read of the object counts only after a rejection.
+        assert_stale(site.agent.attempt(script), "Its later read does not count")
+    assert "scaled" in site.agent.run(script)
     assert site.field("spec.replicas") == 3
 
 

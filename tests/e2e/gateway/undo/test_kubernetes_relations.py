@@ -504,7 +504,8 @@ def test_a_helm_install_is_undone(site, store, release):
     "command", ["set image deployment/web main=bad", "delete deployment web --wait=false"]
 )
 def test_helm_upgrades_a_restored_object(site, store, shell, release, command):
-    assert "helm rollback" not in site.apply(shell(f"kubectl -n $NS {command}")).text
+    change = shell(f"kubectl -n $NS get deployment web -o yaml; kubectl -n $NS {command}")
+    assert "helm rollback" not in site.apply(change).text
     assert image(store) == "good"
     shell("helm -n $NS upgrade shop chart --set image=next")
     assert image(store) == "next"
