@@ -175,6 +175,7 @@ def test_the_tags_of_a_later_run_are_kept(site, store):
         bad.set(own="bad", shared="bad")
         bad.send("PUT", f"{store.path('own')}?tagging", TAGS)
     with site.run("rival") as rival:
+        rival.send("GET", store.path("shared"))
         rival.send("PUT", f"{store.path('shared')}?tagging", TAGS)
     assert site.apply(bad.id, code=1).verdicts == {"own": "restore", "shared": "changed"}
     assert store.values("own", "shared") == ["old", "bad"]
