@@ -161,7 +161,7 @@ def test_the_plan_explains_how_to_restore_a_version_over_5_gb(site, store, shell
     run = site.ran(a="bad")
     store.relay.inject(Fault(lands=False, reply=enlarged), matching("GET", "versionId"))
     download = re.search("`(aws s3api .+?)`", site.apply(run, code=1).planned["a"]["reason"])[1]
-    shell(f"{download}; aws s3 cp FILE s3://$B/a")
+    shell(f"{download}; aws s3 cp s3://$B/a -; aws s3 cp FILE s3://$B/a")
     assert store.read("a") == LARGE
 
 
