@@ -154,12 +154,14 @@ BEGIN
         'uncovered', uncovered, 'version_floor', ringfence.skip_versions());
 END $$;
 
--- Returns a value that changes with a promotion or a point-in-time recovery, and usually when a dump recreates the tables. It is null on
--- a standby, so that a write fails there with the usual error for a read-only transaction.
+-- Returns `ORIGIN@START`. The origin changes with a promotion or a point-in-time recovery, and usually when a dump recreates the tables.
+-- The start time changes with every start of the server, which may be one from a disk snapshot. The result is null on a standby, so
+-- that a write fails there with the usual error for a read-only transaction.
 CREATE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
-        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid) END;
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '@',
+            (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
 END $$;
 
 ALTER TABLE ringfence.history ALTER timeline SET DEFAULT ringfence.timeline();
@@ -188,11 +190,18 @@ END $$;
 -- Protects the database if its timeline has changed. The marks may be too low, but the cluster signs a grant only for a live lease. So
 -- every lease must present a grant that was signed after this call, which its holder gets with its next renewal.
 CREATE FUNCTION ringfence.notice_failover() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    known_origin text := (SELECT split_part(timeline, '@', 1) FROM ringfence.history WHERE is_only_row);
 BEGIN
     UPDATE ringfence.history SET timeline = ringfence.timeline(), failover_unix_ms = ringfence.now_of('{}')
     WHERE is_only_row AND timeline IS NOT NULL AND timeline <> ringfence.timeline();
-    IF FOUND THEN
-        DELETE FROM ringfence.fence_holders WHERE fence > 0;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    DELETE FROM ringfence.fence_holders WHERE fence > 0;
+
+    -- Most starts lose nothing, and raising the floor at each would use up a 32-bit version column.
+    IF known_origin <> split_part(ringfence.timeline(), '@', 1) THEN
         RAISE WARNING 'ringfence: the database has a new timeline; leases must be renewed, and versions continue above %',
             ringfence.skip_versions();
     END IF;

@@ -34,8 +34,8 @@ BEGIN
         ignored := ringfence.check_tables(ringfence.current_write()) IS NULL;
     END IF;
 
-    -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard must leave the
-    -- outcome of such a write unknown, which it decides at the end.
+    -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard that cannot
+    -- mark that connection leaves the outcome of such a write unknown, which it decides at the end.
     IF coalesce(current_setting('ringfence.open_key', true), '') = ''
         OR concat(current_setting('ringfence.subject_state', true), current_setting('ringfence.has_unchecked', true)) = ''
     THEN

@@ -460,7 +460,8 @@ END $$;
 CREATE OR REPLACE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
-        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid) END;
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '@',
+            (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
 END $$;
 
 CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
@@ -477,6 +478,23 @@ DECLARE
     started_unix_ms bigint := (SELECT ringfence.last_start(last_start_unix_ms) FROM ringfence.history WHERE is_only_row AND has_protected_tables);
 BEGIN
     UPDATE ringfence.history SET last_start_unix_ms = started_unix_ms WHERE is_only_row AND last_start_unix_ms < started_unix_ms;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.notice_failover() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    known_origin text := (SELECT split_part(timeline, '@', 1) FROM ringfence.history WHERE is_only_row);
+BEGIN
+    UPDATE ringfence.history SET timeline = ringfence.timeline(), failover_unix_ms = ringfence.now_of('{}')
+    WHERE is_only_row AND timeline IS NOT NULL AND timeline <> ringfence.timeline();
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    DELETE FROM ringfence.fence_holders WHERE fence > 0;
+
+    IF known_origin <> split_part(ringfence.timeline(), '@', 1) THEN
+        RAISE WARNING 'ringfence: the database has a new timeline; leases must be renewed, and versions continue above %',
+            ringfence.skip_versions();
+    END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
@@ -4242,7 +4260,7 @@ $$;
 
 -- END GENERATED
 
-UPDATE ringfence.history SET timeline = DEFAULT WHERE timeline IS NULL;
+UPDATE ringfence.history SET timeline = DEFAULT WHERE timeline IS NULL OR timeline = split_part(ringfence.timeline(), '@', 1);
 
 -- Stores the layouts in their new form, and regenerates the functions of each table, so that neither looks like a change to it.
 DO $$

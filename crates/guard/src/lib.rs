@@ -186,7 +186,8 @@
 //! - **High-water marks are per store.** A grant seen by one database has no effect on another. Keep
 //!   resources that must be protected together in one store.
 //! - **Restoring a store from a backup loses later high-water marks**, so it may accept grants that it
-//!   previously rejected. Block writes until you have called [`Guard::reseed_all`].
+//!   previously rejected. The guard notices that on PostgreSQL. With another store, block writes until you
+//!   have called [`Guard::reseed_all`].
 //! - A store sees a grant through a write, a read passed to [`Guard::observe`], or the fence stream
 //!   ([`Guard::learn`]). Until it sees the newer grant, the previous holder can still write.
 //! - A revoked lease's grant is accepted until it expires, is superseded, or the stream reports the end of

@@ -161,8 +161,8 @@ pub enum Reason {
         "this key was used under the cluster {0}; the service's owner must adopt or discard that cluster's records"
     )]
     OtherCluster(ringfence_protocol::id::ClusterId),
-    /// The database has a new timeline, and the grant may be older than that.
-    #[error("the database has failed over; retry with the grant of the lease's next renewal")]
+    /// The database has a new timeline or has restarted, and the grant may be older than that.
+    #[error("the database has failed over or restarted; retry with the grant of the lease's next renewal")]
     Failover,
     /// The tenant's policies have changed since the grant was signed.
     #[error(

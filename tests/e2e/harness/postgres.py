@@ -49,7 +49,11 @@ class Postgres:
             "-k",
             self._directory,
         ]
-        self._server = Process(command, self._directory / "server", **options)
+        self._launch = lambda: Process(command, self._directory / "server", **options)
+        self._start()
+
+    def _start(self) -> None:
+        self._server = self._launch()
         try:
             wait_until("PostgreSQL is ready", lambda: "ready to accept connections" in self._server.stderr)
         except BaseException:
@@ -66,6 +70,10 @@ class Postgres:
         """Run a script with psql and return its rows, one per line."""
         command = [str(self.bin_dir / "psql"), "-XqAt", "-v", "ON_ERROR_STOP=1", dsn]
         return subprocess.check_output(command, input=script, text=True).strip()
+
+    def restart(self) -> None:
+        self._server.stop(signal.SIGINT)
+        self._start()
 
     def close(self) -> None:
         self._server.stop(signal.SIGINT)

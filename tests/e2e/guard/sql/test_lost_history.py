@@ -2,10 +2,13 @@
 
 import subprocess
 import time
+from contextlib import closing
 from dataclasses import replace
 
 import psycopg
 import pytest
+
+from harness import Postgres
 
 from .grants import Grant, announce, by_judge, by_pass, observe, repeated
 from .support import judge, migrations, value
@@ -107,6 +110,21 @@ def test_failover_is_recorded_without_a_write(database, call):
     fail_over(database)
     call(database, NOTE)
     assert next_version(database) > STEP
+
+
+def test_restart_requires_a_renewed_grant_and_keeps_the_version_floor():
+    """The server may have started from a disk snapshot, which lacks the marks of later leases."""
+    with closing(Postgres()) as server:
+        dsn = server.create_database()
+        with psycopg.connect(dsn, autocommit=True) as database:
+            database.execute(migrations())
+            repeated(database, NOTE)
+        server.restart()
+
+        with psycopg.connect(dsn, autocommit=True) as database:
+            assert not by_pass(database, NOTE) and not by_judge(database, NOTE)
+            repeated(database, renewed(NOTE))
+            assert next_version(database) == 1
 
 
 def test_restored_dump_is_noticed(postgres, dsn, database):

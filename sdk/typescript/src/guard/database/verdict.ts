@@ -124,7 +124,7 @@ export function isAboutPositions({ members }: Rejection): boolean {
 export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (refusal.rejection) return refusal.rejection;
   if (refusal.failover) {
-    const detail = "the database has failed over; retry with the grant of the next renewal";
+    const detail = "the database has failed over or restarted; retry with the grant of the next renewal";
     return new Rejection("busy", detail, { field: "grant" });
   }
   if (refusal.frozen) {

@@ -116,7 +116,7 @@ def is_about_positions(rejection: Rejection) -> bool:
 def from_verdict(verdict: Json) -> Rejection:
     """Describe a refusal by `ringfence.judge`."""
     if verdict.get("failover"):
-        detail = "the database has failed over; retry with the grant of the next renewal"
+        detail = "the database has failed over or restarted; retry with the grant of the next renewal"
         return Rejection("busy", detail, field="grant")
     if reason := verdict.get("frozen"):
         advice = "after `ringfence unfreeze`, retry with the grant of the next renewal"
