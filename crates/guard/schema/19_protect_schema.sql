@@ -148,6 +148,7 @@ BEGIN
 END $$;
 
 -- Returns the template of a table. A part has that of its parent, unless it is a grandchild whose foreign key lacks a column of that template.
+-- The grandchildren of one row then form a resource. By their own keys, a write could restore a deleted one under a new key unnoticed.
 CREATE FUNCTION ringfence.template_of(relation oid, prefix text, parts text[], tables oid[], children oid[] DEFAULT '{}') RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -172,7 +173,7 @@ BEGIN
     END IF;
 
     key := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
-        WHERE conrelid = relation AND contype = 'p' ORDER BY array_position(conkey, attnum));
+        WHERE conrelid = relation AND coalesce(pg_constraint.oid = link.oid, contype = 'p') ORDER BY array_position(conkey, attnum));
     -- A join table without a primary key is identified by its foreign keys.
     IF key = '{}' THEN
         key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation

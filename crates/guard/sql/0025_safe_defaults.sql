@@ -3024,7 +3024,7 @@ BEGIN
     END IF;
 
     key := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
-        WHERE conrelid = relation AND contype = 'p' ORDER BY array_position(conkey, attnum));
+        WHERE conrelid = relation AND coalesce(pg_constraint.oid = link.oid, contype = 'p') ORDER BY array_position(conkey, attnum));
     IF key = '{}' THEN
         key := ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = relation
             AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND attnum = ANY (conkey)) ORDER BY attnum);

@@ -57,7 +57,7 @@ def test_each_table_gets_its_own_template_or_that_of_its_parent(shop):
         ("public.lines", "shop/orders/{area}/{number}"),
         ("public.orders", "shop/orders/{region}/{id}"),
         ("public.related", "shop/Tag/{tag}"),
-        ("public.remarks", "shop/remarks/{id}"),
+        ("public.remarks", "shop/remarks/{line}"),
         ("public.taxes", "shop/orders/{a}/{n}"),
     ]
 
@@ -95,7 +95,11 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
 
     shop.execute("""CREATE TABLE new (id integer PRIMARY KEY); ALTER TABLE remarks ALTER id TYPE text;
         ALTER TABLE lines DISABLE TRIGGER ringfence_record; DROP TABLE taxes""")
-    assert changed(shop, parts=["lines.number", "related.tag"], **options) == ["lines", "new", "remarks"]
+    assert changed(shop, parts=[each for each in PARTS if each != "taxes.line"], **options) == [
+        "lines",
+        "new",
+        "remarks",
+    ]
     assert version(shop, ORDER) > seen
 
 
@@ -154,6 +158,14 @@ def test_a_foreign_key_to_a_unique_column_makes_no_part(shop):
     with pytest.raises(psycopg.DatabaseError, match=r"phones: .* lacks the key of shop/users/\{id\}"):
         changed(shop, parts=[*PARTS, "phones.email"])
     assert "phones" in changed(shop)
+
+
+def test_a_deleted_grandchild_changes_the_resource_of_its_replacement(shop):
+    changed(shop)
+    shop.execute("INSERT INTO lines VALUES (5, 1, 'eu'); INSERT INTO remarks VALUES (1, 5), (2, 5)")
+    seen = version(shop, "shop/remarks/5")
+    shop.execute("DELETE FROM remarks WHERE id = 2")
+    assert seen and version(shop, "shop/remarks/5") != seen
 
 
 def test_resources_are_never_renamed(shop):

@@ -37,7 +37,8 @@ def protect_models(
             `ringfence.unprotect`.
         resources: Other templates, as in `{"brands": "shop/brands/{slug}"}`.
         parts: The foreign keys of children that belong to their parent's resource, as `"stock.product_id"`.
-            Each join table needs one. A grandchild that lacks that resource's key gets its own resource.
+            Each join table needs one. Grandchildren that lack that resource's key form one for each
+            parent row.
         ignore: The columns whose changes do not count, besides the timestamps with `onupdate`.
         independent: The columns that change independently, such as `"stock.quantity"`.
         show: The columns whose values a summary has, such as `"products.name"`. A table's first one names

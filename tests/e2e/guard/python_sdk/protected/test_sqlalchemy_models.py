@@ -59,7 +59,7 @@ def test_create_all_names_a_resource_for_every_table(metadata, dsn, postgres):
     assert postgres.sql(dsn, PROTECTED).split() == [
         "food/recipes/{recipe_id}",
         "food/recipes/{id}",
-        "food/step_notes/{id}",  # A grandchild, which lacks the recipe's key.
+        "food/step_notes/{step_id}",  # A grandchild, which lacks the recipe's key.
         "food/recipes/{recipe_id}",
         "food/tags/{id}",
     ]

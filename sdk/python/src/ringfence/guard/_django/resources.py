@@ -136,8 +136,10 @@ class Resources:
             raise cannot_protect(model, f"its parent {parent._meta.label} is not protected; protect both")
         naming = self._naming(parent, (*children, model))
         if naming.key != (link.target_field.column,):
+            # By its own key, a write could restore a deleted row under a new key unnoticed.
+            own = f"{model._meta.app_label}/{model._meta.model_name}/{{{link.column}}}"
             raise cannot_protect(
-                model, f"its table lacks the key of {naming.template}; name it in `resources`"
+                model, f"its table lacks the key of {naming.template}; name it in `resources`, as `{own}`"
             )
         return replace(naming, key=(str(link.column),))
 

@@ -146,16 +146,14 @@ class Resources:
 
         if table in self._templates:
             return naming_from(label, self._templates[table], [column.name for column in table.columns])
-        if columns and (naming := self._through(columns[0], children)):
-            return naming
+        if columns:
+            return self._through(columns[0], children)
 
-        # A join table without a primary key is identified by its foreign keys.
-        key = list(table.primary_key) or [each for each in table.columns if columns and each.foreign_keys]
-        if not key:
+        if not table.primary_key:
             raise cannot_protect(label, "the table has no primary key; name it in `resources`")
-        return Naming(f"{self.prefix}/{label}", tuple(column.name for column in key))
+        return Naming(f"{self.prefix}/{label}", tuple(column.name for column in table.primary_key))
 
-    def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming | None:
+    def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming:
         """Name a row after the one to which its foreign key points. A grandchild may lack that key.
 
         While that key is null, the triggers make the row its own resource.
@@ -181,7 +179,9 @@ class Resources:
                 )
                 raise cannot_protect(table.fullname, problem)
             log.info("%s has its own resources, because it lacks the key of %s", table, parent.template)
-            return None
+            # By its own key, a write could restore a deleted row under a new key unnoticed.
+            link = max(links, key=lambda each: len(each.columns))
+            return Naming(f"{self.prefix}/{table.fullname}", tuple(each.name for each in link.columns))
         return replace(parent, key=tuple(own[name] for name in parent.key), is_part=True)
 
 

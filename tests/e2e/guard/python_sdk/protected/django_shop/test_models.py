@@ -86,6 +86,7 @@ class Models(TestCase):
             ({"independent": ["shop.Book.price"]}, "not in that model's table"),
             ({"parts": ["shop.Stock.quantity"]}, "not a required foreign key"),
             ({"parts": ["shop.Offer.product"]}, "shop.Offer_tags: its table lacks the key"),
+            ({"parts": ["shop.Offer.product"]}, "shop/offer_tags/{offer_id}"),
             ({"resources": {"shop.Stock": "stock/{id}"}}, "exactly one resource"),
             ({"resources": {"shop.Tag": "tag/{name}"}}, "is invalid"),
         ):
