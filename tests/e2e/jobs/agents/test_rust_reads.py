@@ -61,6 +61,13 @@ def test_an_edit_since_the_first_read_is_not_lost(agent, row, before, after):
     assert (agent(row.post(180)), row.price) == (SAVED, 180)
 
 
+def test_a_conflict_names_the_column_and_who_changed_it(agent, row):
+    agent(row.get("price"))
+    row.edit()
+    detail = json.loads(agent(row.post(90), with_content=True)["body"])["detail"]
+    assert "price" in detail and "postgres" in detail, detail
+
+
 def test_a_created_row_conflicts_only_with_the_edits_of_others(agent, row):
     row.delete()
     assert [agent(row.post(100)), agent(row.post(90))] == [SAVED, SAVED]

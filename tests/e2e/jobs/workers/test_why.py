@@ -210,7 +210,7 @@ def test_a_freeze_and_an_unknown_outcome_are_named_with_their_commands(team, cli
 
 
 @pytest.mark.long
-def test_a_missing_and_a_hung_worker_are_reported_within_a_minute(team, cli, queue):
+def test_a_missing_and_a_hung_worker_are_reported_within_a_minute(cluster, team, cli, queue):
     assign(team, "backlog")
     assign(team, "orphan", "invoice/7")
     queue_job(queue, team, "blocked", "invoice/7")
@@ -221,5 +221,6 @@ def test_a_missing_and_a_hung_worker_are_reported_within_a_minute(team, cli, que
     assert stuck(cli) == {}
     wait_until("both are listed", lambda: len(team.auditor.items("/v1/assignments", state="stuck")) >= 2, 60)
     assert stuck(cli) == {"orphan": "no_worker", "hung": "hung_worker"}
+    assert f"stuck jobs of tenant `{team.name}`: 2" in cluster.cli("doctor", check=False).stdout
     cli(*last_command(cli("why", "hung").stdout), role="orchestrator")
     assert read(team, hung)["state"] == "reserved"
