@@ -119,7 +119,9 @@ def test_an_error_without_effect_holds_back_neither_its_retry_nor_the_next_write
     s3.options += "\nsettle_ms = 3600000"
     run_both_ways(s3, case)
     assert "unknown" not in [each["state"] for each in operations(tenant)]
-    s3.rival_run().put("fenced", b"next")
+    rival = s3.rival_run()
+    rival.get("fenced")
+    rival.put("fenced", b"next")
 
 
 @pytest.mark.matrix

@@ -29,7 +29,8 @@ AWKWARD_NAMES = [
     "Case",
     "case",
     "caf\u00e9",
-    "cafe\u0301",
+    # Beside the name above, it would be the same resource, and its upload a conflict.
+    "decomposed/cafe\u0301",
     "日本語/📄",
     "n" * 250,
     "/".join(["deep"] * 40),

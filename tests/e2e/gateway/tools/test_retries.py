@@ -4,19 +4,22 @@ from dataclasses import replace
 
 import pytest
 
-from harness import holds_for
+from harness import holds_for, wait_until
 from harness.selection import first_in_ci, in_ci
 
 from ..transparent.support import disconnect
 from .hosts import HTTP, OK, code, text
-from .support import HOLD, UNKNOWN, returns
+from .support import HOLD, STDIO, UNKNOWN, returns
 
 CANCELED = -32800
 
 
 @pytest.mark.parametrize(("modern", "replica"), first_in_ci((True, 0), (True, 1), (False, 0), (False, 1)))
-def test_a_call_that_the_host_times_out_and_repeats_takes_effect_once(make_site, modern, replica):
-    site = make_site(replicas=replica + 1)
+def test_a_call_that_the_host_times_out_and_repeats_takes_effect_once(make_site, make_mock, modern, replica):
+    mock = make_mock(STDIO)
+    # A run's own child exists only at one replica.
+    mock.is_shared = replica > 0
+    site = make_site(mock, replicas=replica + 1)
     run = site.run()
     host, again = site.host(run=run, modern=modern), site.host(replica, run=run, modern=modern)
     assert host.tools()
@@ -26,7 +29,8 @@ def test_a_call_that_the_host_times_out_and_repeats_takes_effect_once(make_site,
     # The client sends its cancellation in the background.
     holds_for("the server is not told", lambda: not site.server.cancellations, 0.5)
     site.server.release()
-    assert (text(again.call("write", path="a")), len(site.server.calls)) == ("first", 1)
+    wait_until("the first call has ended", lambda: text(again.call("write", path="a")) == "first")
+    assert len(site.server.calls) == 1
     assert (code(again.call("write", path="a")), len(site.server.calls)) == (OK, 2)
 
 

@@ -77,8 +77,10 @@ def test_a_run_that_returns_to_a_replica_does_not_silently_get_its_earlier_child
 
 
 @pytest.mark.matrix
-def test_a_run_is_warned_that_the_shared_child_has_restarted_with_its_gateway(make_site):
-    site = make_site()
+def test_a_run_is_warned_that_the_shared_child_has_restarted_with_its_gateway(make_site, make_mock):
+    mock = make_mock("stdio legacy")
+    mock.is_shared = True
+    site = make_site(mock)
     host = site.raw()
     assert code(host.call("write", path="a")) == OK
     site.restart()

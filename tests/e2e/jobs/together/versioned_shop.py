@@ -91,7 +91,7 @@ def submit(id: int, price: Price, db: Db) -> RedirectResponse:
 
 
 @app.put("/skus/{sku}")
-@guarded(guard, "product/{sku}", "edit", protected=True, positions=False)
+@guarded(guard, "product/{sku}", "edit_by_sku", protected=True, positions=False)
 def edit_by_sku(sku: int, price: Price, db: Db) -> None:
     save(db, sku, price)
 

@@ -23,7 +23,6 @@ def responds(*, lands=False, **member):
 REJECTIONS = {
     "429": error(429, headers={"Retry-After": "0"}),
     "invalid-params": responds(error={"code": -32602, "message": "not yet"}),
-    "tool-error": responds(result={"content": [], "isError": True, "resultType": "complete"}),
 }
 AMBIGUOUS = {
     **NETWORK_FAULTS,
@@ -32,6 +31,7 @@ AMBIGUOUS = {
     "internal-error-after-landing": responds(error={"code": -32603, "message": "failed"}, lands=True),
 }
 FAULTS = REJECTIONS | AMBIGUOUS
+TOOL_ERROR = responds(result={"content": [], "isError": True, "resultType": "complete"})
 SETUPS = ["typescript1-old stdio", "typescript2-new http", "python-old http", "python-new http"]
 
 
@@ -70,6 +70,13 @@ def both_ways(request, make_mock, make_site, connect, agent, cleanup):
         return outcomes
 
     return run
+
+
+@pytest.mark.matrix
+def test_an_equal_call_after_a_tools_error_needs_a_new_slot(both_ways):
+    """A tool can report an error after its effect."""
+    direct, fenced = both_ways("write", TOOL_ERROR, True)
+    assert (direct.effects, fenced.effects) == (1, 0) and "call it with a new slot" in fenced.output
 
 
 @pytest.mark.parametrize("name", in_ci(FAULTS, "lost-response"))
