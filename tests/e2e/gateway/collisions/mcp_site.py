@@ -71,7 +71,7 @@ class Site:
 
         # Otherwise a write without a read would conflict with the last edit of the previous test.
         run = Run(self.tenant)
-        for resource in ("db/all", "notes/all"):
+        for resource in ("db/all", "notes/all", "notes/paths/plan.txt", "notes/paths/other.txt"):
             lease = run.api.acquire(resource)["id"]
             operation = run.claim(resource=resource, action="reset", lease=lease)
             run.start(operation)
@@ -92,7 +92,7 @@ class Site:
 
     def fenced(self, upstream: str, name: str, cleanup: ExitStack, capture: Capture) -> Host:
         """Return the host of a new run."""
-        token = Run(self.tenant, name=name).api.token
+        token = self._start_run(name, cleanup)
         return self._connect(Endpoint(f"{self._tapped_url(capture)}/{upstream}/mcp", token), cleanup)
 
     def confined(self, upstream: str, name: str, cleanup: ExitStack, capture: Capture) -> Host:
@@ -101,8 +101,14 @@ class Site:
         directory.mkdir()
         command = ["env", "-C", str(directory), str(cluster.binaries.ringfence), "exec", "--confine"]
         command += ["--gateway", self._tapped_url(capture), "--", "ringfence", "mcp", "--upstream", upstream]
-        env = cluster.cli_env(Run(self.tenant, name=name).api.token)
+        env = cluster.cli_env(self._start_run(name, cleanup))
         return self._connect(Endpoint(command=command, env=env), cleanup)
+
+    def _start_run(self, name: str, cleanup: ExitStack) -> str:
+        """Return a run's credential. Until the run ends, it has one of the gateway's 32 programs."""
+        run = Run(self.tenant, name=name)
+        cleanup.callback(self.tenant.admin.call, "POST", f"/v1/runs/{run.id}/revoke", {"reason": "done"})
+        return str(run.api.token)
 
     def _server(self, upstream: str) -> list[str]:
         tap = [sys.executable, "-IS", stdio_tap.__file__, str(self._log), upstream]

@@ -43,4 +43,5 @@ def test_a_rule_holds_every_command_that_saves(start, tenant, store, command):
 def test_the_starter_policy_holds_only_the_deletion_of_a_state(start, tenant, tmp_path):
     install_starter_policy(tenant, "terraform", tmp_path)
     succeeded(start("first", APPLY, env={"TF_HTTP_LOCK_METHOD": "POST", "TF_HTTP_UNLOCK_METHOD": "DELETE"}))
-    assert held(tenant, start("first", "curl -X DELETE $TF_HTTP_ADDRESS"))["action"] == "delete"
+    deletion = start("first", "curl $TF_HTTP_ADDRESS && curl -X DELETE $TF_HTTP_ADDRESS")
+    assert held(tenant, deletion)["action"] == "delete"

@@ -120,7 +120,8 @@ def test_an_error_without_effect_holds_back_neither_its_retry_nor_the_next_write
     run_both_ways(s3, case)
     assert "unknown" not in [each["state"] for each in operations(tenant)]
     rival = s3.rival_run()
-    rival.get("fenced")
+    if s3.store.get("fenced") is not None:
+        rival.get("fenced")
     rival.put("fenced", b"next")
 
 
