@@ -7,6 +7,7 @@ import signal
 import subprocess
 import tempfile
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +50,7 @@ class Postgres:
             "-k",
             self._directory,
         ]
-        self._launch = lambda: Process(command, self._directory / "server", **options)
+        self._launch = partial(Process, command, self._directory / "server", **options)
         self._start()
 
     def _start(self) -> None:
