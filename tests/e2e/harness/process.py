@@ -15,7 +15,9 @@ NO_SYSTEM_CAS = {"SSL_CERT_FILE": str(Path(__file__).with_name("unused_ca.crt"))
 
 def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the environment without the developer's own ringfence settings."""
-    inherited = {k: v for k, v in os.environ.items() if not k.startswith(("RINGFENCE_", "RUST_LOG"))}
+    # pytest removes its variable between two tests, while another thread may be here.
+    names = [name for name in os.environ if not name.startswith(("RINGFENCE_", "RUST_LOG"))]
+    inherited = {name: value for name in names if (value := os.environ.get(name)) is not None}
     return {**inherited, "NO_COLOR": "1", **QUICK_GO, **(extra or {})}
 
 

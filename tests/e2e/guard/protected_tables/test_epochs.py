@@ -143,8 +143,12 @@ def test_a_copy_of_the_disk_reuses_no_version(postgres, cleanup, tmp_path):
     with psycopg.connect(database.dsn, autocommit=True) as connection:
         connection.execute("UPDATE products SET price = 0 WHERE id = 1")
         present = version(connection, "product/1")
-        assert write(connection, request(lost + 1, "product/1"), EDIT)["outcome"] == STALE
-        assert write(connection, request(present, "product/1"), EDIT)["outcome"] == OK
+        assert write(connection, request(present, "product/1"), EDIT)["outcome"] == "grant_expired"
+
+        for seen, expected in ((lost + 1, STALE), (present, OK)):
+            renewed = request(seen, "product/1")
+            renewed["grant"]["iat"] = 2**40
+            assert write(connection, renewed, EDIT)["outcome"] == expected
 
 
 def test_a_recovery_outdates_only_earlier_versions(agent):

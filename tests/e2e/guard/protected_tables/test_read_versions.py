@@ -45,11 +45,12 @@ def approved(attempt, statement):
 
 
 def test_direct_read_has_a_version_unless_the_row_is_absent(agent):
-    seen = position(agent)
-    assert (
-        direct_read(agent, "product/1") == f"product/1={seen},product/1;{version(agent, 'product/1')}={seen}"
-    )
-    assert direct_read(agent, "product/9") == f"product/9={seen}"
+    with agent.transaction():
+        # Autovacuum would move the position between two snapshots.
+        agent.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        seen, present = position(agent), version(agent, "product/1")
+        assert direct_read(agent, "product/1") == f"product/1={seen},product/1;{present}={seen}"
+        assert direct_read(agent, "product/9") == f"product/9={seen}"
 
 
 @on_both_routes
