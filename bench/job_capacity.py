@@ -23,7 +23,7 @@ ARGUMENTS = f"sha256:{0:064}"
 TAKE = '{"strict":true,"ttl_ms":600000}'
 
 
-def assignment_of(number: int) -> dict[str, Any]:
+def job_request(number: int) -> dict[str, Any]:
     write_set = [{"scope": f"orders/{number}", "mode": "exclusive"}]
     return {"job": f"ship-{number}", "strict": True, "write_set": write_set}
 
@@ -77,7 +77,7 @@ async def work(assigner: Api, numbers: Iterator[int], steps: list[str]) -> None:
     http.transport = transport
 
     for number in numbers:
-        job = json.loads(await http.post(token, "/v1/assignments", json.dumps(assignment_of(number))))["id"]
+        job = json.loads(await http.post(token, "/v1/assignments", json.dumps(job_request(number))))["id"]
         run = json.loads(await http.post(token, f"/v1/assignments/{job}/take", TAKE, job))
         for step in steps:
             await http.post(run["token"], f"/v1/assignments/{job}/history", step)
@@ -113,7 +113,7 @@ def restart(cluster: Cluster, assigner: Api) -> None:
     node, started = cluster.nodes[0], time.monotonic()
     node.kill()
     node.start().wait_ready(RESTART_TIMEOUT_S)
-    again = assigner.send("POST", "/v1/assignments", assignment_of(0))
+    again = assigner.send("POST", "/v1/assignments", job_request(0))
     if again.json().get("error") != "assignment_finished":
         raise BenchmarkError(f"the first job is not known as finished: {again.text}")
 

@@ -1,5 +1,5 @@
 /** BullMQ processors that run as jobs. This module does not import `bullmq`. */
-import { checkId, type TakeOptions } from "./job/assignments.js";
+import { checkId, type TakeOptions } from "./job/jobs.js";
 import type { Client } from "./client.js";
 import {
   AssignmentFinished,

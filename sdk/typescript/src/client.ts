@@ -2,7 +2,7 @@ import { AssignmentError, ConfigurationError, Gone } from "./common/errors.js";
 import { type PooledScopes, rejectUnknown } from "./common/options.js";
 import { now } from "./common/time.js";
 import type { AssignedJob, RunInfo } from "./common/types.js";
-import { assignJob, type AssignJobOptions, checkId, take, type TakeOptions } from "./job/assignments.js";
+import { assignJob, type AssignJobOptions, checkId, take, type TakeOptions } from "./job/jobs.js";
 import { cancel, type CancelOptions, FailedTakes } from "./job/cancel.js";
 import { continueJob, type JobWaitOptions, waitUntilReady } from "./job/readiness.js";
 import type { TakenLease } from "./lease.js";
@@ -94,16 +94,16 @@ export class Client extends Api {
    * holds the job, and throws `Conflict` after `waitMs`. Instead of finishing, it throws `OutcomeUnknown` if a step's
    * write is still unknown, and `WriteLost` if a service no longer has a write.
    */
-  take<T>(assignment: string, work: Work<TakenLease, T>): Promise<T>;
-  take<T>(assignment: string, options: TakeOptions, work: Work<TakenLease, T>): Promise<T>;
+  take<T>(jobId: string, work: Work<TakenLease, T>): Promise<T>;
+  take<T>(jobId: string, options: TakeOptions, work: Work<TakenLease, T>): Promise<T>;
   async take<T>(
-    assignment: string,
+    jobId: string,
     options: TakeOptions | Work<TakenLease, T>,
     work?: Work<TakenLease, T>,
   ): Promise<T> {
-    if (typeof options === "function") return take(this, assignment, {}, options);
+    if (typeof options === "function") return take(this, jobId, {}, options);
     if (typeof work !== "function") throw new ConfigurationError("take() needs a function that does the job");
-    return take(this, assignment, options, work);
+    return take(this, jobId, options, work);
   }
 
   /**
@@ -113,8 +113,8 @@ export class Client extends Api {
    * after `waitMs`, and an `AssignmentError` if the job has finished or was canceled, or has paused or expired without a
    * request.
    */
-  waitUntilReady(assignment: string, options: JobWaitOptions = {}): Promise<AssignedJob> {
-    return waitUntilReady(this, assignment, options);
+  waitUntilReady(jobId: string, options: JobWaitOptions = {}): Promise<AssignedJob> {
+    return waitUntilReady(this, jobId, options);
   }
 
   /**
@@ -124,13 +124,13 @@ export class Client extends Api {
    * keeps its present ID. Throws `Conflict` if the write set is still taken after `waitMs`, and `AssignmentFinished` or
    * `AssignmentCanceled` if the job has ended.
    */
-  continueJob(assignment: string, options: JobWaitOptions = {}): Promise<string> {
-    return continueJob(this, assignment, options);
+  continueJob(jobId: string, options: JobWaitOptions = {}): Promise<string> {
+    return continueJob(this, jobId, options);
   }
 
   /** Frees a job's write set and fences out its worker, given any of its IDs. Does nothing if the job has finished. */
-  async cancelAssignment(assignment: string, options?: CancelOptions): Promise<void> {
-    return cancel(this, checkId(assignment), options ?? {});
+  async cancelAssignment(jobId: string, options?: CancelOptions): Promise<void> {
+    return cancel(this, checkId(jobId), options ?? {});
   }
 
   /**

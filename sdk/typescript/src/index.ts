@@ -7,7 +7,7 @@
  * - For a service, add the guard from `ringfence/guard`, and `protect` its tables.
  */
 export type { Api, WriteOptions } from "./transport/api.js";
-export type { AssignJobOptions, TakeOptions } from "./job/assignments.js";
+export type { AssignJobOptions, TakeOptions } from "./job/jobs.js";
 export type { CancelOptions } from "./job/cancel.js";
 export { Client, type ClientOptions, type RunOptions } from "./client.js";
 export {

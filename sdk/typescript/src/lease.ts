@@ -213,7 +213,7 @@ export interface StepOptions {
   rerunnable?: boolean;
 }
 
-/** The lease of a worker that has taken an assignment. */
+/** The lease of a worker that has taken a job. */
 export class TakenLease extends Lease {
   /** The job's name. */
   readonly job: string;
@@ -318,7 +318,7 @@ export class TakenLease extends Lease {
    * `approvals` are the requests that the job waits for, from `ApprovalPending` or `Unfinished`. The job is ready once
    * any of them is no longer pending. Without the option it never becomes ready, and an empty list throws `InvalidRequest`.
    *
-   * Return from the callback of `take` afterwards. Another `take` of this assignment throws `AssignmentPaused`. Throws
+   * Return from the callback of `take` afterwards. Another `take` of this ID throws `AssignmentPaused`. Throws
    * `StepError` while a step is running, and `OutcomeUnknown` while a step's write is unknown.
    */
   async pause(options?: { approvals?: readonly string[] }): Promise<void> {

@@ -13,7 +13,7 @@ import "./client/freeze.js";
 import "./client/fetch.js";
 import "./client/retries.js";
 import "./client/uploads.js";
-import "./client/assignments.js";
+import "./client/jobs.js";
 import "./client/revocations.js";
 import "./client/steps.js";
 import "./client/positions.js";

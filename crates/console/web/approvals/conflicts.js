@@ -14,7 +14,7 @@ import { html } from "../lib/ui.js";
 const MAX_REQUESTS = 20;
 
 /**
- * Returns whether a run is the assignment or a later attempt of the job that has made the request.
+ * Returns whether a run belongs to the job that has made the request, as its own run or as an attempt.
  * @param {string} run
  * @param {any} approval
  */

@@ -25,7 +25,7 @@ import { subtreeRoot } from "./queries.js";
 
 export const MAX_RESULTS = 5;
 const limit = MAX_RESULTS + 1;
-/** A job has a run for each attempt and each assignment, all under its name. */
+/** A job has a run for each attempt and each of its IDs, all under its name. */
 const MAX_NAMED_RUNS = 100;
 const MAX_JOB_NAMES = 10;
 const MAX_UNKNOWN = 200;

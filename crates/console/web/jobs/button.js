@@ -3,10 +3,10 @@
 import { usePoll } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
-import { findAssignment } from "./find.js";
+import { findJobId } from "./find.js";
 
 /** @param {{run: import("../explore/types.js").Run}} props */
 export function JobButton({ run }) {
-  const { data: id } = usePoll(run.id, () => findAssignment(run), { intervalMs: Infinity });
+  const { data: id } = usePoll(run.id, () => findJobId(run), { intervalMs: Infinity });
   return id && html`<a class="button" href=${urls.job(id)}>Show job</a>`;
 }

@@ -10,17 +10,17 @@ import { usePoll } from "../lib/poll.js";
 const MAX_PAUSED_JOBS = 500;
 
 /**
- * Returns the latest assignment of a run's job. It starts with the list, which omits the large histories.
+ * Returns the latest ID of a run's job. It starts with the list, which omits the large histories.
  * @param {Run} run
  * @returns {Promise<string | undefined>}
  */
-export async function findAssignment(run) {
+export async function findJobId(run) {
   /** @type {Page<Job>} */
   const { items } = await get("/v1/assignments", { job: run.name });
   const job = items.find((each) => each.created_by === run.created_by);
   if (!job || job.id === run.id || run.labels?.assignment) return job?.id;
 
-  // This is either an earlier assignment, or an ordinary run with the job's name, which is not found.
+  // This is either the run of an earlier ID, or an ordinary run with the job's name, which is not found.
   return (await get(`/v1/assignments/${run.id}`)).continued_by;
 }
 
@@ -50,7 +50,7 @@ async function findRequestingJob(approval) {
     throw error;
   }
 
-  const id = await findAssignment(run);
+  const id = await findJobId(run);
   return id ? { id, name: run.name } : undefined;
 }
 

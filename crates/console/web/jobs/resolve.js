@@ -41,7 +41,7 @@ function caution(entry, decision) {
  * @param {HistoryEntry} shown
  */
 function blocker(job, shown) {
-  if (job.continued_by) return "The job was assigned again. Resolve the step in its latest assignment.";
+  if (job.continued_by) return "The job was assigned again. Resolve the step under its latest ID.";
   if (job.state === "taken") return "A worker holds the job. Stop that worker, or wait until it ends.";
 
   // A retry may have made the write since the person checked the target.

@@ -89,8 +89,8 @@ const Attempts = ({ attempts }) => html`<${Section} flush title="Attempts"
 function HistoryNotice({ job }) {
   if (job.continued_by) {
     return html`<${Notice}>
-      The job was assigned again. Its <a href=${urls.job(job.continued_by)}>latest assignment</a> has its attempts
-      and its history.
+      The job was assigned again. Its attempts and its history are under
+      its <a href=${urls.job(job.continued_by)}>latest ID</a>.
     <//>`;
   }
   if (!job.strict) {

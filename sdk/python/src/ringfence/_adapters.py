@@ -9,9 +9,9 @@ import httpx
 from ._common.dual import block
 from ._common.time import Duration, seconds
 from ._handles import AsyncRun, BaseLease, Run
-from ._job.assignment import current_takeover
 from ._job.exchanges import JobExchange, exchange_for
 from ._job.observer import OBSERVER, note_read, note_request
+from ._job.takeover import current_takeover
 from ._lease.evidence import CURRENT_WRITES
 from ._lease.freeze import wait_while_frozen
 from ._lease.lease import LeaseState

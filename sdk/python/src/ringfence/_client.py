@@ -12,11 +12,11 @@ from ._common.dual import Blocking, dual, dual_iterator
 from ._common.time import Duration, millis, seconds, wait_seconds
 from ._common.types import Json, PooledWriteSet, present, strings, write_set_fields
 from ._handles import AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Run, TakenLease
-from ._job import assignment as _assignment
 from ._job import readiness, reservation
-from ._job.assignment_ids import path_of
 from ._job.cancel import FailedTakes, cancel
+from ._job.ids import path_of
 from ._job.moves import Moves
+from ._job.takeover import Takeover
 from ._keys.route import RoutingNames
 from ._lease.process_exit import handle_sigterm
 from ._lease.run import RunState
@@ -211,7 +211,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             WriteLost: On exit, if a restore of a service's database has lost a write.
         """
         request = millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall)
-        takeover = _assignment.Takeover(
+        takeover = Takeover(
             self._root,
             assignment,
             request,

@@ -9,9 +9,9 @@ from typing_extensions import Self
 from ._common.dual import block, dual
 from ._common.time import Duration, millis, seconds, wait_seconds
 from ._common.types import PooledWriteSet, grant_field, present, write_set_fields
-from ._job.assignment import Takeover
 from ._job.call import run_step
 from ._job.history import History
+from ._job.takeover import Takeover
 from ._lease.hold import AsyncLostEvent
 from ._lease.lease import LeaseState
 from ._lease.run import RunState
@@ -178,7 +178,7 @@ class TakenLease(BaseTakenLease, Lease):
     def pause(self, *, approvals: Sequence[str] | None = None) -> None:
         """End this attempt and free the write set. `Client.continue_job` continues the job from its history.
 
-        Leave the `with` block afterwards. Another `take` of this assignment raises `AssignmentPaused`.
+        Leave the `with` block afterwards. Another `take` of this ID raises `AssignmentPaused`.
 
         Args:
             approvals: The requests that the job waits for, from `ApprovalPending` or `Unfinished`. The job is

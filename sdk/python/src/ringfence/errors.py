@@ -139,7 +139,10 @@ class ApprovalDenied(Conflict):
 
 
 class AssignmentError(Error):
-    """An assignment cannot be taken, and another try will not change that."""
+    """A job cannot be taken, and another try will not change that.
+
+    The HTTP API calls a job an assignment.
+    """
 
 
 class AssignmentFinished(AssignmentError, Gone):
@@ -149,13 +152,13 @@ class AssignmentFinished(AssignmentError, Gone):
 
 
 class AssignmentExpired(AssignmentError, Gone):
-    """The assignment has ended unfinished. Unless this is `AssignmentCanceled`, assign the job again."""
+    """The job has ended unfinished. Unless this is `AssignmentCanceled`, assign it again."""
 
     code = "assignment_expired"
 
 
 class AssignmentCanceled(AssignmentExpired):
-    """The assignment was canceled or revoked. Do not assign the job again without a decision to redo it."""
+    """The job was canceled or revoked. Do not assign it again without a decision to redo it."""
 
 
 class AssignmentPaused(AssignmentError, Gone):
@@ -165,7 +168,7 @@ class AssignmentPaused(AssignmentError, Gone):
 
 
 class ForeignAssignment(AssignmentError, Forbidden):
-    """The assignment is unknown in this cluster and tenant, or is meant for other workers."""
+    """The job is unknown in this cluster and tenant, or is meant for other workers."""
 
     code = "foreign_assignment"
 

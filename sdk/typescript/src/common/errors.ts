@@ -70,17 +70,17 @@ export class ApprovalPending extends Busy {
 }
 /** An approver denied the operation. */
 export class ApprovalDenied extends Conflict {}
-/** The assignment cannot be taken, and a retry does not change that. */
+/** The job cannot be taken, and a retry does not change that. The HTTP API calls a job an assignment. */
 export class AssignmentError extends ApiError {}
 /** A worker has finished the job. Treat the delivery as a duplicate. */
 export class AssignmentFinished extends AssignmentError {}
-/** The assignment has ended unfinished. Unless this is an `AssignmentCanceled`, the orchestrator can assign the job again. */
+/** The job has ended unfinished. Unless this is an `AssignmentCanceled`, the orchestrator can assign it again. */
 export class AssignmentExpired extends AssignmentError {}
 /** The job was canceled or revoked. Do not assign it again automatically. */
 export class AssignmentCanceled extends AssignmentExpired {}
 /** A worker has paused the job. Assign it again once the reason for the pause has passed. */
 export class AssignmentPaused extends AssignmentError {}
-/** The assignment is malformed, unknown in this cluster and tenant, or meant for other workers. */
+/** The job ID is malformed, unknown in this cluster and tenant, or meant for other workers. */
 export class ForeignAssignment extends AssignmentError {}
 /** A job has broken a rule, as with a write outside a step or a repeated name. Correct the job's code. */
 export class StepError extends ApiError {}
@@ -139,7 +139,7 @@ export class OutcomeUnknown extends RingfenceError {
   }
 }
 
-/** The advice of `LeaseLost` for the worker of an assignment. */
+/** The advice of `LeaseLost` for the worker of a job. */
 export const STOP_ATTEMPT =
   "stop this attempt, because the job may have been canceled or taken by another worker";
 

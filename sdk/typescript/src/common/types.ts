@@ -75,12 +75,12 @@ export interface LeaseInfo extends Extensible {
   previous: PreviousHolder[];
 }
 
-/** An assignment with its attempts and its history. */
+/** A job with its attempts and its history. */
 export interface AssignedJob extends Extensible {
   id: string;
   job: string;
   state: "waiting" | "reserved" | "taken" | "finished" | "canceled" | "expired";
-  /** False only for a stored assignment without a history, which `take` rejects. */
+  /** False only for a non-strict assignment, which has no history and which `take` rejects. */
   strict: boolean;
   /** Empty unless the job is reserved or taken. */
   write_set: WriteSetEntry[];
@@ -89,7 +89,7 @@ export interface AssignedJob extends Extensible {
   may_be_incomplete: boolean;
   /** The steps and writes of a job, oldest first. */
   history: HistoryEntry[];
-  /** The latest assignment of the same job, if `id` is an earlier one. */
+  /** The latest ID of the same job, if `id` is an earlier one. */
   continued_by: string | null;
   /** Whether a worker has paused the job. Its `state` is then `expired`. */
   is_paused?: boolean;

@@ -12,7 +12,7 @@ import {
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { AssignedJob } from "../common/types.js";
-import { checkId } from "./assignments.js";
+import { checkId } from "./jobs.js";
 import { reserve } from "./reservation.js";
 
 const MIN_POLL_MS = 50;
@@ -39,13 +39,13 @@ export function throwIfNeverReady({ job, state, is_paused, waits_for }: Assigned
 
 export async function waitUntilReady(
   client: Client,
-  assignment: string,
+  jobId: string,
   { waitMs = Infinity, signal, ...rest }: JobWaitOptions,
 ): Promise<AssignedJob> {
   rejectUnknown(rest);
   const deadline = now() + checkDuration("waitMs", waitMs);
   // Only the first read gives up early, so a wrong address fails, and a later outage does not end the wait.
-  let job = await client.getJob(checkId(assignment), { signal });
+  let job = await client.getJob(checkId(jobId), { signal });
   for (let pauseMs = MIN_POLL_MS; !job.is_ready; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
     throwIfNeverReady(job);
     if (now() >= deadline)
@@ -56,7 +56,7 @@ export async function waitUntilReady(
 
     await sleep(Math.min(pauseMs, deadline - now()), signal);
     try {
-      job = await client.getJob(assignment, { signal });
+      job = await client.getJob(jobId, { signal });
     } catch (error) {
       if (!(error instanceof Unavailable || error instanceof Busy) || now() >= deadline) throw error;
     }
@@ -66,10 +66,10 @@ export async function waitUntilReady(
 
 export async function continueJob(
   client: Client,
-  assignment: string,
+  jobId: string,
   { waitMs = 0, signal, ...rest }: JobWaitOptions,
 ): Promise<string> {
   rejectUnknown(rest);
-  const path = `/v1/assignments/${checkId(assignment)}/continue`;
-  return reserve(client.session, path, {}, { job: assignment, totalMs: waitMs, signal });
+  const path = `/v1/assignments/${checkId(jobId)}/continue`;
+  return reserve(client.session, path, {}, { job: jobId, totalMs: waitMs, signal });
 }

@@ -42,7 +42,7 @@ export class Recorder {
   #unreachable?: string;
 
   constructor(
-    private readonly assignment: string,
+    private readonly jobId: string,
     readonly lease: TakenLease,
     labels: Record<string, string>,
     { fetch, declared, moves }: LookupOptions,
@@ -136,7 +136,7 @@ export class Recorder {
     const history = this.known.history();
     if (!history) return this.settle();
     if (await this.#reportDifferences(history)) return this.job();
-    return { id: this.assignment, job: this.lease.job, history, may_be_incomplete: false };
+    return { id: this.jobId, job: this.lease.job, history, may_be_incomplete: false };
   }
 
   /** Returns one entry after a comparison with its target. */
@@ -268,9 +268,8 @@ export class Recorder {
   async #call<T>(method: string, path: string, body?: unknown): Promise<T> {
     this.lease.check();
     try {
-      return (
-        await this.lease.run.session.send<T>(method, `/v1/assignments/${this.assignment}${path}`, { body })
-      ).body;
+      return (await this.lease.run.session.send<T>(method, `/v1/assignments/${this.jobId}${path}`, { body }))
+        .body;
     } catch (error) {
       throw isRunOver(error) ? new LeaseLost(this.lease.id, "run_ended", STOP_ATTEMPT) : error;
     }

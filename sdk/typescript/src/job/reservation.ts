@@ -5,7 +5,7 @@ import { POLL_PATH, type PolledLease, Poller } from "../lease/polls.js";
 import { isAbandoned, LATE_MS, requestedWaitMs, RETRY_MS, warnAbandoned } from "../lease/queueing.js";
 import type { Session } from "../transport/session.js";
 
-interface Assignment {
+interface ReserveResponse {
   id: string;
   job: string;
   /** Present if the job is queued. */
@@ -34,7 +34,7 @@ export async function reserve(
     try {
       return await waitOnce({ session, path, request, deadline, signal });
     } catch (error) {
-      // If the assignment ended while it waited, the next response shows whether it was canceled.
+      // If the job ended while it waited, the next response shows whether it was canceled.
       const hasEnded = waits && hasCode(error, "run_ended", "canceled");
       const mayWait = hasCode(error, "write_set_conflict") && (isReopening || now() + RETRY_MS < deadline);
       if (!hasEnded && !mayWait) throw error;
@@ -61,14 +61,14 @@ async function waitOnce(reserving: Reserving): Promise<string> {
 async function send(
   { session, path, request, deadline, signal }: Reserving,
   prefer?: string,
-): Promise<Assignment> {
+): Promise<ReserveResponse> {
   const waitMs = requestedWaitMs(Math.max(0, deadline - now()));
   // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
   // it must to reopen the job, and the next one continues without `redo`.
   const body = { ...request, wait_ms: request.redo ? Math.min(waitMs, 1) : waitMs };
   // With `prefer`, the node responds at once, so a request without a response is resent while it still has its position.
   const timing = prefer ? { timeoutMs: session.nodes.timeoutMs + waitMs } : { waitMs };
-  return (await session.send<Assignment>("POST", path, { body, prefer, signal, ...timing })).body;
+  return (await session.send<ReserveResponse>("POST", path, { body, prefer, signal, ...timing })).body;
 }
 
 async function poll(

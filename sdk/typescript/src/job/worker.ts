@@ -47,8 +47,8 @@ export class Worker {
   #isAdopting = false;
   #ending?: { verb: string; done: Promise<void> };
 
-  constructor(assignment: string, labels: Record<string, string>, lease: TakenLease, lookups: LookupOptions) {
-    this.#recorder = new Recorder(assignment, lease, labels, lookups);
+  constructor(jobId: string, labels: Record<string, string>, lease: TakenLease, lookups: LookupOptions) {
+    this.#recorder = new Recorder(jobId, lease, labels, lookups);
     this.#steps = new Steps(this.#recorder);
     this.attempt = this.#recorder.attempt;
   }

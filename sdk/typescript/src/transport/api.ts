@@ -74,9 +74,9 @@ export class Api {
     return this.request("POST", route`/v1/runs/${id}/revoke`, { ...options, body: { reason } });
   }
 
-  /** Returns an assignment with its attempts and its history. */
-  getJob(assignment: string, options?: CallOptions): Promise<wire.AssignedJob> {
-    return this.#send("GET", route`/v1/assignments/${assignment}`, options);
+  /** Returns a job with its attempts and its history. */
+  getJob(jobId: string, options?: CallOptions): Promise<wire.AssignedJob> {
+    return this.#send("GET", route`/v1/assignments/${jobId}`, options);
   }
 
   /** Lists the jobs that match the API's filters, such as `state: "ready"`, without their histories. */

@@ -51,8 +51,8 @@ const scenarios = {
     console.log("held");
   },
 
-  killedWorker: ({ assignment, url, request }) =>
-    client.take(assignment, { attempt: 1 }, (lease) =>
+  killedWorker: ({ jobId, url, request }) =>
+    client.take(jobId, { attempt: 1 }, (lease) =>
       lease.step("create", null, () => guardFetch(lease)(url, request).then(crash)),
     ),
 

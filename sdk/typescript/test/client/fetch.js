@@ -175,20 +175,20 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
 
   it("sends a job's write once, although two workers make it", async () => {
     const scope = newScope();
-    const assignment = await client.assignJob(scope, scope, { workers: ["second"] });
+    const jobId = await client.assignJob(scope, scope, { workers: ["second"] });
     const second = cluster.connect({ token: await cluster.token("orchestrator", "second") });
     const put = (lease) => gatewayFetch(lease, { url, waitMs: 60_000 })(`/api/${scope}`, json("PUT", {}));
     const step = (after) => (lease) => lease.step("put", null, () => put(lease).then(after));
     await assert.rejects(
       client.take(
-        assignment,
+        jobId,
         step(() => Promise.reject(new RangeError())),
       ),
       RangeError,
     );
     assert.equal(
       await second.take(
-        assignment,
+        jobId,
         step(({ headers }) => headers.get("Idempotency-Replayed")),
       ),
       "true",

@@ -199,7 +199,7 @@ describe("assignJob", () => {
   it("returns an ID that still cancels the job after it has expired", async () => {
     const scope = newScope();
     const first = await client.assignJob(scope, scope, { expiresInMs: 1000 });
-    await until("the assignment expires", async () => (await client.getJob(first)).state === "expired");
+    await until("the job expires", async () => (await client.getJob(first)).state === "expired");
     const second = await client.assignJob(scope, scope);
     await client.cancelAssignment(first);
     await assert.rejects(client.take(second, assert.fail), { name: "AssignmentCanceled" });

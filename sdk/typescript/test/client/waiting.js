@@ -92,7 +92,7 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
     });
   }
 
-  it("of a repeated assignment ends at its own deadline", async (t) => {
+  it("of a job that is assigned twice ends at its own deadline", async (t) => {
     const [scope, name] = [newScope(), randomUUID()];
     const first = await (await newRun(t)).lease(scope);
     const held = holdJob(cluster.connect({ token }), scope, { name });

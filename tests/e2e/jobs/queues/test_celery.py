@@ -164,7 +164,7 @@ def test_copy_does_not_interrupt_a_live_worker(app, worker, assignment, events, 
     wait_until("the job starts", lambda: events.of("taken", job))
     if copy == "sent":
         app.send_task("retrying", [assignment], task_id=result.id)
-    wait_until("the copy is postponed", lambda: f"postponing assignment {assignment}" in worker.stderr)
+    wait_until("the copy is postponed", lambda: f"postponing job {assignment}" in worker.stderr)
     events.add("continue", job)
     assert result.get(90) == 1
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from .._request.responses import field_of
 from .._transport.session import route
 from ..errors import ApprovalDenied, ApprovalPending, Error
-from .assignment import Takeover
+from .takeover import Takeover
 
 MIN_POLL_S = 1
 MAX_POLL_S = 15

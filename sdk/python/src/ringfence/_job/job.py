@@ -24,8 +24,8 @@ from .routing import Found, Routing
 from .step_reads import JobReads
 
 if TYPE_CHECKING:
-    from .assignment import Takeover
     from .call import StepResult
+    from .takeover import Takeover
 
 # The time that a gateway gets to report a write that was in flight during the takeover.
 REPORT_WAIT_S = 15

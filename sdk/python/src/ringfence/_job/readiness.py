@@ -10,7 +10,7 @@ from ..errors import (
     AssignmentFinished,
     AssignmentPaused,
 )
-from .assignment_ids import path_of
+from .ids import path_of
 from .reservation import reserve
 
 MIN_POLL_S = 0.05
@@ -33,8 +33,8 @@ def raise_if_never_ready(job: Json) -> None:
     raise AssignmentExpired(f"job {name!r} has expired and {problem}")
 
 
-async def wait_until_ready(session: Session, assignment: str, timeout_s: float) -> Json:
-    call, deadline, delay_s = Call("GET", path_of(assignment)), now() + timeout_s, MIN_POLL_S
+async def wait_until_ready(session: Session, job_id: str, timeout_s: float) -> Json:
+    call, deadline, delay_s = Call("GET", path_of(job_id)), now() + timeout_s, MIN_POLL_S
     # Only the first read gives up early, so a wrong address fails, and a later outage does not end the wait.
     job: Json = (await session.send(call)).body
     while not job.get("is_ready"):
@@ -47,5 +47,5 @@ async def wait_until_ready(session: Session, assignment: str, timeout_s: float) 
     return job
 
 
-async def continue_job(session: Session, assignment: str, wait_s: float) -> str:
-    return await reserve(session, f"{path_of(assignment)}/continue", {}, wait_s, assignment)
+async def continue_job(session: Session, job_id: str, wait_s: float) -> str:
+    return await reserve(session, f"{path_of(job_id)}/continue", {}, wait_s, job_id)

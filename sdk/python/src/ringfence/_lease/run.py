@@ -94,7 +94,7 @@ class RunState:
         self.keeper, self._session = Keeper(session), session
 
     def adopt(self, run: Json) -> None:
-        """Become the run that the cluster created for the takeover of an assignment."""
+        """Become the run that the cluster created for the takeover of a job."""
         self.id, self._owner_pid = run["id"], os.getpid()
         self._session = self.creator.with_token(run["token"])
         self.keeper = Keeper(self._session, shared_by(self.creator))

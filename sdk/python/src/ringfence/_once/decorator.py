@@ -15,7 +15,7 @@ from .._common.dual import block
 from .._common.io import plain_result
 from .._common.time import Duration, millis, seconds
 from .._common.types import Approval, Json, present
-from .._job.assignment import current_takeover
+from .._job.takeover import current_takeover
 from .._lease.step_context import refuse_unnamed, step_of, unnamed
 from .._values.hints import is_record
 from .._values.signature import Signature
@@ -187,7 +187,7 @@ async def _execute(owner: Owner, intent: Intent) -> Any:
 
 
 def _in_takeover(owner: Owner, resource: str) -> Owner:
-    """Prefer the run of a taken assignment, which has the same principal, and so slots, on every worker."""
+    """Prefer the run of a taken job, which has the same principal, and so slots, on every worker."""
     taken = current_takeover()
     if owner.run or not (taken and taken.run.creator.credential.is_same(owner.session.credential)):
         return owner

@@ -1,4 +1,4 @@
-"""Handles one delivery of a message that carries an assignment."""
+"""Handles one delivery of a message that carries a job ID."""
 
 import functools
 import math
@@ -19,7 +19,7 @@ from .._common.time import now
 from .._common.types import Json
 from .._handles import TakenLease
 from .._job.approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
-from .._job.assignment_ids import path_of
+from .._job.ids import path_of
 from .._transport.session import Call, route
 from ..errors import (
     AssignmentError,
@@ -56,13 +56,13 @@ def _is_temporary(error: Error) -> bool:
 class Delivery:
     task: Any
     client: Client
-    assignment: str
+    job_id: str
     ttl_s: float
     http: Any
     routing: Sequence[str] | None
     moved: Mapping[str, str]
     waits_for_approval: bool = False
-    # An exception of the job's own code, which says nothing about this assignment whatever its type.
+    # An exception of the task's own code, which says nothing about this job's state whatever its type.
     _job_error: Exception | None = None
     _read_timeout_s: float = math.inf
 
@@ -99,25 +99,25 @@ class Delivery:
         if not self.waits_for_approval:
             return None
         try:
-            job = self._read(path_of(self.assignment))
+            job = self._read(path_of(self.job_id))
         except (AssignmentError, NotFound):
             return None
         if not (job.get("waits_for") or job["state"] in ("finished", "canceled")):
             return None
-        self.assignment = job["continued_by"] or job["id"]
+        self.job_id = job["continued_by"] or job["id"]
         return job
 
     def has_worker(self) -> bool:
-        """Return whether a worker holds the write set. At all other times, the assignment's own run does."""
+        """Return whether a worker holds the write set. At all other times, the job's own run does."""
         try:
-            run = self._read(route("/v1/runs/{}", self.assignment))
+            run = self._read(route("/v1/runs/{}", self.job_id))
         except (InvalidRequest, NotFound):
             return False
         return run["state"] == "active" and not run["leases"]
 
     def cancel(self) -> None:
         with suppress(AssignmentError, Forbidden, InvalidRequest, NotFound):
-            self.client.cancel_assignment(self.assignment, only_this_id=True)
+            self.client.cancel_assignment(self.job_id, only_this_id=True)
 
     @property
     def _is_queued(self) -> bool:
@@ -142,7 +142,7 @@ class Delivery:
             self._wait(job["job"], (self.task.request.headers or {}).get(READINESS_CHECKS, 0) + 1)
 
         try:
-            self.assignment = self.client.continue_job(self.assignment)
+            self.job_id = self.client.continue_job(self.job_id)
         except Error as error:
             if isinstance(error, AssignmentError) or (self._is_queued and _is_temporary(error)):
                 raise
@@ -160,7 +160,7 @@ class Delivery:
     def _take(self) -> TakenLease:
         take = functools.partial(
             self.client.take,
-            self.assignment,
+            self.job_id,
             ttl=self.ttl_s,
             http=self.http,
             routing=self.routing,
@@ -197,7 +197,7 @@ class Delivery:
             if lease._state.outcome or lease._state.ending_error:
                 raise
             # A target can reject a fenced-out worker before that worker notices its loss. The failure must
-            # not cancel the assignment under its successor.
+            # not cancel the job under its successor.
             if lease.lost or self.client.get_lease(lease.id)["state"] != "held":
                 raise LeaseLost(f"lease {lease.id} ended before its job did") from error
             self._job_error = error
@@ -230,7 +230,7 @@ class Delivery:
         if not (self.waits_for_approval and is_stopped):
             return False
         try:
-            return bool(self.client.get_job(self.assignment).get("waits_for"))
+            return bool(self.client.get_job(self.job_id).get("waits_for"))
         except Error as unread:
             return _is_temporary(unread)
 
@@ -253,7 +253,7 @@ class Delivery:
         request = self.task.request
         if request.chain or request.callbacks or request.chord:
             raise AssignmentFinished(
-                f"assignment {self.assignment} has finished, but task {request.id} has no result, so its "
+                f"job {self.job_id} has finished, but task {request.id} has no result, so its "
                 "chain, links or chord may not have continued; check them, and start those that are missing"
             ) from error
 
@@ -263,7 +263,7 @@ class Delivery:
         Redis gives all deliveries of a message one tag. If this one were only acknowledged, nothing would
         redeliver the job after the death of the worker that now has it.
         """
-        log.info("postponing assignment %s: %s", self.assignment, cause)
+        log.info("postponing job %s: %s", self.job_id, cause)
         delay_s = delay_s or self.ttl_s
         # Redis redelivers a message that is delayed for longer than this, so a long wait would multiply it.
         timeout_s = self.task.app.conf.broker_transport_options.get("visibility_timeout")

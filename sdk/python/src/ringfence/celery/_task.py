@@ -1,4 +1,4 @@
-"""Defines a task, and cancels its assignment when Celery gives up on it."""
+"""Defines a task, and cancels its job when Celery gives up on it."""
 
 import functools
 import inspect
@@ -20,7 +20,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 DEFAULT_VISIBILITY_TIMEOUT_S = 3600
-# An assignment expires after 600 s by default, and Celery looks for abandoned messages every 100 s.
+# A job expires after 600 s by default, and Celery looks for abandoned messages every 100 s.
 MAX_VISIBILITY_TIMEOUT_S = 300
 
 
@@ -93,9 +93,9 @@ def assigned_task(
             raise ConfigurationError(f"Celery cannot await {function.__name__}; define it without async")
 
         @functools.wraps(function)
-        def run(assignment: str, /, *args: Any, **kwargs: Any) -> Any:
+        def run(job_id: str, /, *args: Any, **kwargs: Any) -> Any:
             try:
-                return task.delivery_of(assignment).run(lambda lease: function(lease, *args, **kwargs))
+                return task.delivery_of(job_id).run(lambda lease: function(lease, *args, **kwargs))
             except Exception as error:
                 if is_denial(error):
                     task.request.ringfence_denial = error
@@ -131,11 +131,11 @@ class AssignedTask:
             raise error
         return cast(Any, super()).retry(*args, **options)
 
-    def delivery_of(self, assignment: str) -> Delivery:
+    def delivery_of(self, job_id: str) -> Delivery:
         return Delivery(
             self,
             self.ringfence_client,
-            assignment,
+            job_id,
             self.ringfence_ttl_s,
             self.ringfence_http,
             self.ringfence_routing,
@@ -151,7 +151,7 @@ def _check_visibility_timeout(conf: Any) -> None:
     timeout_s = conf.broker_transport_options.get("visibility_timeout") or DEFAULT_VISIBILITY_TIMEOUT_S
     if str(transport).startswith(("redis", "sentinel")) and timeout_s > MAX_VISIBILITY_TIMEOUT_S:
         raise ConfigurationError(
-            f"Redis redelivers a dead worker's job after {timeout_s} s, when its assignment may have expired;"
+            f"Redis redelivers a dead worker's job after {timeout_s} s, when the job may have expired;"
             f" set visibility_timeout in broker_transport_options to at most {MAX_VISIBILITY_TIMEOUT_S}"
         )
 

@@ -1,4 +1,4 @@
-"""The worker's side: an activity takes over its assignment."""
+"""The worker's side: an activity takes over its job."""
 
 import functools
 import inspect
@@ -106,13 +106,13 @@ def _delivery_options() -> dict[str, Any]:
 
 
 def _awaiting(function: Function, client: AsyncClient, **options: Any) -> Function:
-    async def run(assignment: str, *args: Any, **kwargs: Any) -> Any:
+    async def run(job_id: str, /, *args: Any, **kwargs: Any) -> Any:
         async with AsyncExitStack() as stack:
             stack.enter_context(heartbeats_in_task())
             stack.enter_context(classified_job_errors())
             lease = None
             with classified_errors():
-                takeover = client.take(assignment, **options, **_delivery_options())
+                takeover = client.take(job_id, **options, **_delivery_options())
                 lease = await stack.enter_async_context(takeover)
             if not lease:
                 return None
@@ -129,11 +129,11 @@ def _awaiting(function: Function, client: AsyncClient, **options: Any) -> Functi
 
 
 def _blocking(function: Function, client: Client, **options: Any) -> Function:
-    def run(assignment: str, *args: Any, **kwargs: Any) -> Any:
+    def run(job_id: str, /, *args: Any, **kwargs: Any) -> Any:
         with heartbeats_in_thread(), classified_job_errors(), ExitStack() as stack:
             lease = None
             with classified_errors():
-                lease = stack.enter_context(client.take(assignment, **options, **_delivery_options()))
+                lease = stack.enter_context(client.take(job_id, **options, **_delivery_options()))
             if not lease:
                 return None
 

@@ -1,4 +1,4 @@
-"""The orchestrator's side: activities that create, continue and cancel assignments."""
+"""The orchestrator's side: activities that create, continue and cancel jobs."""
 
 import asyncio
 import math
@@ -102,20 +102,20 @@ def assigner(
                 return await _within_attempt(_reserve(reserve, redo))
             except asyncio.CancelledError:
                 # The response to a grant may have been on its way. The workflow cancels the ID that it gets.
-                if _is_canceled_by_workflow() and (assignment := await _find_granted(client, job, reserve)):
-                    return assignment
+                if _is_canceled_by_workflow() and (job_id := await _find_granted(client, job, reserve)):
+                    return job_id
                 raise
         return None
 
     @activity.defn(name=CANCEL)
-    async def cancel(assignment: str, only_this_id: bool = True) -> None:
+    async def cancel(job_id: str, only_this_id: bool = True) -> None:
         with heartbeats_in_task(), classified_errors():
-            await client.cancel_assignment(assignment, only_this_id=only_this_id)
+            await client.cancel_assignment(job_id, only_this_id=only_this_id)
 
     @activity.defn(name=CONTINUE)
-    async def continue_if_ready(assignment: str) -> str | None:
+    async def continue_if_ready(job_id: str) -> str | None:
         with heartbeats_in_task(), classified_errors():
-            return await _continue_if_ready(client, assignment)
+            return await _continue_if_ready(client, job_id)
         return None
 
     return Worker(
@@ -152,16 +152,16 @@ async def _reserve(reserve: Callable[..., Awaitable[str]], redo: bool) -> str:
     return await reserve(redo=redo)
 
 
-async def _continue_if_ready(client: AsyncClient, assignment: str) -> str:
+async def _continue_if_ready(client: AsyncClient, job_id: str) -> str:
     try:
-        await client.wait_until_ready(assignment, timeout=0)
+        await client.wait_until_ready(job_id, timeout=0)
     except ApprovalPending as error:
         # Temporal's retries are the timer, because they add no events to the workflow's history.
         benign = ApplicationErrorCategory.BENIGN
         raise ApplicationError(str(error), type="ApprovalPending", category=benign) from None
 
     try:
-        return await _within_attempt(client.continue_job(assignment, wait=math.inf))
+        return await _within_attempt(client.continue_job(job_id, wait=math.inf))
     except Conflict as error:
         if error.code != "invalid_transition":
             raise
@@ -181,7 +181,7 @@ async def _find_granted(client: AsyncClient, job: str, reserve: Callable[..., Aw
     is not canceled, and can be assigned again.
     """
     deadline = now() + LEAVE_QUEUE_WAIT_S
-    # If this fails, the assignment expires.
+    # If this fails, the job expires.
     with suppress(Error):
         while now() < deadline:
             await asyncio.sleep(RETRY_S)

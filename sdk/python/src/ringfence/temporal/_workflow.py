@@ -88,25 +88,25 @@ async def execute_job(
     if waits:
         options["activity_id"] = f"{options.get('activity_id') or workflow.uuid4()}{WAITS_SUFFIX}"
 
-    assignment = await _assign(name, write_set, redo)
-    while assignment:
+    job_id = await _assign(name, write_set, redo)
+    while job_id:
         try:
-            return await _execute(activity, assignment, args, options)
+            return await _execute(activity, job_id, args, options)
         except ActivityError as error:
             if not (waits and _may_become_ready(error)) or _is_history_full():
                 raise
-        assignment = await _continue_when_ready(assignment)
+        job_id = await _continue_when_ready(job_id)
     return None
 
 
-async def _execute(activity: Any, assignment: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+async def _execute(activity: Any, job_id: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
     options.setdefault("heartbeat_timeout", HEARTBEAT_TIMEOUT)
     try:
-        return await workflow.execute_activity(activity, args=[assignment, *args], **options)
+        return await workflow.execute_activity(activity, args=[job_id, *args], **options)
     except (ActivityError, asyncio.CancelledError) as error:
         cause = error.__cause__
         if not (isinstance(cause, ApplicationError) and cause.type == "AssignmentPaused"):
-            await _cancel(assignment)
+            await _cancel(job_id)
         raise
 
 
@@ -126,8 +126,8 @@ def _is_history_full() -> bool:
     )
 
 
-async def _continue_when_ready(assignment: str) -> str | None:
-    continuing = _start(CONTINUE, assignment, retry_policy=POLLING)
+async def _continue_when_ready(job_id: str) -> str | None:
+    continuing = _start(CONTINUE, job_id, retry_policy=POLLING)
     try:
         return await asyncio.shield(continuing)
     except asyncio.CancelledError:
@@ -135,7 +135,7 @@ async def _continue_when_ready(assignment: str) -> str | None:
         with suppress(ActivityError, asyncio.CancelledError):
             await continuing
         # The assigner may have continued the job under an ID that this workflow has not seen.
-        await _cancel(assignment, only_this_id=False)
+        await _cancel(job_id, only_this_id=False)
         raise
 
 
@@ -148,15 +148,15 @@ async def _assign(job: str, write_set: PooledWriteSet, redo: bool) -> str | None
         # The write set can be granted before the cancellation reaches the assigner.
         assigning.cancel()
         with suppress(ActivityError):
-            if assignment := await assigning:
-                await _cancel(assignment)
+            if job_id := await assigning:
+                await _cancel(job_id)
         raise
 
 
-async def _cancel(assignment: str, only_this_id: bool = True) -> None:
-    # If this fails, the assignment expires. The caller needs the job's own error.
+async def _cancel(job_id: str, only_this_id: bool = True) -> None:
+    # If this fails, the job expires. The caller needs the job's own error.
     with suppress(ActivityError):
-        await asyncio.shield(_start(CANCEL, assignment, only_this_id))
+        await asyncio.shield(_start(CANCEL, job_id, only_this_id))
 
 
 def _start(

@@ -18,8 +18,8 @@ from .._lease.step_context import current_step
 from .._transport.directory import read_gateway_url
 from .._transport.session import Call, Reply, Session, new_key
 from ..errors import AssignmentError, AssignmentPaused, Error, InvalidRequest, StepError
-from .assignment_ids import path_of
 from .cancel import FailedTakes
+from .ids import path_of
 from .job import StrictJob
 from .lookup import Lookups
 from .moves import Moves
@@ -29,7 +29,7 @@ MAX_PAUSE_S = 1.0
 MAX_AWAITED_APPROVALS = 100
 # These would give a child process the worker's own tokens, or the run or the keys of another job.
 _NOT_INHERITED = ("RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE")
-_NOT_TAKEN = "the assignment has not been taken; use `with client.take(...)`"
+_NOT_TAKEN = "the job has not been taken; use `with client.take(...)`"
 _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default=None)
 
 
@@ -43,7 +43,7 @@ def _worker_name() -> str:
 
 
 class Takeover(LeaseState):
-    """A lease that comes with its own run. Ending that run returns the write set to the assignment."""
+    """A lease that comes with its own run. Ending that run returns the write set to the job."""
 
     _LOSS_ADVICE = "stop this attempt, because the job may have been canceled or taken by another worker"
     _LIFETIME_ADVICE = (
@@ -53,7 +53,7 @@ class Takeover(LeaseState):
     def __init__(
         self,
         worker: Session,
-        assignment: str,
+        job_id: str,
         request: Json,
         queue_attempt: int | None,
         http: Any,
@@ -62,8 +62,8 @@ class Takeover(LeaseState):
         failed_takes: FailedTakes,
     ) -> None:
         super().__init__(RunState(worker, {}), request, worker.blocking)
-        self._path, self._queue_attempt = path_of(assignment), queue_attempt
-        self._assignment, self._failed_takes = assignment, failed_takes
+        self._path, self._queue_attempt = path_of(job_id), queue_attempt
+        self._job_id, self._failed_takes = job_id, failed_takes
         self._lookups, self._moves = Lookups(self, http, routing), moves
         self._name = ""
         self._outer: Takeover | None = None
@@ -92,10 +92,10 @@ class Takeover(LeaseState):
         try:
             run, sent = await self._take_when_free(wait_s)
         except BaseException as error:
-            await self._failed_takes.note_error(self.run.creator, self._assignment, error)
+            await self._failed_takes.note_error(self.run.creator, self._job_id, error)
             raise
 
-        self._failed_takes.add(self._assignment)
+        self._failed_takes.add(self._job_id)
         self.run.adopt(run)
         self._name = run["name"]
         try:
@@ -189,7 +189,7 @@ class Takeover(LeaseState):
             if conclude:
                 self.grant()
                 await conclude()
-                self._failed_takes.discard(self._assignment)
+                self._failed_takes.discard(self._job_id)
         except Error as error:
             self.ending_error = error
             self.raise_if_lost(error)

@@ -34,42 +34,42 @@ async function assigned(options) {
   return {
     job,
     scope,
-    assignment: await client.assignJob(job, scope, { workers: ["worker-*"], ...options }),
+    jobId: await client.assignJob(job, scope, { workers: ["worker-*"], ...options }),
   };
 }
 
 /** Does `work` as a worker that then fails. */
-function failAfter(assignment, work) {
+function failAfter(jobId, work) {
   const failing = async (lease) => {
     await work(lease);
     throw new RangeError();
   };
-  return assert.rejects(client.take(assignment, failing), RangeError);
+  return assert.rejects(client.take(jobId, failing), RangeError);
 }
 
-describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
+describe("a job", { concurrency: 4, timeout: 120_000 }, () => {
   let worker;
   before(async () => (worker = cluster.connect({ token: await cluster.token("worker", "worker-1") })));
 
   it("reserves its write set until a worker has finished it", async () => {
-    const { job, scope, assignment } = await assigned();
-    assert.equal(await client.assignJob(job, scope, { workers: ["worker-*"] }), assignment);
+    const { job, scope, jobId } = await assigned();
+    assert.equal(await client.assignJob(job, scope, { workers: ["worker-*"] }), jobId);
     await assert.rejects(client.assignJob(randomUUID(), scope), { code: "write_set_conflict" });
     const next = client.assignJob(randomUUID(), scope, { waitMs: Infinity });
     await queued(scope, 1);
-    await failAfter(assignment, () => {});
-    assert.equal(await worker.take(assignment, (lease) => lease.job), job);
-    await assert.rejects(worker.take(assignment, assert.fail), AssignmentFinished);
-    await client.cancelAssignment(assignment);
+    await failAfter(jobId, () => {});
+    assert.equal(await worker.take(jobId, (lease) => lease.job), job);
+    await assert.rejects(worker.take(jobId, assert.fail), AssignmentFinished);
+    await client.cancelAssignment(jobId);
     await assert.rejects(worker.take(await next, assert.fail), AssignmentError);
     await client.take(await next, () => {});
     await assertFree(scope);
   });
 
   it("fences out the first worker if it is delivered twice", async () => {
-    const { scope, assignment } = await assigned();
-    const first = client.take(assignment, { attempt: 1 }, async ({ fence, grant }) => {
-      await worker.take(assignment, { attempt: 2 }, async (second) => {
+    const { scope, jobId } = await assigned();
+    const first = client.take(jobId, { attempt: 1 }, async ({ fence, grant }) => {
+      await worker.take(jobId, { attempt: 2 }, async (second) => {
         assert.ok(second.fence > fence);
         const create = async () => (await guardFetch(second)(membersUrl(scope), creation())).status;
         assert.equal(await second.step("create", null, create), 200);
@@ -82,9 +82,9 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
   });
 
   it("replays a killed worker's write under another token", async (t) => {
-    const { scope, assignment } = await assigned();
-    await agent(t, "killedWorker", { assignment, url: membersUrl(scope), request: creation() }).exited;
-    const replayed = await worker.take(assignment, { attempt: 2 }, (lease) =>
+    const { scope, jobId } = await assigned();
+    await agent(t, "killedWorker", { jobId, url: membersUrl(scope), request: creation() }).exited;
+    const replayed = await worker.take(jobId, { attempt: 2 }, (lease) =>
       lease.step("create", null, async () => {
         const { headers } = await guardFetch(lease)(membersUrl(scope), creation());
         return headers.get("Idempotency-Replayed");
@@ -95,14 +95,14 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
   });
 
   it("runs a run-once function once on all workers", async () => {
-    const { scope, assignment } = await assigned();
+    const { scope, jobId } = await assigned();
     const work = mock.fn(() => "paid");
     const pay = (owner) => async (lease) => {
       await lease.resume();
       return owner.once({ ...slotOn(scope), waitMs: 0 }, work)();
     };
-    await failAfter(assignment, pay(client));
-    assert.equal(await worker.take(assignment, pay(worker)), "paid");
+    await failAfter(jobId, pay(client));
+    assert.equal(await worker.take(jobId, pay(worker)), "paid");
     assert.equal(work.mock.callCount(), 1);
   });
 
@@ -116,10 +116,10 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
   });
 
   it("expires if no worker takes it", async (t) => {
-    const { scope, assignment } = await assigned({ expiresInMs: 1000 });
+    const { scope, jobId } = await assigned({ expiresInMs: 1000 });
     await (await newRun(t)).lease(scope, { waitMs: 60_000 });
-    await assert.rejects(worker.take(assignment, assert.fail), { name: "AssignmentExpired" });
-    await client.cancelAssignment(assignment);
+    await assert.rejects(worker.take(jobId, assert.fail), { name: "AssignmentExpired" });
+    await client.cancelAssignment(jobId);
   });
 
   it("is remembered after a failed take only while it is among the latest", () => {
@@ -128,39 +128,39 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
   });
 
   it("stops its worker if it is canceled", async () => {
-    const { scope, assignment } = await assigned();
-    const working = worker.take(assignment, async ({ signal }) => {
-      await client.cancelAssignment(assignment);
+    const { scope, jobId } = await assigned();
+    const working = worker.take(jobId, async ({ signal }) => {
+      await client.cancelAssignment(jobId);
       await sleep(60_000, undefined, { signal });
     });
     await assert.rejects(working, { name: "LeaseLost" });
-    await assert.rejects(worker.take(assignment, assert.fail), AssignmentCanceled);
+    await assert.rejects(worker.take(jobId, assert.fail), AssignmentCanceled);
     await assertFree(scope);
   });
 
   it("is of no use to another worker or tenant", async (t) => {
-    const { assignment } = await assigned();
+    const { jobId } = await assigned();
     for (const identity of [["stranger"], ["worker-1", "elsewhere"]]) {
       const other = cluster.connect({ token: await cluster.token("orchestrator", ...identity) });
-      await assert.rejects(other.take(assignment, assert.fail), ForeignAssignment);
+      await assert.rejects(other.take(jobId, assert.fail), ForeignAssignment);
     }
     for (const text of ["", "../runs", undefined, (await newRun(t)).id])
       await assert.rejects(worker.take(text, assert.fail), ForeignAssignment);
-    await worker.take(assignment, () => {});
+    await worker.take(jobId, () => {});
   });
 
   it("lets a command join its run only if it has a history", async (t) => {
-    const [{ job, assignment }, plain] = [await assigned(), await newRun(t)];
+    const [{ job, jobId }, plain] = [await assigned(), await newRun(t)];
     const join = (run) => cluster.connect({ token: run.token }).run("command", ({ id }) => id);
     process.env.RINGFENCE_JOB = job;
     t.after(() => delete process.env.RINGFENCE_JOB);
 
     await assert.rejects(join(plain), { name: "AssignmentError", message: /no history.*`assignJob`/ });
-    await worker.take(assignment, async (lease) => assert.equal(await join(lease.run), lease.run.id));
+    await worker.take(jobId, async (lease) => assert.equal(await join(lease.run), lease.run.id));
   });
 
   it("is not worked on without a history, and its run is ended", async () => {
-    // No node creates such an assignment, so a proxy hides the history of a job.
+    // No node creates a non-strict assignment, so a proxy hides the history of a job.
     const { url } = await keep(
       serve(async ({ method, path, headers, body }, response) => {
         const { authorization, "content-type": type = "application/json", "idempotency-key": key } = headers;
@@ -175,11 +175,11 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
         response.writeHead(answer.status, { "Content-Type": "application/json" }).end(JSON.stringify(run));
       }),
     );
-    const { assignment } = await assigned();
-    await assert.rejects(cluster.connect({ url, token }).take(assignment, assert.fail), {
+    const { jobId } = await assigned();
+    await assert.rejects(cluster.connect({ url, token }).take(jobId, assert.fail), {
       name: "AssignmentError",
       message: /not strict.*`assignJob` with a new name/,
     });
-    assert.equal(await worker.take(assignment, { waitMs: 0 }, (lease) => lease.attempt), 2);
+    assert.equal(await worker.take(jobId, { waitMs: 0 }, (lease) => lease.attempt), 2);
   });
 });

@@ -46,7 +46,7 @@ export interface AssignJobOptions {
   lifetimeMs?: number;
   /** The scopes within which the workers may act. Default: any. */
   allow?: readonly string[];
-  /** Stops waiting. If the assignment was made meanwhile, it expires. */
+  /** Stops waiting. If the job was assigned meanwhile, it expires. */
   signal?: AbortSignal;
 }
 
@@ -107,43 +107,43 @@ export async function assignJob(
 
 export async function take<T>(
   client: Client,
-  assignment: string,
+  jobId: string,
   options: TakeOptions,
   work: Work<TakenLease, T>,
 ): Promise<T> {
   const { fetch, routing, moved, ...terms } = options;
   const moves = new Moves(moved);
   const declared = routing === undefined ? undefined : declare(routing);
-  const { body, sentAt } = await takeWhenFree(client, checkId(assignment), terms).catch(async (error) => {
-    await noteTakeError(client, assignment, error, { signal: options.signal });
+  const { body, sentAt } = await takeWhenFree(client, checkId(jobId), terms).catch(async (error) => {
+    await noteTakeError(client, jobId, error, { signal: options.signal });
     throw error;
   });
 
-  client.failedTakes.add(assignment);
+  client.failedTakes.add(jobId);
   const info = body.leases?.[0];
   // The response to a resend can come after the next takeover.
-  if (!info || !body.token) throw new LeaseLost(info?.id ?? `of ${assignment}`, "run_ended", STOP_ATTEMPT);
+  if (!info || !body.token) throw new LeaseLost(info?.id ?? `of ${jobId}`, "run_ended", STOP_ATTEMPT);
 
   const run = client.track(body.id, body.token, { shared: Revocations.sharedBy(client.session) });
   return run.endAfter(async () => {
     // Without a history, this attempt could repeat the writes of an earlier one.
-    if (!body.labels.strict_attempt) throw withoutHistory(assignment, body.name);
+    if (!body.labels.strict_attempt) throw withoutHistory(jobId, body.name);
 
     const lease = run.adopt({ body: info, sentAt }, body.name, options);
-    const worker = (run.worker = new Worker(assignment, body.labels, lease, { fetch, declared, moves }));
+    const worker = (run.worker = new Worker(jobId, body.labels, lease, { fetch, declared, moves }));
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
 
     const result = await worker.run(() => takeovers.run(takeover, () => lease.during(() => work(lease))));
-    client.failedTakes.delete(assignment);
+    client.failedTakes.delete(jobId);
     takeover.isFinished = worker.isFinished;
     return result;
   });
 }
 
-function withoutHistory(assignment: string, job: string): AssignmentError {
+function withoutHistory(jobId: string, job: string): AssignmentError {
   return new AssignmentError(
     "invalid_transition",
-    `the assignment ${assignment} of "${job}" is not strict, so it has no history of its writes; finish it with the ` +
+    `the job "${job}" (${jobId}) is not strict, so it has no history of its writes; finish it with the ` +
       "worker that it was made for, or cancel it, check its target, and call `assignJob` with a new name",
   );
 }
@@ -155,7 +155,7 @@ function workerName(): string {
 
 async function takeWhenFree(
   client: Client,
-  assignment: string,
+  jobId: string,
   {
     ttlMs,
     maxHoldMs,
@@ -174,7 +174,7 @@ async function takeWhenFree(
 
   for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, MAX_TAKE_PAUSE_MS)) {
     try {
-      return await client.session.send("POST", `/v1/assignments/${assignment}/take`, call);
+      return await client.session.send("POST", `/v1/assignments/${jobId}/take`, call);
     } catch (error) {
       if (!hasCode(error, "write_set_conflict") || now() >= deadline) throw error;
       await sleep(Math.min(pauseMs, deadline - now()), signal);
@@ -182,10 +182,10 @@ async function takeWhenFree(
   }
 }
 
-export function checkId(assignment: string): string {
-  if (typeof assignment === "string" && /^run_[0-9A-Z]{26}$/i.test(assignment)) return assignment;
+export function checkId(jobId: string): string {
+  if (typeof jobId === "string" && /^run_[0-9A-Z]{26}$/i.test(jobId)) return jobId;
   throw new ForeignAssignment(
     "foreign_assignment",
-    "the assignment is malformed; pass the ID that assignJob() returned",
+    "the job ID is malformed; pass the ID that assignJob() returned",
   );
 }
