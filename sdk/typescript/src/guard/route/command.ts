@@ -66,10 +66,8 @@ export async function readCommand<Command, Context>(
   const sent = parametersOf(request, unread);
   const check = isCompared ? new ParameterCheck(json, original, sent) : undefined;
   const { missing, unstated } = classify(sent, check, request, options);
-  const discarded = unread.body.filter(({ path }) => !hasPath(json, path));
-  const isIgnored = ({ path }: Member) => path.some((name) => ignored.has(name));
-  const members = discarded
-    .filter((member) => !isIgnored(member))
+  const members = unread.body
+    .filter(({ path }) => !hasPath(json, path) && !path.some((name) => ignored.has(name)))
     .filter(({ path }) => admitUnlisted(options, "field", path.join(".")));
 
   const { listed, validated } = commandHeaders(request, options);
@@ -94,10 +92,7 @@ export async function readCommand<Command, Context>(
     // Fastify's schemas now list some headers that were declared before.
     earlier: () => [formOf(EARLIER, all), formOf({ ...EARLIER, listed: digested }, all)],
   };
-  if (!check || unstated.length === 0) return { command, identity };
-  const unused = discarded.filter(isIgnored).map(({ value }) => value);
-  const isApprovable = () => unstated.every((parameter) => check.isShown(parameter, unused));
-  identity.shortForm = { command: formOf(EARLIER, missing), isApprovable };
+  if (unstated.length > 0) identity.shortForm = { command: formOf(EARLIER, missing) };
   return { command, identity };
 }
 

@@ -47,26 +47,6 @@ export class ParameterCheck {
     );
   }
 
-  /**
-   * Returns whether an approver sees the value: under its name, or more often than other inputs explain. `unused` has
-   * the body's members, at any depth, that cannot have reached the command. One that `command` has read may be renamed.
-   */
-  isShown(parameter: Parameter, unused: unknown[]): boolean {
-    if (this.#hasMember(parameter) && Object.hasOwn(this.command as object, parameter.name)) return true;
-
-    const others = this.parameters.filter((other) => other !== parameter && this.occurs(other));
-    const explained = [...leaves(this.body), ...others.flatMap(({ values }) => values)];
-    const unusedLeaves = unused
-      .flat(Infinity)
-      .filter((value) => typeof value !== "object")
-      .map(String);
-    const surplus = new Map<string, number>();
-    for (const item of itemsOf([...this.#returned, ...unusedLeaves]))
-      surplus.set(item, (surplus.get(item) ?? 0) + 1);
-    for (const item of itemsOf(explained)) surplus.set(item, (surplus.get(item) ?? 0) - 1);
-    return itemsOf(parameter.values).every((item) => (surplus.get(item) ?? 0) > 0);
-  }
-
   #hasMember({ name, values }: Parameter): boolean {
     const members = membersNamed(foldName(name), this.command);
     return members.length > 0 && members.every((member) => isConversion(member, values));
@@ -88,10 +68,6 @@ function isConversion(member: unknown, values: string[]): boolean {
       ? foldValue(String(item)) === foldValue(text)
       : item === text;
   return items.length === texts.length && texts.every((text, index) => isEqual(items[index], text));
-}
-
-function itemsOf(texts: string[]): string[] {
-  return texts.flatMap((text) => text.split(",")).map(foldValue);
 }
 
 function foldValue(text: string): string {

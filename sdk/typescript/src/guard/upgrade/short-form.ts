@@ -1,17 +1,10 @@
 /**
- * Records and approvals that have the short form of a command. That form omits every parameter whose value occurs
- * in the result of `command`. Stored records can have it, and a caller may compute it to request an approval.
+ * Records that have the short form of a command. That form omits every parameter whose value occurs in the result
+ * of `command`. It approves nothing, because a request with another value, or without the parameter, can have it too.
  */
 import { COMMAND_HEADER } from "../common/replays.js";
 import type { Verdict } from "../database/verdict.js";
 import type { Attempt } from "../write/attempt.js";
-
-/** A command without the parameters whose values occur in it. */
-export interface ShortForm {
-  command: unknown;
-  /** Returns whether an approver of this form has seen the values of those parameters. */
-  isApprovable: () => boolean;
-}
 
 /** Returns the fingerprint that a stored response must name, if its record could be taken for one of a short form. */
 export function storedFullForm({
@@ -22,26 +15,20 @@ export function storedFullForm({
   return forms?.full.fingerprint ?? (hasShortForms ? fingerprint : undefined);
 }
 
-/** Calls `enter` for the full form, and again for the short one if the key's record or the approval has that. */
-export async function enterEitherForm(
-  attempt: Attempt,
-  enter: () => Promise<Verdict>,
-  warn: (message: string) => void,
-): Promise<Verdict> {
-  const { forms, identity, approval, isShared } = attempt;
+/** Calls `enter` for the full form, and again for the short one if the key's record may have that. */
+export async function enterEitherForm(attempt: Attempt, enter: () => Promise<Verdict>): Promise<Verdict> {
+  const { forms, approval } = attempt;
   if (!forms) return enter();
 
   // The application's transaction function may retry an attempt that has switched to the short form.
   Object.assign(attempt, forms.full);
   const verdict = await enter();
-  if (verdict.verdict !== "refused" || verdict.other_account) return verdict;
+  if (verdict.verdict !== "refused" || verdict.error !== "fingerprint_conflict" || verdict.other_account) {
+    return verdict;
+  }
 
-  const isApproved =
-    approval?.fingerprint === forms.short.fingerprint && !isShared && identity.shortForm?.isApprovable();
   // An unknown effect may run again, so its approval must be as good as that of a new one.
-  const mayBeStored =
-    verdict.error === "fingerprint_conflict" && (verdict.state !== "unknown" || !approval || isApproved);
-  if (!mayBeStored && !(verdict.error === "approval_mismatch" && isApproved)) return verdict;
+  if (verdict.state === "unknown" && approval) return verdict;
 
   // The first call has locked the key, so the second finds the same record.
   Object.assign(attempt, forms.short);
@@ -49,12 +36,6 @@ export async function enterEitherForm(
   if (isForOtherCommand(second, [forms.full.fingerprint, ...(attempt.otherFingerprints ?? [])])) {
     Object.assign(attempt, forms.full);
     return verdict;
-  }
-  if (second.verdict === "permitted" && second.needs_approval) {
-    warn(
-      `an approval for the action \`${attempt.action}\` has a parameter's value, but may also fit a request ` +
-        "with another; let `command` return each parameter under its own name, or list it in `query`",
-    );
   }
   return second;
 }

@@ -169,11 +169,7 @@ export class Execution {
     // Memory comes first, because an event leaves it only after the database has it.
     const refusal = failed ?? this.services.pending.refusalOf(this.attempt);
     if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
-    const verdict = await enterEitherForm(
-      this.attempt,
-      () => this.#enter(),
-      (message) => this.services.warnOnce(message),
-    );
+    const verdict = await enterEitherForm(this.attempt, () => this.#enter());
     checkSummarySupport(verdict, this.attempt);
     if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
     // Any other refusal holds whatever the actions are, and may describe an earlier write with this key.

@@ -3,7 +3,6 @@ import { createHmac, randomBytes } from "node:crypto";
 import { fingerprint } from "../../common/fingerprint.js";
 import { Secret, conceal } from "../common/credentials.js";
 import { Rejection } from "../common/rejection.js";
-import type { ShortForm } from "../upgrade/short-form.js";
 import type { Attempt } from "./attempt.js";
 
 /** A command, together with the inputs that it does not account for. */
@@ -12,7 +11,8 @@ export interface Identity {
   current(route?: string): unknown;
   /** Returns the forms that it had before 0.2.0. */
   earlier(): unknown[];
-  shortForm?: ShortForm;
+  /** The command without the parameters whose values occur in it, if there are any. */
+  shortForm?: { command: unknown };
 }
 
 const LACKS_ROUTE =

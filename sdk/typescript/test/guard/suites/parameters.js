@@ -18,8 +18,8 @@ const onlyBody = checking((body) => body);
 const renaming = checking((body, { copies }) => ({ ...body, count: Number(copies) }));
 
 /** The functions take the part of the URL after `/items/7`. */
-async function printer(t, command, { body = PAGES, framework, setup, ignore, unguarded } = {}) {
-  const route = { ...ROUTE, versioned: false, command, ignore };
+async function printer(t, command, { body = PAGES, framework, setup, unguarded } = {}) {
+  const route = { ...ROUTE, versioned: false, command };
   const handler = () => ({});
   setup ??= (routes) => routes.put("/items/:id/:copies", route, handler);
   const service = await serve(t, { framework, route, handler, setup, unguarded });
@@ -106,35 +106,33 @@ export default function parameters() {
       assert.deepEqual(errors, []);
     });
 
-    test(`${framework.name} accepts the approval of a renamed parameter with a warning`, async (t) => {
+    test(`${framework.name} needs the approval of a renamed parameter under its own name`, async (t) => {
       const { approve, errors, print, put } = await printer(t, renaming, { framework });
-      const approval = approve({ ...PAGES, count: 50 });
+      const short = approve({ ...PAGES, count: 50 });
+      const rejected = await put("?copies=50", short);
+      assert.deepEqual([rejected.result, /Ringfence-Preview/.test(rejected.text)], [MISMATCH, true]);
+
+      const { command } = (await put("?copies=50", { "ringfence-grant": short["ringfence-grant"] })).json;
+      assert.deepEqual(command, { body: { ...PAGES, count: 50 }, query: { copies: ["50"] } });
+      const approval = approve(command);
       assert.equal(await print("?copies=1", approval), MISMATCH);
       assert.equal(await print("?copies=50", approval), "204 created");
       assert.equal(await print("?copies=50&tray=1", approval), CONFLICT);
       const { result, headers } = await put("?copies=50");
       assert.deepEqual([result, headers["ringfence-command"]], ["204 replayed", undefined]);
-      assert.match(errors.join("\n"), /^.*under its own name.*$/);
+      assert.deepEqual(errors, []);
     });
   }
 
-  test("an ignored member does not hide a renamed parameter, unless `command` may have used it", async (t) => {
-    const options = { body: { trace: { depth: 50 } }, ignore: ["trace"] };
-    for (const [command, expected, warnings] of [
-      [(_, { query }) => ({ count: Number(query.copies) }), "204 created", 1],
-      [checking(({ trace }) => ({ count: trace.depth })), MISMATCH, 0],
+  test("the approval of a request without a parameter does not fit one with it", async (t) => {
+    for (const [command, body] of [
+      [checking(() => ({ limit: 50 })), PAGES],
+      [(body, { query }) => ({ ...body, ...query }), { copies: "50" }],
     ]) {
-      const { approve, errors, print } = await printer(t, command, options);
-      const approval = approve({ count: 50 });
-      assert.equal(await print("?copies=1", approval), MISMATCH);
-      assert.deepEqual([await print("?copies=50", approval), errors.length], [expected, warnings]);
+      const { approve, preview, print } = await printer(t, command, { body });
+      assert.equal(await print("?copies=50", approve(await preview(""))), MISMATCH);
+      assert.equal(await print("?copies=50", approve(await preview("?copies=50"))), "204 created");
     }
-  });
-
-  test("a parameter that repeats a member of the body keeps its approval", async (t) => {
-    const body = { copies: "50" };
-    const { approve, print } = await printer(t, (body, { query }) => ({ ...body, ...query }), { body });
-    assert.equal(await print("?copies=50", approve(body)), "204 created");
   });
 
   test("the record of an older guard is replayed", async (t) => {
@@ -151,9 +149,9 @@ export default function parameters() {
   });
 
   test("an older guard's unknown effect is recovered, unless its approval lacks the parameter", async (t) => {
-    for (const [command, stored, expected] of [
-      [renaming, { ...PAGES, count: 1 }, ["201 created", "201 replayed"]],
-      [onlyBody, PAGES, [CONFLICT, CONFLICT]],
+    for (const [command, stored] of [
+      [renaming, { ...PAGES, count: 1 }],
+      [onlyBody, PAGES],
     ]) {
       const route = { ...ROUTE, command, deadlineMs: 60_000, lookUp: () => undefined };
       const handler = ({ inDoubt }) => ({ status: inDoubt ? 201 : 500 });
@@ -161,7 +159,8 @@ export default function parameters() {
       const { approve, print, storeAs } = await printer(t, command, { setup });
       assert.equal(await print("/1"), "409 outcome_unknown");
       await storeAs(stored);
-      assert.deepEqual([await print("/1", approve(stored)), await print("/1", approve(stored))], expected);
+      assert.equal(await print("/1", approve(stored)), CONFLICT);
+      assert.deepEqual([await print("/1"), await print("/1")], ["201 created", "201 replayed"]);
     }
   });
 }
