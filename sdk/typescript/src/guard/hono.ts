@@ -1,6 +1,6 @@
 /** Guarded routes for Hono 4 and 5. */
 import { ServerResponse } from "node:http";
-import type { Context, Env, Handler, Hono, MiddlewareHandler } from "hono";
+import type { Context, Env, Handler, Hono, Input, MiddlewareHandler } from "hono";
 import { type BodyOptions, type RequestBody, readBytes } from "./route/body.js";
 import type { Claim } from "./write/claim.js";
 import { warnAboutSetup } from "./common/diagnostics.js";
@@ -37,26 +37,40 @@ export type { HonoRoutes };
 
 const WITHOUT_BODY = [204, 205, 304];
 
+/** The values that the validators in a list of middleware give to `c.req.valid`. */
+type InputOf<List> = List extends [infer First, ...infer Rest]
+  ? ValidatedBy<First> & InputOf<Rest>
+  : List extends [...infer Rest, infer Last]
+    ? InputOf<Rest> & ValidatedBy<Last>
+    : Input;
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- Hono's context is invariant in these.
+type ValidatedBy<Middleware> = Middleware extends Handler<any, any, infer I> ? I : Input;
+
 /** The options that only Hono routes have. */
-export interface HonoOptions<E extends Env = Env> {
+export interface HonoOptions<E extends Env = Env, M extends Handler<E, string>[] = Handler<E, string>[]> {
   /**
    * Middleware that runs first, also for replays, such as authentication and validators. Headers and cookies
    * that a validator returns are part of the fingerprint, and its query parameters are accepted.
    */
-  middleware?: MiddlewareHandler<E>[];
+  middleware?: [...M];
 }
 
 /** Adds a route that writes to the guard's database. A protected route takes an ordinary Hono handler. */
-export type AddHonoRoute<E extends Env> = (<Command, Path extends string>(
+export type AddHonoRoute<E extends Env> = (<
+  Command,
+  Path extends string,
+  M extends Handler<E, string>[] = Handler<E, string>[],
+>(
   path: Path,
-  options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
-  handler: Handler<E, Path>,
+  options: WriteRouteOptions<Command, Context<E, Path, InputOf<M>>> & HonoOptions<E, M> & ProtectedOptions,
+  handler: Handler<E, Path, InputOf<M>>,
 ) => void) &
   // `Parameters` takes the last signature, which must be that of an ordinary route.
-  (<Command, Path extends string>(
+  (<Command, Path extends string, M extends Handler<E, string>[] = Handler<E, string>[]>(
     path: Path,
-    options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
-    handler: WriteHandler<Command, Context<E, Path>>,
+    options: WriteRouteOptions<Command, Context<E, Path, InputOf<M>>> &
+      HonoOptions<E, M> & { protected?: never },
+    handler: WriteHandler<Command, Context<E, Path, InputOf<M>>>,
   ) => void);
 
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
@@ -101,18 +115,19 @@ class HonoRoutes<E extends Env> {
   readonly delete = this.#registrar("DELETE");
 
   /** Adds a protected route with an external effect. */
-  effect<Command, Path extends string>(
+  effect<Command, Path extends string, M extends Handler<E, string>[] = Handler<E, string>[]>(
     method: Method,
     path: Path,
-    options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
-    handler: Handler<E, Path>,
+    options: EffectRouteOptions<Command, Context<E, Path, InputOf<M>>> & HonoOptions<E, M> & ProtectedOptions,
+    handler: Handler<E, Path, InputOf<M>>,
   ): void;
   /** Adds a route with an external effect, such as a payment. */
-  effect<Command, Path extends string>(
+  effect<Command, Path extends string, M extends Handler<E, string>[] = Handler<E, string>[]>(
     method: Method,
     path: Path,
-    options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
-    handler: EffectHandler<Command, Context<E, Path>>,
+    options: EffectRouteOptions<Command, Context<E, Path, InputOf<M>>> &
+      HonoOptions<E, M> & { protected?: never },
+    handler: EffectHandler<Command, Context<E, Path, InputOf<M>>>,
   ): void;
   effect<Command, Path extends string>(
     method: Method,
@@ -177,7 +192,7 @@ class HonoRoutes<E extends Env> {
     method: Method,
     path: Path,
     options: BodyOptions,
-    middleware: MiddlewareHandler<E>[],
+    middleware: Handler<E, string>[],
     endpoint: Endpoint<Context<E, Path>>,
     handler: unknown,
   ): void {
