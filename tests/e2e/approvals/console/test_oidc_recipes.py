@@ -3,14 +3,14 @@
 The mock replaces the issuer's host, so rules that depend on that host do not apply here.
 """
 
-import re
 import tomllib
 from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 
-from docs.pages import read
+from docs.pages import blocks
+from harness import REPOSITORY
 
 from .oidc_mock import KEY, Key, Site
 
@@ -19,11 +19,14 @@ ADDRESS = {"email": ALICE, "email_verified": True}
 APPROVER = [f"approver:{ALICE}"]
 
 
+def example(provider):
+    return (REPOSITORY / f"examples/sso/{provider}.toml").read_text()
+
+
 @pytest.fixture
 def recipe(tmp_path, binaries, cleanup):
-    def start(heading):
-        block = re.search(rf"(?ms)^### {heading}\n.*?^```toml\n(.*?)^```", read("operating/sso.md"))
-        settings = tomllib.loads(block[1])["oidc"]
+    def start(text):
+        settings = tomllib.loads(text)["oidc"]
         site = Site(tmp_path, binaries, urlsplit(settings.pop("issuer")).path, **settings)
         return cleanup.enter_context(closing(site)).start()
 
@@ -31,7 +34,7 @@ def recipe(tmp_path, binaries, cleanup):
 
 
 def test_entra_sends_app_roles_and_keys_without_an_algorithm(recipe):
-    site = recipe("Microsoft Entra ID")
+    site = recipe(example("entra"))
     claims = {"ver": "2.0", "tid": "DIRECTORY_ID", "oid": "0a1b", "nbf": 1_700_000_000, "rh": "0.AR"}
     claims |= {"preferred_username": ALICE, "email": "unchecked@other.test"}
     keys = [KEY.jwk(alg=None, x5t=KEY.kid, issuer=site.provider.issuer, cloud_instance_name="cloud.test")]
@@ -40,7 +43,7 @@ def test_entra_sends_app_roles_and_keys_without_an_algorithm(recipe):
 
 
 def test_okta_sends_groups_in_userinfo_for_an_imported_person(recipe):
-    site = recipe("Okta")
+    site = recipe(example("okta"))
     claims = {
         "ver": 1,
         "jti": "ID.1",
@@ -59,7 +62,7 @@ def test_okta_sends_groups_in_userinfo_for_an_imported_person(recipe):
 
 
 def test_google_sends_no_groups(recipe):
-    site = recipe("Google")
+    site = recipe(example("google"))
     claims = ADDRESS | {"azp": "CLIENT_ID", "hd": "example.com"}
     assert site.sign_in(claims, userinfo=ADDRESS).principals == [*APPROVER, f"auditor:{ALICE}"]
     assert site.sign_in(claims | {"email": "bob@example.com"}).principals == ["auditor:bob@example.com"]
@@ -67,7 +70,7 @@ def test_google_sends_no_groups(recipe):
 
 
 def test_keycloak_sends_group_paths_and_publishes_an_encryption_key(recipe):
-    site = recipe("Keycloak")
+    site = recipe(*blocks("operating/sso.md", "toml"))
     claims = ADDRESS | {
         "typ": "ID",
         "azp": "ringfence",
@@ -82,7 +85,7 @@ def test_keycloak_sends_group_paths_and_publishes_an_encryption_key(recipe):
 
 
 def test_auth0_sends_a_namespaced_claim_and_its_issuer_ends_with_a_slash(recipe):
-    site = recipe("Auth0")
+    site = recipe(example("auth0"))
     claims = ADDRESS | {"sub": "auth0|65f1", "updated_at": "2025-03-01T09:30:00.123Z"}
     claims |= {"https://example.com/roles": ["release-managers"]}
     assert site.provider.issuer.endswith("/")
@@ -90,7 +93,7 @@ def test_auth0_sends_a_namespaced_claim_and_its_issuer_ends_with_a_slash(recipe)
 
 
 def test_zitadel_sends_the_project_as_an_audience_and_roles_as_an_object(recipe):
-    site = recipe("Zitadel")
+    site = recipe(example("zitadel"))
     claims = {
         "aud": ["CLIENT_ID", "PROJECT_ID"],
         "azp": "CLIENT_ID",
