@@ -39,14 +39,17 @@ def test_from_nothing_to_a_failover(network):
     wait_until("Prometheus scrapes every node", lambda: scraped_hosts(reader) == expected)
     assert (network.home(WORKSTATION) / "prometheus-data/wal").is_dir()
 
-    reader.follow("rehearsal")
+    assert reader.finished
+
+    reader.type("ringfence --cluster-dir prod/client cluster leader 3")
+    hold = "ringfence --cluster-dir prod/default lease exec --scope test/failover --ttl 30s -- sleep 3600"
+    reader.running["holder"] = network.spawn(WORKSTATION, hold)
     [lease] = wait_until("the lease is held", lambda: held_leases(reader))
     assert status(reader)["leader"] == 3
     reader.running.pop("c.example").kill()
-    assert lease[0] in reader.follow("lease list")
+    assert lease[0] in reader.type("ringfence lease list --state held")
     assert status(reader)["leader"] in (1, 2)
     assert "c.example" in reader.type("ringfence doctor || true")
-    assert reader.finished
     assert held_leases(reader) == [lease]
     assert all(process.running for process in reader.running.values())
     assert not [host for host in HOSTS if list(network.home(host).rglob("ca-key.pem"))]
