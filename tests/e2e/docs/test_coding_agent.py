@@ -8,6 +8,15 @@ from harness import wait_until
 
 from .pages import blocks
 
+# The rule goes where the guide says: after those that deny writes, and before all others.
+HOLD_PRODUCTION = """\
+ringfence policy show --output json |
+  jq '(.rules | map(.deny) | (rindex(true) // -1) + 1) as $at |
+      .rules[$at:$at] = [{scope: "code/acme/app/refs/heads/production", approval: "per_operation"}]' \\
+  >policy.json
+ringfence policy put policy.json --if-match 1
+"""
+
 
 def deny_held_push(user, command):
     """Return what git printed."""
@@ -22,7 +31,8 @@ def deny_held_push(user, command):
 
 
 def test_from_setup_to_removal(tmp_path, binaries, cleanup):
-    add, start, check, rule, confined, down, remove = blocks("guides/coding-agent.md", "sh")
+    add, start, check, _ = blocks("guides/coding-agent.md", "sh")
+    confined = start.replace(" -- ", " --confine --host api.model.test --env MODEL_API_KEY -- ")
     user = User.create(tmp_path, binaries, cleanup)
     server = cleanup.enter_context(closing(HttpBackend(tmp_path / "server")))
     server.root.mkdir()
@@ -38,11 +48,11 @@ def test_from_setup_to_removal(tmp_path, binaries, cleanup):
     user.run(f"git commit --allow-empty --amend -m amended; MODEL_API_KEY=sample {push('fix', confined)}")
     assert "amended" in deny_held_push(user, f"cd ../other; {push('fix')}")
 
-    user.run(rule)
+    user.run(HOLD_PRODUCTION)
     assert "refs/heads/fix" in user.run(check)
-    user.run(down)
+    user.run("ringfence down")
     assert not user.background()
     deny_held_push(user, push("production"))
 
-    user.run(remove)
+    user.run("ringfence gateway remove code --global")
     assert not user.background() and user.data.exists()

@@ -12,6 +12,20 @@ from harness import reserve_port, wait_until
 
 from .pages import blocks
 
+REQUIRE_APPROVAL = """\
+echo 'rules: [{scope: release/prod, approval: per_operation}]' >policy.yaml
+ringfence policy put policy.yaml --if-match 0 >/dev/null
+"""
+APPROVE = """\
+pending() { ringfence approval list --state pending --output json | jq -r ".items[0].$1"; }
+ringfence approval approve "$(pending id)" --fingerprint "$(pending fingerprint)" >/dev/null; wait
+"""
+DEPLOYED_ONCE = """\
+ringfence: the command is waiting for approval: http://…/ui/approvals/…
+deployed
+ringfence: the command was not run: op_… with the key deploy-a1b2c3 is succeeded
+"""
+
 
 def pattern(text):
     return ".+".join(map(re.escape, text.split("…")))
@@ -63,33 +77,35 @@ def up(tmp_path, binaries, spawn):
     return start
 
 
-@pytest.mark.parametrize(
-    "pages",
-    [
-        ["guides/exec.md", "reference/exec.md", "guides/exec-once.md"],
-        ["guides/confine.md"],
-        ["guides/gateway-rules.md"],
-        ["guides/undo.md"],
-    ],
-    ids=lambda pages: pages[0],
-)
-def test_guide_on_the_sample_store(tmp_path, up, run, pages):
-    start = blocks("guides/exec.md", "sh")[0]
-    commands = [block for page in pages for block in blocks(page, "sh") if block != start]
-    expected = "".join(block for page in pages for block in blocks(page, "text"))
-    if "guides/gateway-rules.md" in pages:
-        (tmp_path / "policy.yaml").write_text(blocks("guides/gateway-rules.md", "yaml")[0])
+def wait_for_link(command):
+    """A reader sees the link of a command in the background before approving it."""
+    link = 'until tail -n 1 output | grep -q "waiting for approval"; do sleep 0.05; done\n'
+    return command + link if command.endswith("&\n") else command
+
+
+@pytest.mark.parametrize("guide", ["exec", "confine", "gateway-rules", "undo"])
+def test_guide_on_the_sample_store(tmp_path, up, run, guide):
+    page, start = f"guides/{guide}.md", blocks("guides/exec.md", "sh")[0]
+    if guide == "gateway-rules":
+        (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
 
     up(start)
-    # A reader sees the link before approving.
-    link = 'until tail -n 1 output | grep -q "waiting for approval"; do sleep 0.05; done\n'
-    output = run("".join(block + link if block.endswith("&\n") else block for block in commands))
-    assert re.fullmatch(pattern(expected), output), output
+    output = run("".join(wait_for_link(block) for block in blocks(page, "sh") if block != start))
+    assert re.fullmatch(pattern("".join(blocks(page, "text"))), output), output
 
 
-def test_git_preset_guide(tmp_path, up, run):
-    page, host = "guides/gateway-presets.md", "https://git.example.com"
-    add, start, commands = blocks(page, "sh")
+def test_an_approved_script_runs_once(tmp_path, up, run):
+    [deploy] = blocks("reference/exec.md", "sh")
+    (tmp_path / "deploy.sh").write_text("echo deployed\n")
+
+    up(blocks("guides/exec.md", "sh")[0])
+    output = run(REQUIRE_APPROVAL + wait_for_link(f"{deploy.strip()} &\n") + APPROVE + deploy)
+    assert re.fullmatch(pattern(DEPLOYED_ONCE), output), output
+
+
+def test_an_agent_is_limited_to_its_branches(tmp_path, up, run):
+    page = "guides/coding-agent.md"
+    agent = blocks(page, "sh")[-1].replace(" my-agent\n", "")
 
     with closing(HttpBackend(tmp_path / "server")) as server:
         server.root.mkdir()
@@ -99,12 +115,15 @@ def test_git_preset_guide(tmp_path, up, run):
             command = ["git", "-C", server.root / OWNER / "app.git", "branch", "--format=%(refname:short)"]
             return subprocess.check_output(command, env=server.env, text=True).split()
 
-        run(f"echo {server.password} | {add.replace(host, server.url)}")
+        url = f"{server.url}/{OWNER}/app.git"
+        run(f"echo {server.password} | ringfence gateway add git {url} --username {OWNER}")
         config = tmp_path / "gateway.toml"
         config.write_text(config.read_text().replace(':7300"', f':{reserve_port()}"'))
         assert "is valid" in run("ringfence gateway check")
         (tmp_path / ".gitconfig").write_text("[user]\nname = test\nemail = test@example.com\n")
-        up(start)
-        output = run(commands.replace(host, server.url), status=1)
+        up("ringfence up")
+        run(f"{agent} git clone -q {url}; git -C app commit -q --allow-empty -m first")
+        run(f"{agent} git -C app push -q origin HEAD:refs/heads/agent/fix")
+        output = run(f"{agent} git -C app push -q origin HEAD:refs/heads/release", status=1)
         assert re.search(pattern(blocks(page, "text")[0]), output), output
         assert branches() == ["agent/fix"]

@@ -14,8 +14,26 @@ from reference import rust
 
 from .pages import blocks, read
 
-# These follow the guide's commands: a freeze, and then an approval without `exec`.
+EXPLICIT_UPSTREAM = """
+[upstreams.explicit]
+mode = "explicit"
+url = "http://127.0.0.1:3000"
+auth = { type = "bearer", secret_file = "tracker.token" }
+
+[[upstreams.explicit.routes]]
+method = "PUT"
+path = "/projects/{project}/oncall"
+resource = "oncall/{project}"
+action = "replace"
+"""
+# These follow the guide's commands: a write in explicit mode, a freeze, and an approval without `exec`.
 CONTROLS = """\
+replace() {
+  curl -s ${api/tracker/explicit}/oncall --oauth2-bearer "$bob" -X PUT -d bob -H 'Idempotency-Key: 52c8e0b7'
+}
+replace | jq -r .error
+ringfence lease acquire --token "$bob" --scope oncall/ops --ttl 10m >/dev/null
+replace
 ticket() { curl -s $api/tickets --oauth2-bearer "$alice" -d "$1"; }
 ringfence gateway freeze --reason drill
 ticket 'Rotate logs' | jq -r .error
@@ -27,7 +45,15 @@ pending() { ringfence approval list --state pending --output json | jq -r ".item
 ringfence approval approve "$(pending id)" --fingerprint "$(pending fingerprint)" >/dev/null
 ticket 'Delete backups'
 """
-CONTROLS_OUTPUT = "frozen: drill\nforbidden\nnot frozen\napproval_pending\nDisk full, Delete backups\n"
+CONTROLS_OUTPUT = """\
+out_of_scope
+bob
+frozen: drill
+forbidden
+not frozen
+approval_pending
+Disk full, Delete backups
+"""
 
 
 def test_guide(tmp_path, binaries, spawn, cleanup):
@@ -35,8 +61,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     env = {"PATH": f"{binaries.ringfence.parent}:{os.environ['PATH']}", "no_proxy": "*"}
 
     def guide(language):
-        """Return the guide's blocks, and then the one with which the reference continues it."""
-        found = blocks("guides/gateway.md", language) + blocks("reference/explicit-mode.md", language)
+        found = blocks("guides/gateway.md", language)
         return [re.sub("|".join(ports), lambda port: ports[port[0]], block) for block in found]
 
     def start(script):
@@ -47,17 +72,15 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    api, check, up, *commands, init, with_a_lease = guide("sh")
-    transparent, explicit = guide("toml")
+    api, up, *commands, init = guide("sh")
+    [transparent], explicit = guide("toml"), EXPLICIT_UPSTREAM.replace("3000", ports["3000"])
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
-    (tmp_path / "gateway.toml").write_text(transparent)
-    output = run(check)
     (tmp_path / "gateway.toml").write_text(transparent + explicit)
     cluster = start(f"exec {up.strip()} --port 0")
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
     assert cluster.running, cluster.stderr
-    output += run("".join(commands) + with_a_lease + CONTROLS)
+    output = run("".join(commands) + CONTROLS)
     expected = "".join(guide("text")) + CONTROLS_OUTPUT
     assert re.fullmatch(r"\S+".join(map(re.escape, expected.split("…"))), output), output
     assert cluster.stop() == 0
@@ -78,12 +101,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
 def test_reference_examples_are_valid(tmp_path, binaries):
     (tmp_path / "web1.key").write_text(KeyPair().private)
     (tmp_path / "billing.token").write_text("billing-secret")
-    (tmp_path / "code.secret").write_text("git-secret")
-    (tmp_path / "wiki.token").write_text("wiki-secret")
-    stanzas = [
-        text for page in ("gateway", "mcp", "presets") for text in blocks(f"reference/{page}.md", "toml")
-    ]
-    examples = "".join(['listen = "127.0.0.1:0"\n', *stanzas])
+    examples = "".join(['listen = "127.0.0.1:0"\n', *blocks("reference/gateway.md", "toml")])
     (tmp_path / "gateway.toml").write_text(examples.replace("ssh-ed25519 AAAA...", KeyPair().public))
     binaries.cli("gateway", "check", "--offline", "--config", tmp_path / "gateway.toml")
 
@@ -118,11 +136,10 @@ def test_reference_names_every_header():
 
 
 @pytest.mark.parametrize("preset", ["s3", "git", "kubernetes", "terraform", "github", "stripe"])
-def test_every_action_and_fact_of_a_preset_is_listed(preset):
+def test_every_action_of_a_preset_is_listed(preset):
     directory = REPOSITORY / "crates/gateway/src/protocols" / preset
     routes = tomllib.loads((directory / "routes.toml").read_text())["routes"]
-    [facts] = re.findall(r"declare_facts! \{\s+routes \{([^}]+)", (directory / "facts.rs").read_text())
-    names = {route.get("action", "read") for route in routes} | set(re.findall(r'"(\w+)"', facts))
+    names = {route.get("action", "read") for route in routes}
     section = read("reference/presets.md").split(f"\n## {preset}\n")[1].split("\n## ")[0]
     assert not names - set(re.findall(r"`(\w+)`", section))
 

@@ -13,6 +13,7 @@ from harness import REPOSITORY, reserve_port, wait_until
 from .pages import blocks
 
 PAGE = "guides/mcp.md"
+VARIABLES = 'mcp.env.LOG_LEVEL = "info"\nmcp.secret_files.API_TOKEN = "api.token"\n'
 LIST_ARGUMENTS = """\
 export RINGFENCE_DIR="$PWD/ringfence-data"
 echo '{"jsonrpc": "2.0", "id": 1, "method": "tools/list"}' | ringfence mcp --upstream notes |
@@ -56,8 +57,7 @@ def test_guide(tmp_path, binaries, spawn):
         return shell.stdout
 
     draft, up = blocks(PAGE, "sh")
-    [survey] = blocks("reference/mcp.md", "sh")
-    table, secrets = blocks(PAGE, "toml")
+    [table] = blocks(PAGE, "toml")
     [rejection] = blocks(PAGE, "text")
     install, draft = draft.split("\n", 1)
     modules, package = REPOSITORY / "target/tools/mcp/node_modules", install.split()[-1].rsplit("@", 1)
@@ -80,7 +80,7 @@ def test_guide(tmp_path, binaries, spawn):
     assert cluster.stop() == 0
 
     digest = tomllib.loads(config)["upstreams"]["notes"]["tools"]["write_file"]["digest"]
-    config = config.replace("[upstreams.notes]\n", f"[upstreams.notes]\n{secrets}")
+    config = config.replace("[upstreams.notes]\n", f"[upstreams.notes]\n{VARIABLES}")
     file.write_text(config.replace(digest, f"sha256:{'0' * 64}"))
     (tmp_path / "api.token").write_text("Xq7-notes-9fK2mW4z")
-    assert f'digest = "{digest}"' in run(f"{survey.strip()} || true")
+    assert f'digest = "{digest}"' in run("ringfence gateway tools notes || true")

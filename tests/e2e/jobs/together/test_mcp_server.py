@@ -35,7 +35,7 @@ def entry(testbed: Testbed, tmp_path: Path) -> dict[str, Any]:
     (directory / "orchestrator.token").write_text(testbed.orchestrator.token)
     (tmp_path / SERVER.name).symlink_to(SERVER)
 
-    text = blocks("guides/mcp-guarded.md", "json")[0].replace("/path/to", str(tmp_path))
+    text = blocks("guides/gateway-guarded.md", "json")[0].replace("/path/to", str(tmp_path))
     shop: dict[str, Any] = json.loads(text)["mcpServers"]["shop"]
     shop["args"].append(testbed.targets["fastapi_upstream"].back.url)
     path = [testbed.cluster.binaries.ringfence.parent, Path(sys.executable).parent, os.environ["PATH"]]

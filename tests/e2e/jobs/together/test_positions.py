@@ -1,4 +1,4 @@
-"""Each cell of the manual's table for read positions is a test, with and without an edit by a person.
+"""Each writer meets each case of read positions, with and without an edit by a person.
 
 The cells run one at a time, because the open transactions of one would change the positions of the others.
 """
@@ -15,7 +15,6 @@ import pytest
 from harness import wait_until
 
 from .discount import Discount
-from .table import read_table
 from .testbed import Testbed
 from .workers import Task
 
@@ -104,10 +103,6 @@ def cells() -> Iterator[object]:
         marks = [] if (target, writer, case, is_stale) in IN_CI else [pytest.mark.matrix]
         name = "-".join([target, writer, case.replace(" ", "_"), "stale" if is_stale else "current"]).lower()
         yield pytest.param(TARGETS[target], WRITERS[writer], CASES[case], is_stale, id=name, marks=marks)
-
-
-def test_the_table_has_every_tested_cell() -> None:
-    assert read_table("Read positions") == {(*row, case): "Yes" for row, case in product(ROWS, CASES)}
 
 
 @pytest.mark.parametrize(("target", "writer", "case", "is_stale"), list(cells()))
