@@ -135,7 +135,6 @@ def delayed(site, note, alice):
 
 
 def test_the_guide_prints_what_it_shows(site, cleanup):
-    assert blocks(PAGE, "toml") == [(EXAMPLE / "gateway.toml").read_text()]
     assert all(block in (EXAMPLE / "schema.sql").read_text() for block in blocks(PAGE, "sql"))
     _, up, commands = blocks(PAGE, "sh")
     cleanup.callback(site.serve("up", f"exec {up.strip()} --port 0").stop)

@@ -1,4 +1,4 @@
-"""The programs in docs/guides/external-effects.md. Its Rust code is a doc test of the guard."""
+"""The programs in docs/guides/external-effects.md."""
 
 import json
 import threading

@@ -1,4 +1,4 @@
-"""The Python and TypeScript services of docs/guides/guard-versions.md. Its Rust code is a doctest."""
+"""The Python and TypeScript services of docs/guides/guard-versions.md."""
 
 import json
 
