@@ -1,4 +1,4 @@
-"""A LangGraph agent that resumes from its checkpoint. See docs/guides/agent-frameworks.md."""
+"""A LangGraph agent that resumes from its checkpoint. `scenario.py` shows how to run it."""
 
 import argparse
 from collections.abc import Callable

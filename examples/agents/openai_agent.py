@@ -1,4 +1,4 @@
-"""An OpenAI Agents SDK agent that resumes from its session. See docs/guides/agent-frameworks.md."""
+"""An OpenAI Agents SDK agent that resumes from its session. `scenario.py` shows how to run it."""
 
 import argparse
 import asyncio

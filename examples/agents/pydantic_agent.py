@@ -1,4 +1,4 @@
-"""A pydantic-ai agent that starts again after a crash. See docs/guides/agent-frameworks.md."""
+"""A pydantic-ai agent that starts again after a crash. `scenario.py` shows how to run it."""
 
 import argparse
 from typing import Any

@@ -1,4 +1,11 @@
-// A chat route on port 3000, whose agent runs as a series of jobs. docs/reference/agent-jobs.md#chats explains it.
+// A chat route on port 3000, whose agent runs as a series of jobs. It takes its job inside the stream, so that the lease
+// lasts until the model has ended.
+//
+// If a job has ended without the chat knowing, the route starts the next one. It first tells the model and the user what
+// the ended one has written, because a hold covers only the writes of its own job.
+//
+// A model that only answers "thanks" does not repeat an approved call, and would keep the job open. So the route
+// dismisses every call that is not pending. Show the user the part `data-unapplied`, which lists those calls.
 
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";

@@ -1,6 +1,7 @@
 """The Rust guides, whose programs are in examples/guides/rust and examples/refunds."""
 
 import re
+import textwrap
 from contextlib import closing, suppress
 
 import httpx
@@ -29,10 +30,12 @@ def test_the_guards_rustdoc_opens_with_the_program_of_its_guide():
     assert program in rustdoc.split("```")[1]
 
 
-def test_the_guide_to_jobs_prints_its_whole_crate():
+def test_the_guide_to_jobs_quotes_its_crate():
     crate = REPOSITORY / "examples/refunds"
-    files = [(crate / f"src/{name}.rs").read_text() for name in ("main", "worker", "service")]
-    assert blocks(JOBS, "rust,ignore") == files
+    *files, service = [(crate / f"src/{name}.rs").read_text() for name in ("main", "worker", "service")]
+    *printed, excerpt = blocks(JOBS, "rust,ignore")
+    assert printed == files
+    assert textwrap.indent(excerpt, "    ") in service
 
     [dependencies] = blocks(JOBS, "toml")
     assert (crate / "Cargo.toml").read_text().endswith(dependencies.replace("../ringfence/", "../../"))
@@ -78,7 +81,7 @@ def test_a_write_under_a_lease(assert_output, binaries, env, tmp_path, cleanup):
         1
     ]
 
-    [script] = blocks(CLIENT, "sh")
+    _setup, script = blocks(CLIENT, "sh")
     assert_output(CLIENT, re.sub("cargo run .* -- ", "guides ", script))
 
 

@@ -1,4 +1,4 @@
-"""The programs in docs/guides/agent-jobs.md, one of which docs/guides/job-approvals.md runs."""
+"""The programs in docs/guides/agent-jobs.md."""
 
 import json
 
@@ -13,7 +13,22 @@ from . import runs
 from .programs import programs
 from .test_guard_python import wait_for_guard
 
-PAGE, APPROVALS = "guides/agent-jobs.md", "guides/job-approvals.md"
+PAGE = "guides/agent-jobs.md"
+APPROVAL_OUTPUT = """\
+It costs 100 cents.
+Not written (status 412). These have changed …: shop/products/1. Read each one by itself, …
+It costs 200 cents.
+Not written yet. This call awaits a person's approval. …
+Not sent. This job has made the earlier calls below. …
+The calls below were not applied, because they were not based on the current data. …
+- set_price {"cents":90,"id":1}
+The calls below were not applied, because they were approved only later, …
+* set_price {"cents":180,"id":1}
+It costs 200 cents.
+{"cents":180}
+Not applied (conflict): set_price {"cents":90,"id":1}
+  Applied later: set_price {"cents":180,"id":1}
+"""
 
 
 @pytest.fixture
@@ -31,9 +46,11 @@ def prices(guide):
 @runs("with_approval.py", "tools.py", "scripted.py")
 def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices):
     admin = guide.cluster.role("admin")
-    version = admin.send("GET", "/v1/policies").headers["etag"]
-    script = blocks(APPROVALS, "sh")[1].replace("--if-match 0", f"--if-match {version}")
-    worker = guide.start("with_approval.py", command=script)
+    products = {"scope": "shop/products/**", "lease": "forbidden"}
+    edits = products | {"actions": ["edit"], "approval": "per_operation", "approve_within_ms": 259_200_000}
+    guide.cluster.set_rules(edits, products)
+    job_id = guide.shell("ringfence job assign discount-2 --scope 'shop/**:optimistic'").strip()
+    worker = guide.start("with_approval.py", job_id)
 
     def has_paused():
         assert worker.running, worker.stderr
@@ -42,7 +59,7 @@ def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices)
     # The console sends this same request.
     wait_until("the job pauses", has_paused, 180)
     approval = guide.cluster.approve()
-    guide.finish("with_approval.py", worker, "".join(blocks(APPROVALS, "text")[1:3]))
+    guide.finish("with_approval.py", worker, APPROVAL_OUTPUT)
     assert prices() == ["180"] and len(guide.cluster.role("approver").items("/v1/approvals")) == 1
     assert approval["expires_in_ms"] > 2 * 86_400_000
 

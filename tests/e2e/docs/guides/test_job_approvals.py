@@ -1,15 +1,22 @@
-"""The Python programs in docs/guides/job-approvals.md. test_rust_guides.py runs its Rust worker."""
+"""The program in docs/guides/job-approvals.md, with the worker of docs/guides/walkthrough.md."""
+
+from harness import REPOSITORY
 
 from ..pages import blocks
 from . import runs
-from .test_jobs import serve_shop
+from .programs import programs
 
-PAGE = "guides/job-approvals.md"
+WALKTHROUGH = "guides/walkthrough.md"
 
 
-@runs("refund.py", "ready.py")
+@runs("ready.py")
 def test_a_paused_job_continues_after_its_approval(guide):
-    serve_shop(guide)
-    # The shop's responses have no final newline.
-    guide.run("refund.py", command=blocks(PAGE, "sh")[0], output=blocks(PAGE, "text")[0].rstrip())
+    rule, ask, *_ = blocks(WALKTHROUGH, "sh")
+    guide.programs |= programs(REPOSITORY / "docs" / WALKTHROUGH)
+    guide.alerts()
+    guide.run("page.py", command=rule + ask)
+    guide.run("ready.py", output="")
+
+    guide.cluster.approve()
+    guide.run("ready.py", command="python ready.py | xargs -n 1 python page.py", output="created\n")
     guide.run("ready.py", output="")

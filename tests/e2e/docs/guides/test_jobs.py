@@ -7,6 +7,15 @@ from . import runs
 from .programs import programs
 
 PAGE = "guides/jobs.md"
+# The shop declines the first payment.
+REVIEW = r"""
+python review.py "$(ringfence job assign ship-9 --scope orders/9)"
+curl -s -w '\n' http://127.0.0.1:8080/orders/9
+
+id=$(ringfence job continue ship-9)
+python review.py "$id" --approved || python review.py "$id" --approved
+curl -s -w '\n' http://127.0.0.1:8080/orders/9
+"""
 
 
 def serve_shop(guide):
@@ -28,8 +37,8 @@ def test_worker_has_at_most_15_lines(page_programs):
 
 @runs("shop.py", "worker.py", "reword.py", "review.py")
 def test_retries_and_a_pause(guide):
-    _first_job, _setup, worker, review = blocks(PAGE, "sh")
+    _first_job, _setup, worker = blocks(PAGE, "sh")
     guide.serve("shop.py")
     guide.run("worker.py", command=worker)
     guide.run("reword.py")
-    guide.run("review.py", command=review)
+    guide.run("review.py", command=REVIEW, output='["reserve"]\n["reserve","pay","ship"]\n')

@@ -38,3 +38,10 @@ def test_approved_write_that_never_arrived_is_completed(guide, name, error):
 @runs("pay-out.ts")
 def test_typescript(guide):
     guide.run("pay-out.ts")
+
+
+@pytest.mark.matrix
+@runs("agent_tools.py")
+def test_each_framework_accepts_the_tool(guide):
+    guide.env |= {"OPENAI_AGENTS_DISABLE_TRACING": "1", "PYDANTIC_AI_NO_BANNER": "1"}
+    guide.run("agent_tools.py")

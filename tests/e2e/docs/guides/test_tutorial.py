@@ -47,7 +47,7 @@ def test_python(guide):
 
     failover = guide.start("failover.py")
     kill_leader(guide, failover)
-    guide.finish("failover.py", failover)
+    guide.finish("failover.py", failover, blocks(PAGE, "text")[-1])
 
 
 @pytest.mark.matrix

@@ -1,20 +1,18 @@
 """Agents on real frameworks are killed after a tool's effect, resume, and do not repeat the effect."""
 
 import re
-import shlex
 import shutil
 import signal
 import sys
 
 import pytest
 
-from docs.pages import blocks
 from harness import REPOSITORY, reserve_port
 from harness.selection import first_in_ci
 
 from . import restricted
 
-GUIDE = "guides/agent-frameworks.md"
+FINISHED = "alert-7: opened ticket 1, paged on-call\n"
 EXAMPLES = REPOSITORY / "examples/agents"
 AGENTS = ["langgraph_agent.py", "openai_agent.py", "pydantic_agent.py"]
 
@@ -67,12 +65,12 @@ def effects(tickets, tmp_path):
 
 
 def test_resumed_agent_repeats_no_effect(agent, effects, cluster):
-    first, second = re.findall(r"CRASH=(\S+)", blocks(GUIDE, "sh")[1])
+    first, second = re.findall(r"CRASH=(\S+) python", (EXAMPLES / "scenario.py").read_text())
     agent(first)
     assert effects() == {"tickets": 1, "pages": 0}
     agent(second)
     assert effects() == {"tickets": 1, "pages": 1}
-    assert agent().stdout == blocks(GUIDE, "text")[-1]
+    assert agent().stdout == FINISHED
     assert effects() == {"tickets": 1, "pages": 1}
     operations = cluster.role("admin").call("GET", "/v1/operations")["items"]
     assert [operation["state"] for operation in operations] == ["succeeded"] * 2
@@ -84,9 +82,11 @@ def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster)
     message = agent(status=1).stderr
     operation = re.search(r"stopped: .*?(op_\w+)", message)
     assert operation, message
-    resolve = shlex.split(blocks(GUIDE, "sh")[2].replace("op_…", operation[1]))
-    cluster.cli(*resolve[1:], token=cluster.role("orchestrator").token)
-    assert agent().stdout == blocks(GUIDE, "text")[-1]
+    findings = ["--evidence", "found in pages.txt", "--body", '"paged on-call"']
+    cluster.cli(
+        "op", "resolve", operation[1], "succeeded", *findings, token=cluster.role("orchestrator").token
+    )
+    assert agent().stdout == FINISHED
     assert effects() == {"tickets": 1, "pages": 1}
 
 
