@@ -43,6 +43,8 @@ type InputOf<List> = List extends [infer First, ...infer Rest]
   : List extends [...infer Rest, infer Last]
     ? InputOf<Rest> & ValidatedBy<Last>
     : Input;
+
+/** The values that one middleware validates. */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- Hono's context is invariant in these.
 type ValidatedBy<Middleware> = Middleware extends Handler<any, any, infer I> ? I : Input;
 
