@@ -4,6 +4,7 @@ import asyncio
 import functools
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from typing import Any
 
 from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
@@ -27,10 +28,11 @@ from ._django.etags import arrival_headers, read_value
 from ._django.marks import mark_requests
 from ._django.messages import from_native, hide_version, read_request, render_error, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
+from ._django.other_databases import checking_other_databases
 from ._django.positions import accept_arrival, add_position, environment_of, limit_caching_of
 from ._django.router import PrimaryRouter, route_reads
 from ._django.screening import refuser_of, screen, screeners_of, screening_of
-from ._django.tests import support_tests
+from ._django.tests import require_checkable, support_tests
 from ._django.view_sets import Selector, ViewSets
 from ._django.views import (
     METHODS,
@@ -128,10 +130,14 @@ def guarded(
             hide_version(native, endpoint)
 
             def call(write: Write) -> Response:
-                return from_native(native, run(write))
+                # An external effect is declared to act outside the guard's database.
+                is_checked = route.protected and not route.effect
+                with checking_other_databases(using) if is_checked else nullcontext():
+                    return from_native(native, run(write))
 
             db, request = Django(using), read_request(native, params, route.form)
             request.account, request.render_error = account, functools.partial(render_error, native)
+            require_checkable(db, route, request)
             if native.resolver_match:  # A test can call the view without any middleware.
                 request.declared.is_shared = _is_shared(native, route)
                 require_screened(guard, request, screening_of(native))

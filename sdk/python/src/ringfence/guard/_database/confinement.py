@@ -119,6 +119,11 @@ def written_tables(query: str) -> set[str]:
     return {name for groups in targets for name in re.findall(_TABLE, "".join(groups))}
 
 
+def replaces_rows(query: str) -> bool:
+    """Whether a query with `written_tables` can do more than insert. An upsert can."""
+    return any(token.lower() in ("delete", "truncate", "update") for token in _tokens(query))
+
+
 def _statements(query: str) -> Iterator[str]:
     """Yield each statement in lowercase, without comments and with one space between its tokens."""
     tokens: list[str] = []

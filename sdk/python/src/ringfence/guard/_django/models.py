@@ -6,6 +6,7 @@ from typing import Any
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS
+from django.db.models import Model
 from django.db.models.signals import post_migrate
 
 from ..._common.log import guard_log as log
@@ -27,7 +28,7 @@ from .._protection.tables import (
 from .database import connection_of
 from .placement import warn_of_other_databases
 from .renames import former_collections
-from .resources import Resources
+from .resources import Resources, is_left_out
 
 _TEMPLATE = """
     SELECT table_name, quote_literal(table_name), template FROM ringfence.protections_of(%(name)s)
@@ -89,6 +90,11 @@ def resources_in(using: str) -> Resources:
             "or above `guard_router` if an application imports the URLs before that"
         )
     return _declared[using]
+
+
+def is_excluded(model: type[Model]) -> bool:
+    """Return whether agents' handlers may change a model's rows unchecked, in whatever database."""
+    return is_left_out(model, {each for declared in _declared.values() for each in declared.excluded})
 
 
 def require_protected(using: str) -> None:

@@ -39,8 +39,9 @@ class Resources:
             for model in apps.get_models(include_auto_created=True)
             if not model._meta.proxy and router.allow_migrate_model(using, model)
         ]
-        self._models = [model for model in models if not _is_left_out(model, excluded)]
-        self.excluded_tables = [model._meta.db_table for model in models if _is_left_out(model, excluded)]
+        self._models = [model for model in models if not is_left_out(model, excluded)]
+        self.excluded = excluded
+        self.excluded_tables = [model._meta.db_table for model in models if is_left_out(model, excluded)]
 
         self._templates = {self._model("resources", label): text for label, text in resources.items()}
         self._parts = self._fields("parts", parts)
@@ -148,10 +149,10 @@ def cannot_protect(model: type[Model], problem: str) -> ConfigurationError:
     return names.cannot_protect(model._meta.label, problem)
 
 
-def _is_left_out(model: Any, excluded: set[type[Model]]) -> bool:
+def is_left_out(model: Any, excluded: set[type[Model]]) -> bool:
     if model in excluded or _CREDENTIALS & {f"{base.__module__}.{base.__name__}" for base in model.__mro__}:
         return True
-    return bool(model._meta.auto_created) and _is_left_out(model._meta.auto_created, excluded)
+    return bool(model._meta.auto_created) and is_left_out(model._meta.auto_created, excluded)
 
 
 def _excluded_by(label: str) -> list[type[Model]]:

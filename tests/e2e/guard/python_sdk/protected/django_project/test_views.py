@@ -27,6 +27,7 @@ def agent(request):
 
 guard = Guard(connect, agent=agent)
 shared = guarded(guard, "note/{id}", "edit", protected=True)
+POSITION = "Ringfence-Read-Position"
 READER = {"Ringfence-Read": "true"}
 BOT = {"Authorization": "bot"}
 hooks = []
@@ -119,6 +120,12 @@ class Cases:
             "Idempotency-Key": str(uuid.uuid4()),
         }
 
+    def headers_with_position(self):
+        read = self.client.get(self.url, headers=BOT | READER)
+        headers = self.headers(read) | {POSITION: read[POSITION].partition(",")[0].partition("=")[2]}
+        del headers["If-Match"]
+        return headers
+
     def put(self, suffix, headers=None):
         return self.client.put(self.url + suffix, headers=headers).status_code, Note.objects.get(
             id=self.note.id
@@ -131,6 +138,11 @@ class Cases:
             assert self.put(f"{suffix}?text=agent", BOT) == (428, "person")
             assert self.put(f"{suffix}?text=agent", headers) == (412, "person")
             assert self.put(f"{suffix}?text=agent", self.headers()) == (200, "agent")
+
+    def test_an_etag_notices_the_tests_own_update(self):
+        headers = self.headers()
+        Note.objects.update(text="person")
+        assert self.put("?text=agent", headers) == (412, "person")
 
     def test_a_task_that_saves_its_old_copy_does_not_revive_an_etag(self):
         read = self.client.get(self.url, headers=READER)
@@ -160,9 +172,22 @@ class InOneTransaction(Cases, TestCase):
             assert "Ringfence-Version" not in self.client.get(self.url)
             assert self.put("?text=agent", self.headers()) == (200, "agent")
 
+    def test_a_write_with_a_position_names_the_test_class_that_can_check_it(self):
+        headers = self.headers_with_position()
+        Note.objects.update(text="person")
+        with pytest.raises(ConfigurationError, match="TransactionTestCase"):
+            self.put("?text=agent", headers)
+        assert Note.objects.get().text == "person"
+
 
 class WithCommits(Cases, TransactionTestCase):
     databases = "__all__"
+
+    def test_a_position_is_checked(self):
+        headers = self.headers_with_position()
+        Note.objects.update(text="person")
+        assert self.put("?text=agent", headers) == (412, "person")
+        assert self.put("?text=agent", self.headers_with_position()) == (200, "agent")
 
     def test_a_caught_lock_timeout_is_busy(self):
         with transaction.atomic("second"), connections["second"].cursor() as person:

@@ -13,6 +13,7 @@ DATABASES = {
     }
 }
 DATABASES["other"] = DATABASES["default"] | {"TEST": {"NAME": f"{DATABASES['default']['NAME']}_other"}}
+DATABASES["sqlite"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 INSTALLED_APPS = ["django.contrib.sessions", "shop"]
 MIDDLEWARE = ["test_router.interleave", "ringfence.guard.django.LookupMiddleware"]
