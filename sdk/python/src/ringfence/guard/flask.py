@@ -29,7 +29,7 @@ from ._common.messages import (
 )
 from ._common.rejection import Json, Rejection
 from ._database.drivers import is_scoped_session, outage_response
-from ._database.marks import in_request
+from ._database.marks import in_request, request_mark
 from ._database.request_state import tracking_request
 from ._flask.restful import represent
 from ._guard import Guard
@@ -44,6 +44,7 @@ from ._web.discovery import ReadRoute, discovery_document
 from ._web.screening import (
     SCREENING,
     Screening,
+    explain_failed_read,
     mark_on_arrival,
     one_per_guard,
     refuser_among,
@@ -253,6 +254,16 @@ def _serve_lookups(app: flask.Flask, endpoints: list[Endpoint]) -> None:
         return response
 
     app.dispatch_request = dispatch  # type: ignore[method-assign]
+
+
+@flask.request_finished.connect
+def _explain_failure(app: flask.Flask, response: flask.Response, **_: object) -> None:
+    if response.status_code != 500:
+        return
+    if problem := explain_failed_read(request_mark(), flask.request.method, flask.request.path):
+        response.status_code, response.data = problem.status, problem.body
+        response.headers.remove("content-encoding")
+        response.headers.update(problem.headers)
 
 
 @flask.request_started.connect

@@ -7,9 +7,11 @@ import { Server as HttpsServer } from "node:https";
 import type { Duplex } from "node:stream";
 import type { Pool } from "pg";
 import { configureBluebird } from "../database/bluebird.js";
+import { isUnguardedChange } from "../database/database.js";
 import { type Mark, patchDrivers, withMark } from "../database/marks.js";
 import { patchPrisma } from "../database/prisma.js";
-import type { RequestHead, UndeclaredRoutes } from "./undeclared.js";
+import { explainFailure } from "./failed-reads.js";
+import { type RequestHead, type UndeclaredRoutes, isWrite } from "./undeclared.js";
 
 type Emit = (this: unknown, event: string | symbol, ...parameters: unknown[]) => boolean;
 
@@ -30,11 +32,12 @@ export class RequestMark implements Mark {
   readonly #claims = new Map<UndeclaredRoutes, unknown>();
   #isAgent = false;
   #hasEnded = false;
+  #hasRejectedChange = false;
 
   private constructor(
     private readonly head: RequestHead,
     private readonly raw: object,
-    private readonly response: { writableEnded: boolean } | undefined,
+    private readonly response: ServerResponse | undefined,
   ) {}
 
   /** `raw` is the server's request. Without a `response`, the mark lasts until `end`. */
@@ -60,6 +63,13 @@ export class RequestMark implements Mark {
 
   readonly end = (): void => {
     this.#hasEnded = true;
+  };
+
+  readonly onError = (error: unknown): void => {
+    // An agent takes the rejection of a write as proof that nothing has happened, which is not known here.
+    if (this.#hasRejectedChange || !isUnguardedChange(error) || isWrite(this.head.method ?? "")) return;
+    this.#hasRejectedChange = true;
+    if (this.response) explainFailure(this.response, this.head);
   };
 
   onStatement(text: string): void {

@@ -55,6 +55,16 @@ function addRoute(framework, app, method, path, work) {
   app[method](path, handlers[framework.name]);
 }
 
+/** Adds a route that leaves the error of `work` to the framework. */
+function addGet(framework, app, path, work) {
+  const handlers = {
+    Express: (_req, res, next) => void work().then(() => res.json({}), next),
+    Fastify: () => work().then(() => ({})),
+    Hono: (c) => work().then(() => c.json({})),
+  };
+  app.get(path, handlers[framework.name]);
+}
+
 export default function marks() {
   for (const [name, append] of Object.entries(HELPERS)) {
     test(`${name} on a second connection fails an agent's write, even if it is caught`, async (t) => {
@@ -215,6 +225,25 @@ export default function marks() {
         ["saved", "saved"],
       );
       assert.equal(await text(id), "a!!!");
+    });
+
+    test(`${title}: a GET that fails on its change tells an agent the remedy`, async (t) => {
+      const pool = await notesPool();
+      const setup = (_routes, _handler, app) => {
+        for (const path of ["/touch", "/listed"])
+          addGet(framework, app, path, () => pool.query(APPEND, [id]));
+        addGet(framework, app, "/broken", () => pool.query("SELECT 1 / 0"));
+      };
+      const { id, send, text } = await serveNotes(t, { framework, setup, unguarded: ["GET /listed"] });
+
+      const { result, json } = await send("GET", "/touch?page=1", BOT);
+      assert.deepEqual([result, json.field, await text(id)], ["403 forbidden", "route", "a"]);
+      assert.match(json.detail, /^GET \/touch changes a protected row.*`unguarded`/);
+      assert.equal((await send("GET", "/broken", BOT)).result, "500 unhandled");
+
+      await send("GET", "/listed", BOT);
+      await send("GET", "/touch");
+      assert.equal(await text(id), "a!!");
     });
 
     test(`${title}: middleware cannot write before an agent's guarded write`, async (t) => {

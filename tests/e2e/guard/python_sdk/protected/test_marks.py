@@ -56,6 +56,10 @@ def fastapi_client(own_guard, engine, append):
     app.api_route("/listed/{id}", methods=["GET", "POST"])(charge)
     app.get("/direct/{id}")(charge)
 
+    @app.get("/broken")
+    def broken():
+        return 1 / 0
+
     @app.get("/stream/{id}")
     def stream(id: int):
         return StreamingResponse(map(append, [id]))
@@ -95,6 +99,7 @@ def flask_client(own_guard, engine, append):
     app.testing = True
     app.add_url_rule("/listed/<int:id>", "listed", append, methods=["GET", "POST"])
     app.add_url_rule("/direct/<int:id>", "direct", append)
+    app.add_url_rule("/broken", "broken", lambda: 1 / 0)
     app.add_url_rule("/stream/<int:id>", "stream", lambda id: flask.Response(map(append, [id])))
 
     @app.before_request
@@ -149,6 +154,24 @@ def test_only_a_person_writes_through_a_get(http, note, path):
     assert note.text == "old"
 
     assert http.get(f"/{path}/{note.id}", headers=ANN).is_success and note.text == "old!"
+
+
+@pytest.mark.parametrize("stack", ["fastapi", "flask"])
+def test_a_get_that_fails_on_its_change_tells_an_agent_the_remedy(request, stack, note):
+    # A server does not pass the application's errors to its client.
+    http = request.getfixturevalue(f"{stack}_client")
+    if stack == "flask":
+        http._transport.app.testing = False
+    else:
+        http = TestClient(http.app, raise_server_exceptions=False)
+
+    for headers in (BOT, READER):
+        response = http.get(f"/direct/{note.id}?page=1", headers=headers)
+        assert (response.status_code, note.text) == (403, "old")
+        assert (response.json()["error"], response.json()["field"]) == ("forbidden", "route")
+        assert response.json()["detail"].startswith(f"GET /direct/{note.id} changes a protected row")
+    assert http.get("/broken", headers=BOT).status_code == 500
+    assert http.get(f"/listed/{note.id}", headers=BOT).is_success and note.text == "old!"
 
 
 def test_only_a_person_writes_through_a_websocket(fastapi_client, note):

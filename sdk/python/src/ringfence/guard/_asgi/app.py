@@ -36,7 +36,7 @@ from .._common.messages import (
 from .._common.rejection import Json, Rejection
 from .._database.database import resolved
 from .._database.drivers import outage_response
-from .._database.marks import in_request
+from .._database.marks import RequestMark, in_request
 from .._database.request_state import tracking_request
 from .._guard import Guard
 from .._protection.etags import read_of
@@ -45,7 +45,7 @@ from .._route.headers import watching
 from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
 from .._route.sharing import READ_METHODS, account_from, is_read
 from .._web.discovery import ReadRoute, describe_routes, discovery_document
-from .._web.screening import SCREENING, mark_on_arrival, one_per_guard
+from .._web.screening import SCREENING, explain_failed_read, mark_on_arrival, one_per_guard
 from .._web.startup import Endpoint, checking, endpoint_of
 from .etags import tagging
 from .lookups import AccountOf, Flatten, LookupMiddleware
@@ -280,7 +280,8 @@ class _ArrivalMiddleware:
         mark = scope[_MARK] = mark_on_arrival(self._guards, scope.get("method", "GET"), path_of(scope), names)
         try:
             with in_request(mark):
-                await self._serve(scope, receive, send)
+                is_read = scope.get("method") in READ_METHODS
+                await (_explaining(self._serve, mark) if is_read else self._serve)(scope, receive, send)
         finally:
             mark.has_ended = True
 
@@ -289,6 +290,35 @@ class _ArrivalMiddleware:
         send = await tagging(self._owner.routes, self._flatten, scope, send)
         with tracking(scope) if scope.get("method", "GET") not in READ_METHODS else nullcontext():
             await self._inner(scope, receive, send)
+
+
+def _explaining(app: ASGIApp, mark: RequestMark) -> ASGIApp:
+    """Replace the 500 of a read that has tried to change a protected row."""
+
+    async def call(scope: Scope, receive: Receive, send: Send) -> None:
+        has_responded = is_replaced = False
+
+        async def replace() -> bool:
+            if response := explain_failed_read(mark, scope["method"], path_of(scope)):
+                await to_native(response)(scope, receive, send)
+            return response is not None
+
+        async def pass_on(message: Message) -> None:
+            nonlocal has_responded, is_replaced
+            if message["type"] == "http.response.start":
+                has_responded = True
+                is_replaced = message["status"] == 500 and await replace()
+            if not is_replaced:
+                await send(message)
+
+        try:
+            await app(scope, receive, pass_on)
+        except Exception:
+            if not has_responded:
+                await replace()
+            raise
+
+    return call
 
 
 def tracking(scope: Scope) -> AbstractContextManager[None]:

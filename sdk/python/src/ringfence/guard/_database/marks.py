@@ -30,6 +30,8 @@ class RequestMark:
     has_responded: bool = False
     has_ended: bool = False
     """Whether the request's guarded write has committed, or the request has ended."""
+    has_rejected_change: bool = False
+    """Whether the database has rejected a marked statement."""
     statements: set[str] = field(default_factory=set)
     """The marked statements, which show whether a direct read has read every table of its resource."""
 
@@ -126,11 +128,14 @@ def watching(watch: Watch) -> Iterator[None]:
 
 def note_error(connection: object, error: Any) -> None:
     """Fail the current write if the error of a driver shows that its handler has gone past the guard."""
+    details = getattr(error, "diag", error)
+    is_rejected_change = getattr(details, "constraint_name", None) == _CONSTRAINT
+    if is_rejected_change and (mark := _REQUEST.get()):
+        mark.has_rejected_change = True
     if not (watch := current_watch()):
         return
 
-    details = getattr(error, "diag", error)
-    if getattr(details, "constraint_name", None) == _CONSTRAINT:
+    if is_rejected_change:
         problem = str(error).partition("\n")[0]
     elif _has_timed_out(details) and _session_of(connection) is not _session_of(watch.connection):
         problem = (

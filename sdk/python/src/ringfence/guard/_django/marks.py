@@ -10,12 +10,12 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.core.handlers.asgi import ASGIRequest
 from django.db import close_old_connections
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 from django.urls import get_resolver
 
 from ..._common.log import guard_log as log
 from .._database.marks import RequestMark, in_request
-from .._web.screening import Screening, mark_on_arrival
+from .._web.screening import Screening, explain_failed_read, mark_on_arrival
 from .._web.startup import Endpoint
 from .._web.streams import marked_async_chunks, marked_chunks
 from .patches import around_consumers, around_requests
@@ -50,7 +50,19 @@ def _mark_of(request: HttpRequest) -> RequestMark:
     return mark_on_arrival(_screeners, request.method or "", request.path_info, names)
 
 
-def _end_with(response: Any, mark: RequestMark) -> None:
+def _explain_failure(request: HttpRequest, response: Any, mark: RequestMark) -> None:
+    """The response is changed in place, because it also closes the request."""
+    if not isinstance(response, HttpResponse) or response.status_code != 500:
+        return
+    if problem := explain_failed_read(mark, request.method or "", request.path_info):
+        response.status_code, response.content = problem.status, problem.body
+        del response["content-encoding"]
+        for name, value in (problem.headers | {"content-length": str(len(problem.body))}).items():
+            response[name] = value
+
+
+def _end_with(request: HttpRequest, response: Any, mark: RequestMark) -> None:
+    _explain_failure(request, response, mark)
     if mark.applies() and getattr(response, "streaming", False):
         wrap: Method = marked_async_chunks if response.is_async else marked_chunks
         response.streaming_content = wrap(mark, response.streaming_content)
@@ -66,7 +78,7 @@ def _marking(plain: Method) -> Method:
             with in_request(mark):
                 return (response := plain(handler, request))
         finally:
-            _end_with(response, mark)
+            _end_with(request, response, mark)
 
     return get_response
 
@@ -79,7 +91,7 @@ def _marking_async(plain: Method) -> Method:
             with in_request(mark):
                 return (response := await plain(handler, request))
         finally:
-            _end_with(response, mark)
+            _end_with(request, response, mark)
 
     return get_response
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
-from .._common.messages import Request
+from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Rejection
 from .._database.driver_marks import patch_drivers
 from .._database.marks import RequestMark, request_mark
@@ -161,6 +161,22 @@ class Screening:
             f"{self._route} is not guarded, so agents cannot write to it; {self._reason}",
             field="route",
         )
+
+
+def explain_failed_read(mark: RequestMark | None, method: str, path: str) -> Response | None:
+    """Return the response to send instead of a 500, which an agent would retry in vain.
+
+    The application still gets the database's error, and logs it. A write keeps its 500, because an agent
+    takes the rejection of a write as proof that nothing has happened.
+    """
+    if not (mark and mark.has_rejected_change and method in READ_METHODS):
+        return None
+
+    detail = (
+        f"{method} {path} changes a protected row, so agents cannot use it; the service's owner must move "
+        "the change to a guarded route, list its column in `ignore`, or list the route in `unguarded`"
+    )
+    return problem_response(Rejection("forbidden", detail, field="route"))
 
 
 def require_screened(guard: Guard, request: Request, screening: Screening | None) -> None:

@@ -3,6 +3,7 @@
 import uuid
 from contextlib import suppress
 
+from asgiref.sync import async_to_sync
 from asgiref.testing import ApplicationCommunicator
 from channels.generic.websocket import WebsocketConsumer
 from django.db import DatabaseError, transaction
@@ -144,6 +145,20 @@ class Commits(Agent, TransactionTestCase):
             with self.assertRaisesMessage(DatabaseError, "outside a guarded write"):
                 await self.async_client.get("/get", headers=headers)
         assert (await self.async_client.get("/get")).status_code == 200
+
+    def test_a_get_that_fails_on_its_change_tells_an_agent_the_remedy(self):
+        self.client.raise_request_exception = self.async_client.raise_request_exception = False
+
+        async def get_async(url, headers):
+            return await self.async_client.get(url, headers=headers)
+
+        for get in (self.client.get, async_to_sync(get_async)):
+            for url in ("/get", "/api-get"):
+                with self.assertLogs("django.request", "ERROR"):
+                    response = get(url, headers=BOT)
+                assert (response.status_code, Note.objects.get().text) == (403, "old")
+                assert response.json()["detail"].startswith(f"GET {url} changes a protected row")
+        assert self.client.get("/get").status_code == 200
 
     def test_a_person_gets_no_etag_but_the_same_vary(self):
         person, agent = (self.client.get(f"/{self.id}", headers=headers) for headers in ({}, READER))
