@@ -272,6 +272,9 @@ impl Guard {
     /// Raises the high-water marks for a grant sent with a read, so that the store rejects older conflicting
     /// grants.
     ///
+    /// On PostgreSQL, a failed commit of a write loses its marks. With your own transaction or with sqlx, call this
+    /// with the write's grant after such an error.
+    ///
     /// # Errors
     /// Returns [`GuardError`] if the store fails. The marks may not have been raised.
     pub async fn observe_in<S: Transaction>(

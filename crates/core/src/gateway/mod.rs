@@ -2,6 +2,9 @@
 //!
 //! A proxy cannot stop a write in flight, so the cluster makes the next writer wait: nothing starts while an
 //! overlapping operation is running or unknown.
+//!
+//! `transparent` adds automatic leases, settling and the check for lost updates, and `undo` derives the undo of an
+//! object from its recorded writes.
 mod attempts;
 mod claim;
 pub(crate) mod command;

@@ -1,6 +1,17 @@
 //! The proxy through which `ringfence exec` sends a command's requests to the gateway.
 //!
 //! It decrypts only connections to an upstream's hosts. Everything else passes as it would without the proxy.
+//!
+//! ```text
+//! proxy::Shared::dispatch                check the client's password or user, and look at the host
+//!   ├─ passage                           another host, or the user `tunnel`: relay it, through the user's own proxy
+//!   └─ Shared::intercept                 an upstream: accept TLS with a certificate from proxy::authority
+//!        └─ Shared::forward              buffer the body, and send it to the gateway as the run
+//!             ├─ Shared::await_decision  approval is pending: poll the operation, and then send the request again
+//!             ├─ pushes::respond         tell git itself that its push is held
+//!             ├─ Shared::pass_on         a request that only shares its host with an upstream: send it there
+//!             └─ Shared::keep_lock       renew a Terraform lock while the process that took it runs
+//! ```
 mod approvals;
 mod authority;
 mod egress;

@@ -34,6 +34,9 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 /// A tower layer that guards the routes it wraps. See the [module documentation](super).
+///
+/// If a route declares no action, the layer cannot tell whether another has the same one. Its requests for approval
+/// then always name the route, and it also accepts an approval that names none.
 #[derive(Debug, Clone)]
 pub struct GuardLayer {
     guard: Guard,

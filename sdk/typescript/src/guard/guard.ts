@@ -83,6 +83,10 @@ export class Guard {
   /**
    * Returns the database for a handler: the guard's transaction during an agent's write, and otherwise `usual`.
    *
+   * In an agent's write, the handler's transactions share one connection. If they overlap, they commit together, so run
+   * those with different settings one after the other. A commit fails the write if another transaction stays open and
+   * silent for 5 s, unless the route is `atomic`. `SET LOCAL ROLE` lasts until the end of the transaction that sets it.
+   *
    * @param request - The request that the handler was given, or Hono's context.
    * @param usual - The application's pool or client of `pg`, or its Sequelize. A single client needs the option
    * `prepare`. With Sequelize, pass a transaction of the result to each call of a model.

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 declare_facts! {
     routes {
+        // The `ID` parameter of a save.
         LockId = "lock_id",
     }
 }

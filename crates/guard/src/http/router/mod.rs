@@ -210,6 +210,22 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
     /// let app: GuardedRouter = GuardedRouter::new().effect(Method::POST, "/orders/{id}/shipment", ship, Courier);
     /// ```
     ///
+    /// # Special cases
+    ///
+    /// - The effect counts as an `edit` of the route's resource even if the handler changes none of its rows. So the rules
+    ///   on that action apply, and other agents must read the resource again.
+    /// - If the route is not below a [`direct`](Self::direct) read, only the rows that the handler changes are checked
+    ///   against the agent's reads. All requests then share one resource, so agents' effects take turns.
+    /// - An agent's retry after the deadline needs a current lease, but no new read or approval.
+    /// - A person can edit the resource during the call. Both that edit and the outcome are saved.
+    /// - No rule or summary applies to [`Effect::record`]. If it changes a resource that it may not, or updates a table
+    ///   that is not protected, an agent's outcome stays unknown, and the log says why.
+    /// - If a person's effect fails or is interrupted, the handler's rows stay, and the guard has no record from which to
+    ///   continue. Find such effects by a state in those rows. The error in the log has the stable key, but a crash leaves
+    ///   none, so also give the provider a reference of your own.
+    /// - The plan is stored unencrypted until the effect has an outcome, so keep credentials out of it. A retry can reach
+    ///   a newer version of your service, which must still be able to deserialize it.
+    ///
     /// # Panics
     /// If the effect's deadline is below a millisecond or above a day.
     #[track_caller]

@@ -366,6 +366,9 @@ class Guard:
         the rollback. Uncommitted work on `db` commits with a successful write, and is otherwise rolled back.
 
         With `commit=False`, `db` must be in a transaction, which you commit before sending the response.
+
+        This cannot see whether another route has the same action. So a request for approval always names the
+        route, and an approval that names none is accepted too.
         """
         return run_blocking(self._execute(adapt(db, is_async=False), route, request, handler, commit))
 

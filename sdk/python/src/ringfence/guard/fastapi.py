@@ -42,6 +42,9 @@ def guarded(
     The function needs a dependency that supplies its connection or session, which the guard commits before it
     responds. If a service holds the session, `database` names the dependency that opens it. The function also
     needs a parameter of type `Write`, unless it is `protected`. `options` are those of `Route`.
+
+    A header or cookie that only an entry of `dependencies=[…]` declares counts as the caller's credential if
+    its last word is `token`, `secret` or `signature`. It is then not in the command.
     """
     route = Route(resource, action, **options)
     return lambda handler: Decorated(guard, route, handler, database).as_function()

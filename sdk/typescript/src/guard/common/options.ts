@@ -26,7 +26,8 @@ export interface GuardOptions extends Partial<RecordSettings> {
   unguarded?: string[];
   /**
    * Runs first in each transaction of an agent's write, before the guard reads a row. Use it for local settings,
-   * such as a tenant. It also runs for rejections and replays, so it must not write.
+   * such as a tenant. It also runs for rejections and replays, so it must not write. A local setting ends with a
+   * real commit, so this runs again after each. It does not run for `routes.etag`, which precedes authentication.
    */
   prepare?(this: void, db: ClientBase, request: unknown): unknown;
   /** Saved keys. They pin the cluster, and let the service start while it is unreachable or without a token. */

@@ -49,6 +49,9 @@ class ProtectedModels:
         If the connection has a `schema_translate_map`, this also protects the tables to which that leads.
         Their resources include the schema, as in `shop/acme/products/7`.
 
+        Before Alembic 1.18, autogenerate with `include_schemas=True` needs an `include_name` function that
+        leaves out the schema `ringfence`.
+
         Raises:
             ConfigurationError: A table cannot be protected, or its resources would get other names.
         """
