@@ -2,7 +2,7 @@
 use super::{app::App, write_grant::WriteGrant};
 use ringfence_core::{Now, PolicyEvaluator, RuleExtent, State, outcome::GrantedLease};
 use ringfence_protocol::{
-    Action, LeaseId,
+    LeaseId,
     api::{Lease, Policies},
     claims::GrantPayload,
 };
@@ -11,16 +11,19 @@ use std::borrow::Cow;
 /// Precedes any clock and leeway. It is not 0, which some JWT libraries take for a missing claim.
 const FROZEN_EXPIRY: u64 = 1;
 
-/// A lease and, for each write set entry, the actions that require approval. The list is empty if none do.
+/// A lease whose grant is to be signed.
 #[derive(Debug)]
 pub(crate) struct GrantInput {
     pub(crate) granted: GrantedLease,
-    pub(crate) wanted: Vec<Vec<Action>>,
     /// Set for the grant of one gateway write.
     pub(crate) of_write: Option<WriteGrant>,
 }
 
 impl GrantInput {
+    pub(crate) const fn new(granted: GrantedLease) -> Self {
+        Self { granted, of_write: None }
+    }
+
     /// Returns the lease as a response shows it. Only its grant has a job's private scope.
     pub(crate) fn into_lease(self) -> Lease {
         let mut lease = self.granted.lease;
@@ -31,20 +34,20 @@ impl GrantInput {
     /// Makes this the grant of one gateway write.
     pub(crate) fn for_write(mut self, of_write: Option<WriteGrant>) -> Self {
         if let Some(policies) = of_write.as_ref().and_then(WriteGrant::policies) {
-            self.wanted = PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
+            self.granted.required_approvals =
+                PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
         }
         Self { of_write, ..self }
     }
 
     /// Reads a lease and its approval requirements from the state.
     pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
-        let granted = state.granted(lease, now)?;
-        Some(Self { wanted: state.required_approvals(&granted), granted, of_write: None })
+        state.granted(lease, now).map(Self::new)
     }
 
     /// Adds the actions that require approval, and the rules that a guard applies.
     pub(super) fn add_policy(&self, app: &App, claims: &mut GrantPayload) {
-        // The policies can have changed since `wanted` was decided. The grant must be no laxer than the version it names.
+        // The policies can have changed since the lease was read. The grant must be no laxer than the version it names.
         let (version, current) = app.consensus.read(|state, _| {
             let approvals =
                 |policies| PolicyEvaluator(policies).required_approvals(&self.granted.lease.write_set);
@@ -54,14 +57,14 @@ impl GrantInput {
             )
         });
         claims.policy = version;
-        for wanted in [&self.wanted, &current] {
+        for wanted in [&self.granted.required_approvals, &current] {
             for (scope, actions) in claims.base.scopes.iter_mut().zip(wanted) {
                 let further =
                     Vec::from_iter(actions.iter().filter(|action| !scope.apr.contains(action)).cloned());
                 scope.apr.extend(further);
             }
         }
-        claims.denials = !self.wanted.is_empty() || !current.is_empty();
+        claims.denials = !self.granted.required_approvals.is_empty() || !current.is_empty();
         self.set_rules(app, claims, RuleExtent::Complete);
     }
 

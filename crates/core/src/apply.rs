@@ -2,7 +2,8 @@
 use crate::{
     access::{RequestContext, done, runs::RunRequest, tokens::TokenRequest},
     command::{ClientRequest, Command, Genesis, Request, RequestKind},
-    fields::check_range,
+    fields::{check_range, invalid},
+    job::state::private_scopes::is_private,
     lease::command::LeaseRequest,
     limits,
     outcome::{Outcome, Refusal, Reply, Success},
@@ -159,5 +160,17 @@ impl State {
                 Ok(empty_reply())
             }
         }
+    }
+
+    /// Rejects a request for the scopes that the cluster itself adds to the leases of jobs.
+    fn check_reserved_scopes(&self, request: &RequestKind) -> Result<(), Refusal> {
+        let mut entries = request.write_set().iter().chain(request.pool());
+        if self.features().has_private_scopes() && entries.any(|entry| is_private(&entry.scope)) {
+            return Err(invalid(
+                "write_set",
+                "the scopes under `ringfence-job/` are reserved; use another name",
+            ));
+        }
+        Ok(())
     }
 }

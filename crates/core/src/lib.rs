@@ -24,6 +24,7 @@ extern crate alloc;
 
 mod access;
 mod apply;
+mod capacity;
 mod collections;
 pub mod command;
 mod fields;
@@ -56,6 +57,7 @@ pub use access::Subject;
 pub use access::command::{NewSession, SessionHash, SessionRequest};
 pub use access::identity::Identity;
 pub use access::sessions::{ActiveSession, person_token_hash};
+pub use capacity::SharedCapacity;
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
@@ -99,7 +101,6 @@ pub use outcome::{
 pub use overview::{Backlog, ScopeQuery};
 pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
-pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
 pub use state::Now;

@@ -168,7 +168,10 @@ impl State {
             group: false,
             held: holders().take(MAX_SCOPE_COUNT).count() as u64,
             waiting: queue.len() as u64,
-            holders: holders().take(MAX_LISTED).filter_map(|(_, id)| self.holder(scope, id, now)).collect(),
+            holders: holders()
+                .take(MAX_LISTED)
+                .filter_map(|(_, id)| self.lessor.holder(scope, id, now))
+                .collect(),
             waiters: waiters.collect(),
         }
     }

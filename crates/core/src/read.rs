@@ -15,7 +15,7 @@ use alloc::{boxed::Box, format, vec::Vec};
 use core::{iter::from_fn, ops::Bound};
 use ringfence_protocol::{
     Action, Fence, LeaseId, ResourceId, RunId, Scope, Tenant, TokenId,
-    api::{Holder, Lease, LeaseState, Resource, Run, RunState, Token, Verdict, Waiter},
+    api::{Lease, LeaseState, Resource, Run, RunState, Token, Verdict},
     problem::EndReason,
 };
 
@@ -77,7 +77,7 @@ impl State {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         let record = self.lessor.run(run).filter(|record| record.tenant == *tenant);
         let record = record.ok_or(Refusal::NotFound(ObjectKind::Run))?;
-        let mut view = self.run_view(run, now.log_ms).ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        let mut view = self.lessor.run_view(run, now.log_ms).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let mut entries = 0;
         let leases = record.leases.iter().filter_map(|lease| self.read_view(*lease, now));
         let leases = leases.take_while(|lease| {
@@ -120,7 +120,7 @@ impl State {
         } else {
             Box::new(candidates.range((start_after(after), Bound::Unbounded)))
         };
-        Ok(runs.filter(wanted).take(limit).filter_map(|run| self.run_view(*run, now.log_ms)).collect())
+        Ok(runs.filter(wanted).take(limit).filter_map(|run| self.lessor.run_view(*run, now.log_ms)).collect())
     }
 
     /// Returns a lease, including an ended one that is still retained.
@@ -275,47 +275,15 @@ impl State {
         let Some(record) = record else { return Ok(response) };
         let asked = resource.scope();
         for (scope, holders) in record.index.held().overlapping(&asked) {
-            response.holders.extend(holders.iter().filter_map(|(_, lease)| self.holder(scope, lease, now)));
+            response
+                .holders
+                .extend(holders.iter().filter_map(|(_, lease)| self.lessor.holder(scope, lease, now)));
         }
         let past = record.index.history().overlapping(&asked).map(|(_, past)| past.highest());
         response.highest_fence =
             past.chain(response.holders.iter().map(|holder| Some(holder.fence))).max().flatten();
-        response.waiting = self.waiting_for(tenant, record, &asked);
+        response.waiting = self.lessor.waiting_for(tenant, record, &asked);
         Ok(response)
-    }
-
-    /// Returns the waiters whose scopes or members cover a resource, in arrival order.
-    fn waiting_for(&self, tenant: &Tenant, record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
-        let waiter =
-            |lease, run, scope: &Scope, mode| Waiter { lease, run, scope: scope.clone(), mode, position: 0 };
-        let mut waiters = Vec::new();
-        for (scope, queue) in record.queues.overlapping(resource) {
-            waiters.extend(queue.iter().map(|(seq, mode, it)| (seq, waiter(it.lease, it.run, scope, mode))));
-        }
-        for (scope, queue) in self.lessor.member_queues(tenant, resource) {
-            waiters.extend(queue.iter().filter_map(|(seq, lease)| {
-                let record = self.lessor.waiter(*lease)?;
-                Some((*seq, waiter(*lease, record.run, scope, record.member(scope)?.mode)))
-            }));
-        }
-
-        waiters.sort_unstable_by_key(|(seq, _)| *seq);
-        (1..).zip(waiters).map(|(position, (_, waiter))| Waiter { position, ..waiter }).collect()
-    }
-
-    pub(crate) fn holder(&self, scope: &Scope, lease: LeaseId, now: Now) -> Option<Holder> {
-        let record = self.lessor.lease(lease)?;
-        let entry = record.write_set.iter().find(|entry| entry.scope == *scope)?;
-        Some(Holder {
-            lease,
-            run: record.run,
-            fence: record.fence,
-            scope: scope.clone(),
-            mode: entry.mode,
-            actions: entry.actions.clone(),
-            purpose: record.attributes.purpose.clone(),
-            expires_in_ms: record.deadline_ms.saturating_sub(now.log_ms),
-        })
     }
 
     /// Lists tokens in ID order. An admin sees its own tenant; the operator sees `tenant`, or all tenants if

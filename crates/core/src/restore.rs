@@ -8,10 +8,12 @@
 //! executed twice. Retired node IDs are cleared, because nodes of an earlier incarnation are rejected
 //! regardless of ID.
 use crate::{
+    access::state::Access,
     collections::OrdSet,
     limits,
     state::{ApplyContext, State},
     stored::text,
+    time::Deadlines,
 };
 use alloc::vec::Vec;
 use core::fmt;
@@ -111,7 +113,7 @@ impl State {
         (*self.access.sessions_mut(), self.webhook_cursors) = Default::default();
         self.keeping_run_names(|state| state.end_everything(restore.wall));
         if !restore.keep_tokens {
-            self.revoke_all_tokens();
+            self.access.revoke_all_tokens(self.log_ms, &mut self.deadlines);
         }
         Ok(self)
     }
@@ -202,15 +204,6 @@ impl State {
         self.restore_operations(&mut apply);
         self.restore_jobs();
     }
-
-    fn revoke_all_tokens(&mut self) {
-        let evict_at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
-        let good = self.access.tokens().iter().filter(|(_, record)| !record.revoked);
-        let good: Vec<TokenId> = good.map(|(id, _)| *id).collect();
-        for id in good {
-            self.access.revoke_token(id, evict_at_ms, &mut self.deadlines);
-        }
-    }
 }
 
 /// Returns a starting fence above all issued fences. Two restores of one backup at least a second apart get
@@ -266,5 +259,16 @@ impl crate::command::Genesis {
     #[must_use]
     pub const fn is_restored(&self) -> bool {
         self.began_at().unix_ms().abs_diff(self.founded_at().unix_ms()) > 100
+    }
+}
+
+impl Access {
+    fn revoke_all_tokens(&mut self, log_ms: u64, deadlines: &mut Deadlines) {
+        let evict_at_ms = log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+        let good = self.tokens().iter().filter(|(_, record)| !record.revoked);
+        let good: Vec<TokenId> = good.map(|(id, _)| *id).collect();
+        for id in good {
+            self.revoke_token(id, evict_at_ms, deadlines);
+        }
     }
 }

@@ -139,7 +139,7 @@ impl State {
         ends.into_iter()
             .chain(self.lessor.has_backlog().then_some(self.log_ms))
             .chain(self.lessor.next_eviction_ms())
-            .chain(self.next_job_deadline_ms())
+            .chain(self.jobs.next_deadline_ms(self.features(), self.log_ms))
             .chain(self.access.next_eviction_ms())
             .chain(self.gateway.calls().next_deadline().map(|(at, _)| at))
             .chain(self.operations.next_timer_ms())

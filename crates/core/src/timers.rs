@@ -3,10 +3,12 @@
 //! Deadlines are part of the state and are removed atomically with the expiry, so an expiry cannot be lost.
 //! (etcd once dequeued a lease before its revocation succeeded, and the lease never expired.)
 use crate::{
+    access::state::Access,
     limits,
     state::{ApplyContext, State},
     stored::digest::KeyId,
-    time::Timer,
+    time::{Deadlines, Timer},
+    upgrade::Features,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -76,7 +78,13 @@ impl State {
         {
             left -= 1;
             if let Some(key) = self.evict_lease(lease) {
-                self.compact_key(key, until_ms);
+                self.access.compact_lease_key(
+                    key,
+                    until_ms,
+                    self.features(),
+                    self.log_ms,
+                    &mut self.deadlines,
+                );
             }
         }
         while left > 0
@@ -149,15 +157,6 @@ impl State {
         self.access.record_lease_end(key, lease, reason).then_some(key)
     }
 
-    /// Moves the key of an evicted lease to a generation, unless it would make that generation last longer than usual.
-    fn compact_key(&mut self, key: KeyId, until_ms: u64) {
-        if self.features().compacts_lease_keys()
-            && (self.log_ms..=self.log_ms.saturating_add(limits::LEASE_RETENTION_MS)).contains(&until_ms)
-        {
-            self.access.compact_key(key, until_ms, self.log_ms, &mut self.deadlines);
-        }
-    }
-
     pub(crate) fn evict_run(&mut self, run: RunId) {
         self.jobs.evict_run(run);
         self.lessor.evict_run(run);
@@ -166,6 +165,24 @@ impl State {
     fn evict_token(&mut self, token: TokenId) {
         if let Some(tenant) = self.access.evict_token(token) {
             self.lessor.tokens_mut(&tenant).remove(&token);
+        }
+    }
+}
+
+impl Access {
+    /// Moves the key of an evicted lease to a generation, unless it would make that generation last longer than usual.
+    fn compact_lease_key(
+        &mut self,
+        key: KeyId,
+        until_ms: u64,
+        features: Features,
+        log_ms: u64,
+        deadlines: &mut Deadlines,
+    ) {
+        if features.compacts_lease_keys()
+            && (log_ms..=log_ms.saturating_add(limits::LEASE_RETENTION_MS)).contains(&until_ms)
+        {
+            self.compact_key(key, until_ms, log_ms, deadlines);
         }
     }
 }

@@ -159,16 +159,8 @@ pub fn lease_of(reply: Reply) -> Lease {
     match reply {
         Reply::Lease(granted) => granted.lease,
         Reply::Waiting(waiting) => waiting.lease,
-        Reply::Operation(reply) => match *reply {
-            OperationReply::Lease(granted, _) => granted.lease,
-            other @ (OperationReply::Operation(_)
-            | OperationReply::Archived(_)
-            | OperationReply::Approval(_)
-            | OperationReply::Policies(..)) => {
-                panic!("no lease: {other:?}")
-            }
-        },
         other @ (Reply::Nothing
+        | Reply::Operation(_)
         | Reply::Run(_)
         | Reply::Renewals(_)
         | Reply::Beats(_)

@@ -121,7 +121,7 @@ fn is_reused(reply: &Reply) -> bool {
     let outcome = match &**reply {
         OperationReply::Operation(operation) => operation.outcome,
         OperationReply::Archived(archived) => archived.outcome,
-        OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..) => None,
+        OperationReply::Approval(_) | OperationReply::Policies(..) => None,
     };
     outcome == Some(ClaimOutcome::Reused)
 }
@@ -186,7 +186,6 @@ impl ReplySummary {
                 ..Self::default()
             },
             OperationReply::Policies(version, _) => Self { version: Some(*version), ..Self::default() },
-            OperationReply::Lease(granted, _) => Self::of_lease(granted),
         }
     }
 }

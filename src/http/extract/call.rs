@@ -255,8 +255,7 @@ impl Call {
         self.entry.progress.mark_proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
         let done = reply.map_err(|refusal| self.refused(refusal).at(index))?;
-        if matches!(&done.reply, Reply::Operation(reply) if matches!(**reply, ringfence_core::OperationReply::Lease(..)))
-        {
+        if matches!(&done.reply, Reply::Lease(granted) if !granted.required_approvals.is_empty()) {
             // The grant's approval rules are read from the local state, which must not be older than the lease.
             self.app.consensus.wait_applied(index).await.map_err(|_| crate::raft::Unavailable::Uncertain)?;
         }

@@ -66,24 +66,24 @@ pub(crate) async fn acquire(
     let written = call.write(operation).await;
     attachment.iter_mut().for_each(WaiterHandle::mark_responded);
     let WriteOutcome { reply, index, replayed } = written?;
-    match grantable(reply) {
-        Ok(grantable) => {
-            let lease = signing::with_grant(&call, grantable)?;
+    match reply {
+        Reply::Lease(granted) => {
+            let lease = signing::with_grant(&call, GrantInput::new(*granted))?;
             Ok(WaitResult { lease, index }.created(replayed))
         }
-        Err(Reply::Waiting(waiting)) if call.prefers_async() || call.polls_in_batches => {
+        Reply::Waiting(waiting) if call.prefers_async() || call.polls_in_batches => {
             if call.polls_in_batches {
                 waiting::expect_batched_poll(&call, waiting.lease.id);
             }
             let location = format!("/v1/leases/{}", waiting.lease.id);
             Ok(ApiResponse::ok(waiting.lease, index).pending_at(location).replayed(replayed))
         }
-        Err(Reply::Waiting(waiting)) => {
+        Reply::Waiting(waiting) => {
             Ok(Box::pin(waiting::for_grant(&call, *waiting, index, wait_ms, attachment))
                 .await?
                 .created(replayed))
         }
-        Err(other) => Err(ApiError::unexpected(&other)),
+        other => Err(ApiError::unexpected(&other)),
     }
 }
 
@@ -208,12 +208,6 @@ pub(crate) async fn cancel(
 
 pub(crate) fn granted_of(written: WriteOutcome) -> Result<(GrantInput, u64, Option<bool>), ApiError> {
     let WriteOutcome { reply, index, replayed } = written;
-    grantable(reply)
-        .map(|grantable| (grantable, index, replayed))
-        .map_err(|other| ApiError::unexpected(&other))
-}
-
-/// Extracts the lease from a state machine reply. Returns any other reply as the error.
-fn grantable(reply: Reply) -> Result<GrantInput, Reply> {
-    reply.into_lease().map(|(granted, wanted)| GrantInput { granted, wanted, of_write: None })
+    let Reply::Lease(granted) = reply else { return Err(ApiError::unexpected(&reply)) };
+    Ok((GrantInput::new(*granted), index, replayed))
 }

@@ -309,7 +309,7 @@ async fn write(call: &Call, request: OperationRequest) -> Result<ApiResponse<api
         OperationReply::Archived(place) => {
             archive::read(call, place).await.map_err(|failure| failure.applied(Applied::Unknown))?
         }
-        other @ (OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..)) => {
+        other @ (OperationReply::Approval(_) | OperationReply::Policies(..)) => {
             return Err(ApiError::unexpected(&Reply::Operation(Box::new(other))));
         }
     };

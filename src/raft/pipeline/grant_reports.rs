@@ -70,7 +70,7 @@ fn report(state: &State, index: u64, lease: LeaseId, follower: &FollowUp) {
     // A grant with rules is signed from the follower's own state, so the follower must apply the entry first.
     let has_no_rules = |granted: &GrantedLease| {
         let policies = state.policies(&granted.tenant);
-        state.required_approvals(granted).is_empty()
+        granted.required_approvals.is_empty()
             && policies.is_none_or(|policies| {
                 let write_set = &granted.lease.write_set;
                 state.rules_of_grant(policies, write_set, RuleExtent::Complete) == RulesOfGrant::default()

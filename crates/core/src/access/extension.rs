@@ -9,7 +9,7 @@ use crate::{
     outcome::{Refusal, Success},
     state::State,
 };
-use alloc::{format, vec::Vec};
+use alloc::format;
 use ringfence_protocol::{RunId, api::RunState};
 
 impl State {
@@ -43,27 +43,9 @@ impl State {
         }
 
         for run in [run].into_iter().chain(worker) {
-            self.postpone_end(run, by_ms);
+            self.lessor.postpone_run_end(run, by_ms, self.log_ms, &mut self.deadlines);
         }
         self.record_key(context, &owner, RecordedResult::Run(run));
         Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
-    }
-
-    /// Moves the end of an active run, and of the leases that it has cut short.
-    fn postpone_end(&mut self, run: RunId, by_ms: u64) {
-        let Some(record) = self.lessor.run(run) else { return };
-        let leases = record.leases.iter().filter_map(|lease| Some((*lease, self.lessor.lease(*lease)?)));
-        let cut_short: Vec<_> = leases
-            .filter(|(_, lease)| lease.deadline_ms == record.deadline_ms)
-            .map(|(id, lease)| (id, u64::from(lease.ttl_ms)))
-            .collect();
-        self.lessor.set_run_deadline(run, record.deadline_ms.saturating_add(by_ms), &mut self.deadlines);
-
-        for (lease, ttl_ms) in cut_short {
-            // An automatic lease must last until its write releases it.
-            let longest_write_ms = limits::GATEWAY_ATTEMPT_MS.end() + limits::SETTLE_MS.end();
-            let ms = if self.lessor.is_automatic(lease) { longest_write_ms } else { ttl_ms };
-            self.lessor.extend_lease(lease, ms, self.log_ms, &mut self.deadlines);
-        }
     }
 }

@@ -213,7 +213,7 @@ impl State {
                     Refusal::FingerprintConflict
                 });
             }
-            if self.is_operation_key(owner, id) {
+            if self.operations.is_operation_key(owner, id, self.log_ms) {
                 return Err(Refusal::FingerprintConflict);
             }
             return self.check_key_capacity(context).map(|()| None);
@@ -227,7 +227,9 @@ impl State {
             RecordedResult::Canceled => return Err(Refusal::Canceled),
             RecordedResult::Lease(lease) if self.lessor.is_waiting(lease) => {
                 self.keep_waiter_alive(lease, self.log_ms);
-                self.waiting_reply(lease, context.wall).ok_or(Refusal::NotFound(ObjectKind::Lease))?
+                self.lessor
+                    .waiting_reply(lease, context.wall, self.log_ms)
+                    .ok_or(Refusal::NotFound(ObjectKind::Lease))?
             }
             RecordedResult::Lease(lease) => {
                 let record = self.lessor.lease(lease).ok_or(Refusal::NotFound(ObjectKind::Lease))?;
@@ -264,7 +266,7 @@ impl State {
             let at = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
             self.deadlines.insert((at, Timer::ForgetKey(id)));
             if let RecordedResult::Operation(operation) = made {
-                self.track_request(operation, id, at);
+                self.operations.track_keyed_request(operation, id, at, self.features());
             }
         }
         Some(id)

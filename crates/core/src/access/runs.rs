@@ -13,7 +13,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
 use ringfence_protocol::{
     Principal, Reason, RunId, Scope, Tenant, Timestamp,
-    api::{Authority, Run, RunState},
+    api::{Authority, RunState},
     name::LabelKey,
     problem::EndReason,
 };
@@ -44,13 +44,13 @@ impl State {
             return Err(Refusal::Unauthenticated);
         };
         let id = request.id;
-        self.may_create_run(&tenant, id)?;
+        self.lessor.may_create_run(&tenant, id)?;
         // An admin creates a run only for break-glass, which must not wait.
         let admission =
             if context.subject.caller == crate::permission::Caller::Role(ringfence_protocol::Role::Admin) {
                 None
             } else {
-                self.admission_timeout_ms(&tenant, &created_by, id)?
+                self.operations.admission_timeout_ms(&tenant, &created_by, id, self.features())?
             };
         self.insert_run((tenant, created_by), request, admission.is_some(), context.wall);
         if let Some(timeout_ms) = admission {
@@ -58,19 +58,6 @@ impl State {
         }
         self.record_key(context, &owner, RecordedResult::Run(id));
         Ok(self.run_reply(id).map(done).expect("the run was just created"))
-    }
-
-    pub(crate) fn may_create_run(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
-        if self.lessor.runs().contains_key(&id) {
-            return Err(Refusal::IdTaken);
-        }
-        if self.lessor.tenant(tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT)
-        {
-            return Err(Refusal::LimitExceeded(
-                format!("{} active runs per tenant; end unused runs", limits::MAX_RUNS_PER_TENANT).into(),
-            ));
-        }
-        Ok(())
     }
 
     pub(crate) fn insert_run(
@@ -205,23 +192,8 @@ impl State {
         }
     }
 
-    pub(crate) fn run_view(&self, run: RunId, log_ms: u64) -> Option<Run> {
-        let record = self.lessor.run(run)?;
-        let active = record.state == RunState::Active;
-        let (tenant, name) = (record.tenant.clone(), record.name.clone());
-        let mut view = Run::new(run, tenant, name, record.created_by.clone(), record.created_at);
-        view.labels = record.labels.clone();
-        view.allow = record.allow.as_ref().map(|scopes| scopes.to_vec());
-        view.authority = record.authority;
-        view.state = record.state;
-        view.expires_at = record.expires_at;
-        view.expires_in_ms = if active { record.deadline_ms.saturating_sub(log_ms) } else { 0 };
-        view.reason = record.reason.clone();
-        Some(view)
-    }
-
     pub(crate) fn run_reply(&self, run: RunId) -> Option<Reply> {
-        self.run_view(run, self.log_ms).map(|run| Reply::Run(Box::new(run)))
+        self.lessor.run_view(run, self.log_ms).map(|run| Reply::Run(Box::new(run)))
     }
 }
 

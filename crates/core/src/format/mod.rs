@@ -5,6 +5,7 @@
 //! is used. `docs/reference/formats.md` explains how to add a field or a command.
 mod chunks;
 mod commands;
+mod replies;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -38,7 +38,7 @@ impl State {
             return;
         }
         let Some(operation) = self.operations.get(id).filter(|it| it.has_not_begun()) else { return };
-        let Some(freeze) = self.freeze_of_operation(operation).map(|it| it.reason.clone()) else { return };
+        let Some(freeze) = self.freezes.of_operation(operation).map(|it| it.reason.clone()) else { return };
 
         let mut operation = operation.as_ref().clone();
         let superseded =
@@ -54,7 +54,7 @@ impl State {
         for operation in self.operations.listed(index, None).cloned().collect::<Vec<_>>() {
             if let Some(approval) = operation.approval
                 && self.operations.approval(approval).is_some_and(|it| it.state == ApprovalState::Superseded)
-                && self.freeze_of_operation(&operation).is_none()
+                && self.freezes.of_operation(&operation).is_none()
             {
                 let within_ms = self.requirements_of(&operation).map_or(0, |it| it.approve_within_ms);
                 self.operations.schedule_cancellation(

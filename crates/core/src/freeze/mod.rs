@@ -15,6 +15,7 @@ use ringfence_protocol::{
     LeaseId, ResourceId, Scope, Tenant,
     api::{Freeze, FreezeStatus, MAX_FREEZES, Operation, PolicyChange, SetFreeze, WriteSetEntry},
 };
+use state::Freezes;
 
 fn written<'a>(entries: impl Iterator<Item = &'a WriteSetEntry>) -> impl Iterator<Item = &'a Scope> {
     entries.filter(|entry| entry.mode.may_write()).map(|entry| &entry.scope)
@@ -65,22 +66,9 @@ impl State {
         self.freeze_of(&record.tenant, &record.write_set)
     }
 
-    /// Returns the freeze that has no scope.
-    pub(crate) fn freeze_of_tenant(&self, tenant: &Tenant) -> Option<&Freeze> {
-        self.freezes(tenant).iter().find(|freeze| freeze.scope.is_none())
-    }
-
-    /// Returns the freeze of any resource that an operation can change.
-    pub(crate) fn freeze_of_operation(&self, operation: &Operation) -> Option<&Freeze> {
-        self.freezes(&operation.tenant).iter().find(|freeze| {
-            let own: Vec<_> = operation.resources().map(ResourceId::scope).collect();
-            freeze.stops(own.iter().chain(&operation.covers))
-        })
-    }
-
     /// Rejects an attempt at an operation during a freeze of its resources or its lease.
     pub(crate) fn check_may_write(&self, operation: &Operation, lease: LeaseId) -> Result<(), Refusal> {
-        check_unfrozen(self.freeze_of_operation(operation).or_else(|| self.freeze_of_lease(lease)))
+        check_unfrozen(self.freezes.of_operation(operation).or_else(|| self.freeze_of_lease(lease)))
     }
 
     /// Returns the state of the policies and the freezes that targets need.
@@ -151,5 +139,20 @@ impl State {
         if self.freezes(tenant).len() < count {
             self.await_new_requests(tenant);
         }
+    }
+}
+
+impl Freezes {
+    /// Returns the freeze that has no scope.
+    pub(crate) fn of_tenant(&self, tenant: &Tenant) -> Option<&Freeze> {
+        self.of(tenant).iter().find(|freeze| freeze.scope.is_none())
+    }
+
+    /// Returns the freeze of any resource that an operation can change.
+    pub(crate) fn of_operation(&self, operation: &Operation) -> Option<&Freeze> {
+        self.of(&operation.tenant).iter().find(|freeze| {
+            let own: Vec<_> = operation.resources().map(ResourceId::scope).collect();
+            freeze.stops(own.iter().chain(&operation.covers))
+        })
     }
 }

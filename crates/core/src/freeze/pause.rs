@@ -28,7 +28,7 @@ impl State {
         for &run in &runs {
             let Some(record) = self.lessor.run(run) else { continue };
             waiters.extend(record.waiting.iter().filter_map(|id| Some((self.lessor.waiter(*id)?.seq, *id))));
-            if self.freeze_of_tenant(tenant).is_some()
+            if self.freezes.of_tenant(tenant).is_some()
                 || record.leases.iter().any(|lease| self.freeze_of_lease(*lease).is_some())
             {
                 self.pause_run(run);
@@ -43,7 +43,7 @@ impl State {
 
     /// Pauses a new run if its whole tenant is frozen.
     pub(crate) fn pause_frozen_run(&mut self, run: RunId) {
-        if self.lessor.run(run).is_some_and(|record| self.freeze_of_tenant(&record.tenant).is_some()) {
+        if self.lessor.run(run).is_some_and(|record| self.freezes.of_tenant(&record.tenant).is_some()) {
             self.pause_run(run);
         }
     }

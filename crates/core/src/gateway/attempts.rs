@@ -1,15 +1,16 @@
 //! Attempts to send a gateway operation: start, resend, report and deadline.
 use super::{
     ordering::in_progress,
-    results::reply,
+    results::{keep_unconfirmed, reply},
     state::{Gateway, transparent_writes::WriteRecord},
 };
 use crate::{
     access::RequestContext,
     limits,
-    operation::approval::reason,
+    operation::{approval::reason, lifecycle::set_cause, state::Operations},
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{ApplyContext, State},
+    upgrade::Features,
 };
 use alloc::format;
 use ringfence_protocol::{
@@ -80,7 +81,9 @@ impl State {
                 return Err(in_progress(&operation));
             }
             let begun = self.begin_attempt(context, operation, start, None, apply);
-            begun.inspect_err(|refusal| self.note_stale_version(start.operation, refusal))?;
+            begun.inspect_err(|refusal| {
+                self.operations.note_stale_version(start.operation, refusal, self.features());
+            })?;
         }
         Ok(Success { replayed, ..reply(self.attempt_status(start.operation, true, apply.wall)) })
     }
@@ -115,18 +118,6 @@ impl State {
             return Ok(claimed);
         }
         Ok(Success { replayed: id != ids.0, ..reply(self.attempt_status(id, true, apply.wall)) })
-    }
-
-    /// Records on a queued operation why it did not start, unless the cause passes by itself.
-    fn note_stale_version(&mut self, id: OperationId, refusal: &Refusal) {
-        if matches!(refusal, Refusal::Operation(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
-            && self.features().explains_queued_writes()
-            && let Some(operation) = self.operations.get(id).filter(|operation| operation.has_not_begun())
-        {
-            let mut operation = operation.as_ref().clone();
-            self.set_cause(&mut operation, Cause::VersionChanged);
-            self.operations.put(operation);
-        }
     }
 
     /// Starts an attempt under `lease`, or under a covering lease that the run has acquired itself.
@@ -204,7 +195,7 @@ impl State {
         let run = context.subject.run.filter(|_| operation.other_resources.is_empty());
         let run = run.ok_or_else(|| Refusal::OutOfScope(resource.clone()))?;
         let needs_subtree = self.gateway.call(operation.id).is_some_and(|call| call.needs_subtree);
-        let (lease, mode) = self.covering_lease(tenant, run, resource, action, needs_subtree)?;
+        let (lease, mode) = self.lessor.covering_lease(tenant, run, resource, action, needs_subtree)?;
         if start.needs_exclusive && mode != Mode::Exclusive {
             return Err(OperationRefusal::VersionRequired(resource.clone()).into());
         }
@@ -219,7 +210,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let (id, tenant) = (report.operation, context.subject.tenant()?);
         // A report after `resolve` changes nothing, but the audit journal records it.
-        if self.archived_state(tenant, id).is_some() {
+        if self.operations.archived_state(tenant, id, self.log_ms).is_some() {
             return Ok(Success { replayed: true, ..reply(GatewayStatus::default()) });
         }
         let mut operation = self.operation_of(&context.subject, id)?.as_ref().clone();
@@ -265,8 +256,8 @@ impl State {
                 self.requeue(operation, apply);
             }
             _ if is_latest => {
-                self.explain_unknown(&mut operation, &report.result);
-                self.keep_unconfirmed(&mut operation, report.result);
+                explain_unknown(&mut operation, &report.result, self.features());
+                keep_unconfirmed(&mut operation, report.result, self.features());
                 operation.state = Unknown;
                 self.store_operation(operation, apply);
                 if was_sending && was_unknown {
@@ -283,14 +274,6 @@ impl State {
             version: Some(self.current_tag(tenant, &resource)),
             ..self.status_of(id, apply.wall)
         }))
-    }
-
-    fn explain_unknown(&self, operation: &mut Operation, result: &OperationResult) {
-        let body = result.body.as_ref().filter(|_| self.features().stores_response_details());
-        match body.and_then(|body| body.value()[CAUSE].as_str().map(reason)) {
-            Some(reported) => operation.set_detail(reported),
-            None => self.set_cause(operation, Cause::Inconclusive(result.status)),
-        }
     }
 
     /// Returns an operation that had no effect to the queue, with its approval and its version still valid.
@@ -312,23 +295,6 @@ impl State {
         });
     }
 
-    /// Updates versions and deadlines when an operation changes state, whatever caused it.
-    pub(crate) fn track_gateway_call(&mut self, operation: &Operation, before: Option<OperationState>) {
-        if !self.is_gateway_call(operation.id) {
-            return;
-        }
-        if operation.state == Running || matches!(before, Some(Running | Unknown)) {
-            self.gateway.advance_versions(operation);
-        }
-        if operation.state.is_terminal() {
-            self.gateway.calls_mut().remove(operation.id);
-        } else {
-            let deadline_ms = (operation.state == Queued)
-                .then_some(self.log_ms.saturating_add(limits::RECORD_RETENTION_MS));
-            self.gateway.calls_mut().update(operation.id, |call| call.deadline_ms = deadline_ms);
-        }
-    }
-
     pub(crate) fn expire_gateway_calls(&mut self, apply: &mut ApplyContext) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             let Some((_, id)) = self.gateway.calls().next_deadline().filter(|(at, _)| *at <= self.log_ms)
@@ -342,7 +308,7 @@ impl State {
             if operation.state == Running {
                 let mut operation = operation;
                 operation.state = Unknown;
-                self.set_cause(&mut operation, Cause::NoReport);
+                set_cause(&mut operation, Cause::NoReport, self.features());
                 self.store_operation(operation, apply);
             } else if operation.is_settled {
                 self.archive_settled(id, apply);
@@ -360,5 +326,44 @@ impl Gateway {
         operation
             .resources()
             .for_each(|resource| self.versions_mut().advance(&operation.tenant, resource, creates));
+    }
+
+    /// Updates versions and deadlines when an operation changes state, whatever caused it.
+    pub(crate) fn track_call(&mut self, operation: &Operation, before: Option<OperationState>, log_ms: u64) {
+        if !self.is_call(operation.id) {
+            return;
+        }
+        if operation.state == Running || matches!(before, Some(Running | Unknown)) {
+            self.advance_versions(operation);
+        }
+        if operation.state.is_terminal() {
+            self.calls_mut().remove(operation.id);
+        } else {
+            let deadline_ms =
+                (operation.state == Queued).then_some(log_ms.saturating_add(limits::RECORD_RETENTION_MS));
+            self.calls_mut().update(operation.id, |call| call.deadline_ms = deadline_ms);
+        }
+    }
+}
+
+fn explain_unknown(operation: &mut Operation, result: &OperationResult, features: Features) {
+    let body = result.body.as_ref().filter(|_| features.stores_response_details());
+    match body.and_then(|body| body.value()[CAUSE].as_str().map(reason)) {
+        Some(reported) => operation.set_detail(reported),
+        None => set_cause(operation, Cause::Inconclusive(result.status), features),
+    }
+}
+
+impl Operations {
+    /// Records on a queued operation why it did not start, unless the cause passes by itself.
+    fn note_stale_version(&mut self, id: OperationId, refusal: &Refusal, features: Features) {
+        if matches!(refusal, Refusal::Operation(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
+            && features.explains_queued_writes()
+            && let Some(operation) = self.get(id).filter(|operation| operation.has_not_begun())
+        {
+            let mut operation = operation.as_ref().clone();
+            set_cause(&mut operation, Cause::VersionChanged, features);
+            self.put(operation);
+        }
     }
 }

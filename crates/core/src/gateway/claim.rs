@@ -3,13 +3,14 @@ use super::{keys::has_same_details, results::reply, state::calls::CallRecord};
 use crate::{
     access::{RequestContext, Subject, owner_of},
     command::RequestKey,
-    operation::{claim::Claim, policy::requirements::Requirements},
+    operation::{claim::Claim, policy::requirements::Requirements, state::Operations},
     outcome::{Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State, digest::KeyId},
+    upgrade::Features,
 };
 use ringfence_protocol::{
-    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, RunId, Tenant,
-    api::{Authority, CancelReason, ClaimOutcome, CreateOperation, Json, Operation, RunState},
+    ApprovalId, Fingerprint, OperationId, OperationState, RunId, Tenant,
+    api::{CancelReason, ClaimOutcome, CreateOperation, Json, Operation, RunState},
     gateway::{DETAILS, GatewayClaim},
 };
 
@@ -55,8 +56,12 @@ impl State {
         (tenant, run): (&Tenant, RunId),
         claim: &GatewayClaim,
     ) -> Result<Requirements, Refusal> {
-        let requirements =
-            self.requirements_for(tenant, &operation_request(claim.clone()), Some(&claim.reach))?;
+        let requirements = self.operations.requirements_for(
+            tenant,
+            &operation_request(claim.clone()),
+            Some(&claim.reach),
+            self.features(),
+        )?;
         let call = CallRecord { needs_approval: claim.needs_approval, ..CallRecord::default() };
         Ok(self.with_gateway_rules((tenant, Some(run)), Some(&call), requirements))
     }
@@ -91,9 +96,15 @@ impl State {
         let key_id = KeyId::new(&owner, &key);
         // A replay needs no lease.
         let bound = self.bound_operation(key_id, &claim);
-        if bound.is_none() && !self.is_operation_key(&owner, key_id) {
+        if bound.is_none() && !self.operations.is_operation_key(&owner, key_id, self.log_ms) {
             if let Some(run) = context.subject.run.filter(|_| needs_lease) {
-                self.covering_lease(context.subject.tenant()?, run, resource, action, needs_subtree)?;
+                self.lessor.covering_lease(
+                    context.subject.tenant()?,
+                    run,
+                    resource,
+                    action,
+                    needs_subtree,
+                )?;
             }
             self.release_business_key(&context.subject, &claim, apply)?;
         }
@@ -116,7 +127,7 @@ impl State {
             Some(bound) if self.operations.get(bound).is_some() => {
                 self.claim_again(&context, bound, &claim, apply)
             }
-            Some(bound) => self.claimed_archived(bound, ClaimOutcome::Replayed),
+            Some(bound) => self.operations.claimed_archived(bound, ClaimOutcome::Replayed, self.log_ms),
         };
         if self.operations.get(id).is_none() {
             self.gateway.calls_mut().remove(id);
@@ -129,7 +140,7 @@ impl State {
             if operation.outcome == Some(ClaimOutcome::Reused) {
                 self.bind_key(&context, key_id, &claim, operation)?;
             } else if operation.outcome == Some(ClaimOutcome::Replayed) {
-                self.add_view(operation, &claim);
+                self.operations.add_view(operation, &claim, self.features());
             }
             return Ok(Success {
                 replayed: claimed.replayed,
@@ -137,28 +148,6 @@ impl State {
             });
         }
         Ok(claimed)
-    }
-
-    /// Adds the view to an undecided operation that has none, for example because it needed no approval at its claim.
-    fn add_view(&mut self, operation: &Operation, claim: &Claim) {
-        if !self.features().adds_missing_views() || operation.state != OperationState::AwaitingApproval {
-            return;
-        }
-        let [Some(mut stored), Some(claimed)] =
-            [&operation.command, &claim.spec.command].map(|command| command.as_ref().map(Json::value))
-        else {
-            return;
-        };
-        let has_view = |command: &serde_json::Value| !command[DETAILS]["view"].is_null();
-        if has_view(&claimed)
-            && !has_view(&stored)
-            && has_same_details(operation, claim.spec.command.as_ref())
-        {
-            stored[DETAILS] = claimed[DETAILS].clone();
-            let mut operation = operation.clone();
-            (operation.command, operation.outcome) = (Some((&stored).into()), None);
-            self.operations.put(operation);
-        }
     }
 
     /// Cancels an operation that holds the business key but has not started, unless its run is waiting for approval.
@@ -191,35 +180,28 @@ impl State {
         }
         Ok(())
     }
+}
 
-    /// Returns a lease that the run has acquired itself, and that permits a write.
-    pub(super) fn covering_lease(
-        &self,
-        tenant: &Tenant,
-        run: RunId,
-        resource: &ResourceId,
-        action: &Action,
-        needs_subtree: bool,
-    ) -> Result<(LeaseId, Mode), Refusal> {
-        let scope = resource.scope();
-        let may_write = self.lessor.run(run).is_some_and(|run| run.authority == Authority::Write);
-        let mut refusal = Refusal::OutOfScope(resource.clone());
-        let held = self.lessor.index(tenant).into_iter().flat_map(|index| index.held().overlapping(&scope));
-        for id in held.flat_map(|(_, holders)| holders.of(run)).filter(|id| !self.lessor.is_automatic(*id)) {
-            let lease = self.lessor.lease(id);
-            let Some(entry) =
-                lease.and_then(|lease| lease.write_set.iter().find(|entry| entry.scope.covers(resource)))
-            else {
-                continue;
-            };
-            if needs_subtree && !(entry.scope.is_subtree() && entry.mode == Mode::Exclusive) {
-                continue;
-            }
-            if may_write && entry.mode.may_write() && entry.actions.allows(action) {
-                return Ok((id, entry.mode));
-            }
-            refusal = Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() };
+impl Operations {
+    /// Adds the view to an undecided operation that has none, for example because it needed no approval at its claim.
+    fn add_view(&mut self, operation: &Operation, claim: &Claim, features: Features) {
+        if !features.adds_missing_views() || operation.state != OperationState::AwaitingApproval {
+            return;
         }
-        Err(refusal)
+        let [Some(mut stored), Some(claimed)] =
+            [&operation.command, &claim.spec.command].map(|command| command.as_ref().map(Json::value))
+        else {
+            return;
+        };
+        let has_view = |command: &serde_json::Value| !command[DETAILS]["view"].is_null();
+        if has_view(&claimed)
+            && !has_view(&stored)
+            && has_same_details(operation, claim.spec.command.as_ref())
+        {
+            stored[DETAILS] = claimed[DETAILS].clone();
+            let mut operation = operation.clone();
+            (operation.command, operation.outcome) = (Some((&stored).into()), None);
+            self.put(operation);
+        }
     }
 }

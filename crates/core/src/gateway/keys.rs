@@ -64,7 +64,7 @@ impl State {
         let ends_by_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         let until_ms = self.retention_of(&operation.tenant).until_ms(ends_by_ms);
         self.deadlines.insert((until_ms, Timer::ForgetKey(key)));
-        self.track_request(operation.id, key, until_ms);
+        self.operations.track_keyed_request(operation.id, key, until_ms, self.features());
         Ok(())
     }
 }

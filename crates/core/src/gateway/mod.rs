@@ -39,6 +39,7 @@ use ringfence_protocol::{
     gateway::{GatewayFreeze, GatewayStatus, OperationKind},
     refusal::Violation,
 };
+use state::Gateway;
 
 impl Subject {
     /// Whether the caller may read the commands and results of `owner`.
@@ -90,13 +91,13 @@ impl State {
                 self.change_lock(&self.on_behalf_of(context, run)?, run, lock, lease, apply)
             }
             GatewayRequest::Session(run, session) => {
-                self.on_behalf_of(context, run).map(|_| self.replace_session(run, session))
+                self.on_behalf_of(context, run).map(|_| self.gateway.replace_session(run, session))
             }
             GatewayRequest::Accept(run, scope) => self.accept_changes(context, run, &scope),
             GatewayRequest::Join(id, request) => self.join_run(context, id, request, apply),
             GatewayRequest::Freeze(freeze) => {
                 let (tenant, events) = (context.subject.tenant()?, apply.events.len());
-                if !freeze.frozen && self.freeze_of_tenant(tenant).is_some() {
+                if !freeze.frozen && self.freezes.of_tenant(tenant).is_some() {
                     return Err(Refusal::InvalidTransition(
                         "all agents are frozen, and not only gateway calls; run `ringfence unfreeze`".into(),
                     ));
@@ -117,7 +118,7 @@ impl State {
         if subject.tenant != gateway.subject.tenant {
             return Err(Refusal::Forbidden(Violation::OtherTenant.into()));
         }
-        check_unfrozen(self.freeze_of_tenant(subject.tenant()?))?;
+        check_unfrozen(self.freezes.of_tenant(subject.tenant()?))?;
         if let Some(reason) = self.freeze_reason(subject.tenant()?) {
             return Err(Refusal::Forbidden(Violation::Frozen(reason.clone()).into()));
         }
@@ -151,7 +152,8 @@ impl State {
     /// Returns why all of a tenant's gateway calls are frozen, if they are.
     #[must_use]
     pub fn freeze_reason(&self, tenant: &Tenant) -> Option<&Reason> {
-        self.freeze_of_tenant(tenant)
+        self.freezes
+            .of_tenant(tenant)
             .map(|freeze| &freeze.reason)
             .or_else(|| self.gateway.freezes().get(tenant))
     }
@@ -164,17 +166,7 @@ impl State {
     /// Whether an operation belongs to a gateway and has not finished.
     #[must_use]
     pub fn is_gateway_call(&self, id: OperationId) -> bool {
-        self.gateway.call(id).is_some()
-    }
-
-    /// Keeps a run from starting a gateway operation, or from reporting its outcome.
-    pub(crate) fn check_direct(&self, id: OperationId) -> Result<(), Refusal> {
-        if self.is_gateway_call(id) {
-            return Err(Refusal::Forbidden(
-                format!("{id} is executed by the gateway; resend the request there with the same key").into(),
-            ));
-        }
-        Ok(())
+        self.gateway.is_call(id)
     }
 
     pub(crate) fn check_direct_claim(
@@ -188,5 +180,17 @@ impl State {
             return Err(invalid("command", "the member `$gateway` is reserved; rename it"));
         }
         self.check_admitted(context.subject.run)
+    }
+}
+
+impl Gateway {
+    /// Keeps a run from starting a gateway operation, or from reporting its outcome.
+    pub(crate) fn check_direct(&self, id: OperationId) -> Result<(), Refusal> {
+        if self.is_call(id) {
+            return Err(Refusal::Forbidden(
+                format!("{id} is executed by the gateway; resend the request there with the same key").into(),
+            ));
+        }
+        Ok(())
     }
 }

@@ -1,15 +1,17 @@
 //! The order of reads and writes on overlapping resources.
 use super::state::{
+    Gateway,
     transparent_writes::{Hold, WriteRecord},
     versions::ancestors,
 };
 use crate::{
     access::Subject,
     collections::OrdSet,
-    operation::state::tables::OperationIndex,
+    operation::state::{Operations, tables::OperationIndex},
     outcome::{Refusal, operation::OperationRefusal},
     state::State,
     stored::digest::Sha256,
+    upgrade::Features,
 };
 use alloc::{format, string::String, sync::Arc};
 use core::ops::Bound;
@@ -47,36 +49,6 @@ pub(super) fn is_at_or_above(upper: &ResourceId, lower: &ResourceId) -> bool {
 }
 
 impl State {
-    /// Returns the unfinished operations at, above and below a resource, unless they have settled.
-    pub(super) fn overlapping<'a>(
-        &'a self,
-        tenant: &'a Tenant,
-        resource: &'a ResourceId,
-    ) -> impl Iterator<Item = &'a Arc<Operation>> {
-        let ids =
-            overlapping_in(self.operations.indexes(), (tenant, resource), OperationIndex::Open, |index| {
-                if let OperationIndex::Open(tenant, resource) = index {
-                    Some((tenant, resource))
-                } else {
-                    None
-                }
-            });
-        ids.filter_map(|id| self.operations.get(id))
-    }
-
-    /// Returns the holds at, above and below a resource that have outlasted their operations.
-    pub(super) fn overlapping_holds<'a>(
-        &'a self,
-        tenant: &'a Tenant,
-        resource: &'a ResourceId,
-    ) -> impl Iterator<Item = (OperationId, &'a Hold)> {
-        let index = (!self.gateway.writes().held().is_empty()).then_some(self.gateway.writes().held());
-        let ids = index
-            .map(|index| overlapping_in(index, (tenant, resource), |a, b| (a, b), |(a, b)| Some((a, b))));
-        let ids = ids.into_iter().flatten().filter(|id| !self.is_gateway_call(*id));
-        ids.filter_map(|id| Some((id, self.gateway.writes().holds().get(&id)?)))
-    }
-
     /// Returns the first overlapping write that may still land, or that is ahead in the queue of transparent writes.
     fn earlier_write<'a>(&'a self, operation: &'a Operation) -> Option<(&'a ResourceId, &'a Arc<Operation>)> {
         let (record, is_direct) =
@@ -100,38 +72,11 @@ impl State {
                     && is_earlier
                     && (!is_direct || self.is_gateway_call(other.id))
                     && is_ordered()
-                    && !self.contains_write(other, operation)
-                    && !self.is_unknown_twin(other, operation)
+                    && !self.gateway.contains_write(other, operation, self.features())
+                    && !self.gateway.is_unknown_twin(other, operation, self.features())
             };
-            Some((resource, self.overlapping(&operation.tenant, resource).find(conflicts)?))
+            Some((resource, self.operations.overlapping(&operation.tenant, resource).find(conflicts)?))
         })
-    }
-
-    /// Whether a repeatable write of unknown outcome is the same request of the same run as a new one, as when a client
-    /// retries under a new key. A late copy then changes nothing.
-    pub(super) fn is_unknown_twin(&self, earlier: &Operation, new: &Operation) -> bool {
-        let Some((first, second)) =
-            self.gateway.write_record(earlier.id).zip(self.gateway.write_record(new.id))
-        else {
-            return false;
-        };
-        self.features().recognizes_twin_writes()
-            && earlier.id != new.id
-            && earlier.state == OperationState::Unknown
-            && (first.run, first.identity) == (second.run, second.identity)
-            && first.rules.effect == WriteEffect::Replace
-            && first.rules.is_resendable
-            && !first.rules.deduplicates
-            && first.progress.ticket.is_none()
-    }
-
-    /// Whether a gateway write is made by the process that `outer` stands for. It would otherwise wait forever.
-    fn contains_write(&self, outer: &Operation, write: &Operation) -> bool {
-        let run = self.gateway.write_record(write.id).map(|record| record.run).or(write.run);
-        self.features().nests_writes_in_commands()
-            && outer.state == OperationState::Running
-            && outer.kind() == OperationKind::Exec
-            && outer.executor.is_some_and(|executor| Some(executor.run) == run)
     }
 
     /// Checks that a run may make a read.
@@ -160,32 +105,10 @@ impl State {
         self.check_allowed(subject, resource, &[])
     }
 
-    fn hold_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
-        let record = self.gateway.write_record(operation.id);
-        operation.ordered_resources().find_map(|resource| {
-            // A late copy of an identical write changes nothing.
-            let (id, hold) = self.overlapping_holds(&operation.tenant, resource).find(|(_, hold)| {
-                record.is_none_or(|record| {
-                    record.identity != hold.identity
-                        && (!record.creates() || hold.resources.iter().any(|it| is_at_or_above(it, resource)))
-                })
-            })?;
-            let cause = WriteCause::Write(BlockingWrite {
-                operation: id,
-                state: OperationState::Succeeded,
-                action: hold.action.clone(),
-                run: Some(hold.run),
-                requested_at: hold.requested_at,
-                is_bounded: hold.until.is_some(),
-            });
-            Some(WriteRefusal { operation: Some(operation.id), resource: resource.clone(), cause })
-        })
-    }
-
     /// Returns the write that a transparent one must wait for.
     pub(super) fn order_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
         let Some((resource, other)) = self.earlier_write(operation) else {
-            return self.hold_blocker(operation);
+            return self.gateway.hold_blocker(operation);
         };
         let cause = WriteCause::Write(BlockingWrite {
             operation: other.id,
@@ -207,7 +130,7 @@ impl State {
             return Ok(());
         }
         match self.earlier_write(operation) {
-            None => self.hold_blocker(operation).map_or(Ok(()), |blocker| Err(blocker.into())),
+            None => self.gateway.hold_blocker(operation).map_or(Ok(()), |blocker| Err(blocker.into())),
             Some((_, other)) if other.state == OperationState::Unknown => {
                 Err(OperationRefusal::OutcomeUnknown(other.id).into())
             }
@@ -230,8 +153,10 @@ impl State {
         self.check_access(subject, resource, read.access)?;
         let tenant = subject.tenant()?;
         if !read.despite_unknown
-            && let Some(write) =
-                self.overlapping(tenant, resource).find(|write| write.state == OperationState::Unknown)
+            && let Some(write) = self
+                .operations
+                .overlapping(tenant, resource)
+                .find(|write| write.state == OperationState::Unknown)
         {
             return Err(OperationRefusal::OutcomeUnknown(write.id).into());
         }
@@ -306,4 +231,80 @@ pub(super) fn in_progress(operation: &Operation) -> Refusal {
         resource: operation.resource.clone(),
     }
     .into()
+}
+
+impl Operations {
+    /// Returns the unfinished operations at, above and below a resource, unless they have settled.
+    pub(super) fn overlapping<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        resource: &'a ResourceId,
+    ) -> impl Iterator<Item = &'a Arc<Operation>> {
+        let ids = overlapping_in(self.indexes(), (tenant, resource), OperationIndex::Open, |index| {
+            if let OperationIndex::Open(tenant, resource) = index { Some((tenant, resource)) } else { None }
+        });
+        ids.filter_map(|id| self.get(id))
+    }
+}
+
+impl Gateway {
+    /// Returns the holds at, above and below a resource that have outlasted their operations.
+    pub(super) fn overlapping_holds<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        resource: &'a ResourceId,
+    ) -> impl Iterator<Item = (OperationId, &'a Hold)> {
+        let index = (!self.writes().held().is_empty()).then_some(self.writes().held());
+        let ids = index
+            .map(|index| overlapping_in(index, (tenant, resource), |a, b| (a, b), |(a, b)| Some((a, b))));
+        let ids = ids.into_iter().flatten().filter(|id| !self.is_call(*id));
+        ids.filter_map(|id| Some((id, self.writes().holds().get(&id)?)))
+    }
+
+    /// Whether a repeatable write of unknown outcome is the same request of the same run as a new one, as when a client
+    /// retries under a new key. A late copy then changes nothing.
+    pub(super) fn is_unknown_twin(&self, earlier: &Operation, new: &Operation, features: Features) -> bool {
+        let Some((first, second)) = self.write_record(earlier.id).zip(self.write_record(new.id)) else {
+            return false;
+        };
+        features.recognizes_twin_writes()
+            && earlier.id != new.id
+            && earlier.state == OperationState::Unknown
+            && (first.run, first.identity) == (second.run, second.identity)
+            && first.rules.effect == WriteEffect::Replace
+            && first.rules.is_resendable
+            && !first.rules.deduplicates
+            && first.progress.ticket.is_none()
+    }
+
+    /// Whether a gateway write is made by the process that `outer` stands for. It would otherwise wait forever.
+    fn contains_write(&self, outer: &Operation, write: &Operation, features: Features) -> bool {
+        let run = self.write_record(write.id).map(|record| record.run).or(write.run);
+        features.nests_writes_in_commands()
+            && outer.state == OperationState::Running
+            && outer.kind() == OperationKind::Exec
+            && outer.executor.is_some_and(|executor| Some(executor.run) == run)
+    }
+
+    fn hold_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
+        let record = self.write_record(operation.id);
+        operation.ordered_resources().find_map(|resource| {
+            // A late copy of an identical write changes nothing.
+            let (id, hold) = self.overlapping_holds(&operation.tenant, resource).find(|(_, hold)| {
+                record.is_none_or(|record| {
+                    record.identity != hold.identity
+                        && (!record.creates() || hold.resources.iter().any(|it| is_at_or_above(it, resource)))
+                })
+            })?;
+            let cause = WriteCause::Write(BlockingWrite {
+                operation: id,
+                state: OperationState::Succeeded,
+                action: hold.action.clone(),
+                run: Some(hold.run),
+                requested_at: hold.requested_at,
+                is_bounded: hold.until.is_some(),
+            });
+            Some(WriteRefusal { operation: Some(operation.id), resource: resource.clone(), cause })
+        })
+    }
 }

@@ -3,6 +3,7 @@ use crate::{
     access::done,
     outcome::{Reply, Success},
     state::State,
+    upgrade::Features,
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{
@@ -27,21 +28,21 @@ impl State {
         operation.result.get_or_insert_default().body = Some((&body).into());
         self.operations.put(operation);
     }
-
-    /// Keeps a response that settled nothing for the person who resolves the operation.
-    pub(super) fn keep_unconfirmed(&self, operation: &mut Operation, result: OperationResult) {
-        // An acceptance says more about the write than a later error.
-        let is_accepted = |result: &OperationResult| result.status.map(|status| status < 400);
-        if self.features().stores_response_details()
-            && is_accepted(&result).is_some()
-            && is_accepted(&result) >= operation.result.as_ref().and_then(is_accepted)
-        {
-            let body = result.body.as_ref().map(|body| (&json!({UNCONFIRMED: body.value()})).into());
-            operation.result = Some(OperationResult { body, ..result });
-        }
-    }
 }
 
 pub(super) fn reply(status: GatewayStatus) -> Success {
     done(Reply::Gateway(Box::new(status)))
+}
+
+/// Keeps a response that settled nothing for the person who resolves the operation.
+pub(super) fn keep_unconfirmed(operation: &mut Operation, result: OperationResult, features: Features) {
+    // An acceptance says more about the write than a later error.
+    let is_accepted = |result: &OperationResult| result.status.map(|status| status < 400);
+    if features.stores_response_details()
+        && is_accepted(&result).is_some()
+        && is_accepted(&result) >= operation.result.as_ref().and_then(is_accepted)
+    {
+        let body = result.body.as_ref().map(|body| (&json!({UNCONFIRMED: body.value()})).into());
+        operation.result = Some(OperationResult { body, ..result });
+    }
 }

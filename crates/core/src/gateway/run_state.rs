@@ -138,13 +138,6 @@ impl State {
     pub fn upstream_session(&self, run: RunId, upstream: &Reason) -> Option<&String> {
         self.gateway.upstream_session(run, upstream)
     }
-
-    pub(super) fn replace_session(&mut self, run: RunId, request: GatewaySession) -> Success {
-        if self.upstream_session(run, &request.upstream) == request.old.as_ref() {
-            self.gateway.set_upstream_session(run, &request.upstream, request.new);
-        }
-        reply(GatewayStatus::default())
-    }
 }
 
 impl Gateway {
@@ -169,5 +162,12 @@ impl Gateway {
         {
             self.put_lock(owner.0, resource.clone(), LockRecord { write: Some(id), ..lock });
         }
+    }
+
+    pub(super) fn replace_session(&mut self, run: RunId, request: GatewaySession) -> Success {
+        if self.upstream_session(run, &request.upstream) == request.old.as_ref() {
+            self.set_upstream_session(run, &request.upstream, request.new);
+        }
+        reply(GatewayStatus::default())
     }
 }

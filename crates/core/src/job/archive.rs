@@ -6,7 +6,7 @@
 use super::{
     Strictness,
     command::JobRequest,
-    state::{assignments::AssignmentRecord, records::JobRecord},
+    state::{Jobs, assignments::AssignmentRecord, records::JobRecord},
 };
 use crate::{
     command::{ClientRequest, RequestKind},
@@ -16,6 +16,7 @@ use crate::{
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{ApplyContext, State, digest::Digest, empty_reply},
     stored::archive_entry::{ArchiveEntry, JobPart, JobSummary, LookupKey},
+    upgrade::Features,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::ops::Range;
@@ -73,28 +74,6 @@ impl State {
         self.jobs.index().has_archived()
     }
 
-    fn next_job_to_archive(&self) -> Option<(u64, RunId)> {
-        self.jobs
-            .records()
-            .next_to_archive(self.log_ms)
-            .into_iter()
-            .chain(self.jobs.index().next_loaded())
-            .min()
-    }
-
-    pub(crate) fn next_job_deadline_ms(&self) -> Option<u64> {
-        if !self.features().archives_jobs() {
-            return self.jobs.records().next_eviction().map(|(at, _)| at);
-        }
-
-        let index = self.jobs.index();
-        let mut next = [self.next_job_to_archive(), index.next_ended_run(), None, None];
-        if !self.features().keeps_paused_jobs() {
-            (next[2], next[3]) = (index.paused().oldest(), index.stuck().oldest());
-        }
-        next.into_iter().flatten().map(|(at, _)| at).min()
-    }
-
     pub(crate) fn archive_jobs(&mut self, apply: &mut ApplyContext) {
         if !self.features().archives_jobs() {
             return;
@@ -102,7 +81,8 @@ impl State {
 
         let mut bytes = 0;
         while bytes < MAX_BYTES_PER_ENTRY
-            && let Some((at, id)) = self.next_job_to_archive().filter(|(at, _)| *at <= self.log_ms)
+            && let Some((at, id)) =
+                self.jobs.next_to_archive(self.log_ms).filter(|(at, _)| *at <= self.log_ms)
         {
             // A loaded job that was assigned again has left this ID.
             self.jobs.cancel_unloading(id, at);
@@ -216,7 +196,7 @@ impl State {
     }
 
     fn archived_job(&self, tenant: &Tenant, key: LookupKey) -> Option<(&ArchiveEntry, &JobSummary)> {
-        let entry = self.archive_entry(key)?;
+        let entry = self.operations.archive_entry(key)?;
         let Some(JobPart::Last(summary)) = &entry.job else { return None };
         (entry.tenant == *tenant && self.is_retained(entry)).then_some((entry, summary))
     }
@@ -273,7 +253,8 @@ impl State {
             }
         }
 
-        let is_retired = self.archive_entry(key).is_some() || self.operations.archive().by_key(key).is_err();
+        let is_retired =
+            self.operations.archive_entry(key).is_some() || self.operations.archive().by_key(key).is_err();
         if is_retired && strictness == Strictness::Strict {
             return Err(Refusal::Job(id, JobRefusal::Retired));
         }
@@ -355,5 +336,24 @@ impl State {
         self.jobs.refresh_job_entries(id);
         self.index_job(id, None);
         Ok(id)
+    }
+}
+
+impl Jobs {
+    fn next_to_archive(&self, log_ms: u64) -> Option<(u64, RunId)> {
+        self.records().next_to_archive(log_ms).into_iter().chain(self.index().next_loaded()).min()
+    }
+
+    pub(crate) fn next_deadline_ms(&self, features: Features, log_ms: u64) -> Option<u64> {
+        if !features.archives_jobs() {
+            return self.records().next_eviction().map(|(at, _)| at);
+        }
+
+        let index = self.index();
+        let mut next = [self.next_to_archive(log_ms), index.next_ended_run(), None, None];
+        if !features.keeps_paused_jobs() {
+            (next[2], next[3]) = (index.paused().oldest(), index.stuck().oldest());
+        }
+        next.into_iter().flatten().map(|(at, _)| at).min()
     }
 }

@@ -92,7 +92,7 @@ impl State {
         }
 
         if self.features().has_private_scopes() {
-            self.release_private_scope(id);
+            self.jobs.retire_private_scope(id, self.log_ms);
             self.withdraw_requests(id, state, apply);
         }
 

@@ -2,13 +2,14 @@
 //!
 //! The archive expires from its start, and never past such a job. Once the job is all that keeps older records, the
 //! leader loads it and it is archived again. A leader that is late therefore costs disk space, but never a job.
-use super::state::index::RENEW_NOW;
+use super::state::{Jobs, index::RENEW_NOW};
 use crate::{
+    capacity::SharedCapacity,
     limits,
     outcome::{Refusal, Success},
-    quota::SharedCapacity,
     state::{State, empty_reply},
     stored::archive_entry::{ArchiveEntry, JobRenewal, LookupKey},
+    upgrade::Features,
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{RunId, Tenant, refusal::JobRefusal};
@@ -21,19 +22,12 @@ impl State {
                 && self.jobs.index().tenant_of_kept(RunId::from_bits(entry.id.bits())).is_some())
     }
 
-    /// Returns the kept job that was archived first, with that log time.
-    pub(crate) fn oldest_kept_job(&self) -> Option<(u64, RunId)> {
-        if !self.features().keeps_paused_jobs() {
-            return None;
-        }
-        self.jobs.index().paused().oldest().into_iter().chain(self.jobs.index().stuck().oldest()).min()
-    }
-
     /// Returns a job that the leader should move to the end of the archive.
     #[must_use]
     pub fn job_to_renew(&self) -> Option<RunId> {
-        let (archived_ms, id) = self.oldest_kept_job()?;
-        (archived_ms == RENEW_NOW || archived_ms < self.retention_cutoff_ms()).then_some(id)
+        let (archived_ms, id) = self.jobs.oldest_kept(self.features())?;
+        (archived_ms == RENEW_NOW || archived_ms < self.operations.retention_cutoff_ms(self.log_ms))
+            .then_some(id)
     }
 
     pub(crate) fn renew_archived_job(&mut self, renewal: JobRenewal) -> Result<Success, Refusal> {
@@ -55,13 +49,23 @@ impl State {
             }
         }
     }
+}
+
+impl Jobs {
+    /// Returns the kept job that was archived first, with that log time.
+    pub(crate) fn oldest_kept(&self, features: Features) -> Option<(u64, RunId)> {
+        if !features.keeps_paused_jobs() {
+            return None;
+        }
+        self.index().paused().oldest().into_iter().chain(self.index().stuck().oldest()).min()
+    }
 
     /// Rejects a new job while its tenant has used its share. A job that has begun must still be able to pause.
-    pub(super) fn check_kept_jobs(&self, tenant: &Tenant) -> Result<(), Refusal> {
-        let index = self.jobs.index();
+    pub(super) fn check_kept_capacity(&self, tenant: &Tenant, features: Features) -> Result<(), Refusal> {
+        let index = self.index();
         let kept = SharedCapacity { bound: limits::MAX_KEPT_JOBS as u64, used: index.kept_len() as u64 };
         let own = || index.paused().of(tenant).chain(index.stuck().of(tenant)).count() as u64;
-        if !self.features().keeps_paused_jobs() || kept.allows(kept.used, 1) || kept.allows(own(), 1) {
+        if !features.keeps_paused_jobs() || kept.allows(kept.used, 1) || kept.allows(own(), 1) {
             return Ok(());
         }
         let detail =

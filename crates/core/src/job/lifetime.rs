@@ -13,17 +13,6 @@ impl State {
         self.lessor.waiter(lease)
     }
 
-    /// Restores the time that a job has spent waiting for its admission.
-    pub(super) fn restart_job_lifetime(&mut self, id: RunId, lifetime_ms: u64) {
-        if let Some(run) = self.lessor.run(id) {
-            self.lessor.set_run_deadline(
-                id,
-                run.deadline_ms.max(self.log_ms.saturating_add(lifetime_ms)),
-                &mut self.deadlines,
-            );
-        }
-    }
-
     /// Adds the longest wait of a job's reservation to its run, if the reservation waits.
     pub(crate) fn defer_job_lifetime(&mut self, id: RunId) {
         if let Some((waiter, run)) = self.waiting_reservation(id).zip(self.lessor.run(id)) {

@@ -195,7 +195,7 @@ impl State {
             }
             Some((_, Err(_))) | None => {
                 if earlier.is_none() && is_strict {
-                    self.check_kept_jobs(tenant)?;
+                    self.jobs.check_kept_capacity(tenant, self.features())?;
                 }
                 self.check_reservation(
                     tenant,
@@ -228,11 +228,11 @@ impl State {
         if !replayed && self.check_admitted(Some(id)).is_ok() {
             phase = self.request_reservation(context, id, new, apply)?;
         }
-        let mut run = self.run_view(id, self.log_ms).expect("an open assignment has a run");
+        let mut run = self.lessor.run_view(id, self.log_ms).expect("an open assignment has a run");
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = phase {
             self.keep_waiter_alive(lease, self.log_ms);
             self.lessor.mark_reconnected(lease, &mut apply.rechecks);
-            if let Some(reply) = self.waiting_reply(lease, apply.wall) {
+            if let Some(reply) = self.lessor.waiting_reply(lease, apply.wall, self.log_ms) {
                 return Ok(Success { reply, replayed });
             }
             run.leases = Some(Vec::from_iter(self.lease_view(lease, self.log_ms, apply.wall)));
@@ -281,7 +281,7 @@ impl State {
         if self.features().starts_lifetime_at_reservation() {
             // After an admission, the request can still be rejected, and must then change nothing.
             self.check_reservation(context.subject.tenant()?, id, &request)?;
-            self.restart_job_lifetime(id, new.lifetime_ms);
+            self.lessor.restart_run_lifetime(id, new.lifetime_ms, self.log_ms, &mut self.deadlines);
         }
         self.acquire(context, Some(id), request, apply)?;
 
@@ -296,12 +296,12 @@ impl State {
     /// Makes the checks of `acquire` beforehand, so that a rejected request leaves no run behind.
     fn check_reservation(&self, tenant: &Tenant, id: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
         self.lessor.may_grant(request)?;
-        self.check_lease_quota(tenant, request)?;
-        self.check_lease_policy(tenant, request)?;
+        self.lessor.check_lease_quota(tenant, request)?;
+        self.operations.check_lease_policy(tenant, request, self.features())?;
         let arriving = LeaseRequestRef::arriving(tenant, id, request);
         match self.lessor.availability(arriving) {
             Availability::Free | Availability::FreeWith(_) => Ok(()),
-            Availability::Blocked if request.terms.wait_ms > 0 => self.may_wait(arriving),
+            Availability::Blocked if request.terms.wait_ms > 0 => self.lessor.may_wait(arriving),
             Availability::Blocked => Err(self.lessor.conflicts_of(arriving, None, self.log_ms)),
         }
     }

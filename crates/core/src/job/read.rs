@@ -180,7 +180,7 @@ impl State {
 
     pub(crate) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
         let state = self.job_state(tenant, id)?;
-        let mut job = AssignedJob::new(self.run_view(id, self.log_ms)?, state);
+        let mut job = AssignedJob::new(self.lessor.run_view(id, self.log_ms)?, state);
         job.continued_by = self.jobs.assignment_of(id).filter(|latest| *latest != id);
         job.is_paused = self.is_paused(id);
         job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());

@@ -192,16 +192,6 @@ impl State {
             self.index_job(id, None);
         }
     }
-
-    /// Lets other jobs use the private scope of one that has ended. If a write may still be on its way, the job keeps
-    /// the scope until every grant has expired, so that its next assignment can fence that write out.
-    pub(super) fn release_private_scope(&mut self, id: RunId) {
-        let has_unknown = self.jobs.history(id).is_some_and(|history| {
-            history.entries.values().any(|entry| entry.view.outcome == HistoryOutcome::Unknown)
-        });
-        let delay_ms = if has_unknown { limits::TTL_MS.end() + limits::GRANT_SLACK_MS } else { 0 };
-        self.jobs.release_private_scope(id, self.log_ms + delay_ms);
-    }
 }
 
 impl Jobs {
@@ -211,5 +201,15 @@ impl Jobs {
 
     pub(super) fn next_attempt(&self, id: RunId) -> u64 {
         self.latest_attempt(id).map_or(1, |attempt| attempt.number + 1)
+    }
+
+    /// Lets other jobs use the private scope of one that has ended. If a write may still be on its way, the job keeps
+    /// the scope until every grant has expired, so that its next assignment can fence that write out.
+    pub(super) fn retire_private_scope(&mut self, id: RunId, log_ms: u64) {
+        let has_unknown = self.history(id).is_some_and(|history| {
+            history.entries.values().any(|entry| entry.view.outcome == HistoryOutcome::Unknown)
+        });
+        let delay_ms = if has_unknown { limits::TTL_MS.end() + limits::GRANT_SLACK_MS } else { 0 };
+        self.release_private_scope(id, log_ms + delay_ms);
     }
 }

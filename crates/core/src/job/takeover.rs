@@ -18,6 +18,7 @@ use crate::{
     outcome::{Refusal, Success},
     state::{ApplyContext, State},
     stored::text,
+    upgrade::Features,
 };
 use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
 use ringfence_protocol::{
@@ -46,7 +47,7 @@ impl State {
         self.credit_pause(id);
         let record = self.open_assignment(tenant, id).map_err(reject)?;
         let (phase, job) = (record.phase, record.job);
-        let own = self.run_view(id, self.log_ms).expect("an open assignment has a run");
+        let own = self.lessor.run_view(id, self.log_ms).expect("an open assignment has a run");
         if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
             return Err(reject(JobRefusal::NotWorker(worker.clone())));
         }
@@ -75,9 +76,9 @@ impl State {
             terms,
             attributes: LeaseAttributes { purpose: None, pool: Vec::from_iter(member.clone()).into() },
         };
-        self.check_lease_policy(tenant, &request)?;
+        self.operations.check_lease_policy(tenant, &request, self.features())?;
         self.lessor.may_grant(&request)?;
-        self.may_create_run(tenant, run)?;
+        self.lessor.may_create_run(tenant, run)?;
         if is_strict && self.features().has_private_scopes() && needs_private_scope(&request.write_set) {
             let scope = self.jobs.take_private_scope(tenant, job, self.log_ms);
             let private = WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::default() };
@@ -93,7 +94,7 @@ impl State {
         let new_run = RunRequest {
             id: run,
             name: own.name,
-            labels: self.worker_labels(id, worker),
+            labels: self.jobs.worker_labels(id, worker, self.features()),
             allow: own.allow,
             authority: own.authority,
             lifetime_ms: own.expires_in_ms,
@@ -113,25 +114,6 @@ impl State {
             self.lessor.set_previous_holders(lease, extras.previous);
         }
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
-    }
-
-    /// Returns the labels of a worker's run, from which an SDK learns about the job without a further request.
-    fn worker_labels(&self, id: RunId, worker: &Principal) -> BTreeMap<LabelKey, Reason> {
-        let mut labels: Vec<_> =
-            text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]).collect();
-        if let Some(history) = self.jobs.history(id) {
-            labels.push((text::STRICT_ATTEMPT_LABEL, self.jobs.next_attempt(id).to_string()));
-
-            if self.features().labels_histories() {
-                let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
-                let announced = incomplete.into_iter().chain(self.features().worker_labels());
-                labels.extend(announced.map(|(key, value)| (key, value.into())));
-            }
-        }
-        labels
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.parse().ok()?, Reason::shortened(&value))))
-            .collect()
     }
 
     /// Reserves the write sets that workers have lost, and ends what is left of the assignments that cannot continue.
@@ -195,5 +177,24 @@ impl Jobs {
         // Two deliveries would keep evicting each other. A hung worker also renews, and only its queue can give up on it.
         let is_later = holder.queue_attempt.zip(queue_attempt).is_some_and(|(held, own)| own > held);
         if is_later { Ok(()) } else { Err(JobRefusal::Held(holder.number)) }
+    }
+
+    /// Returns the labels of a worker's run, from which an SDK learns about the job without a further request.
+    fn worker_labels(&self, id: RunId, worker: &Principal, features: Features) -> BTreeMap<LabelKey, Reason> {
+        let mut labels: Vec<_> =
+            text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]).collect();
+        if let Some(history) = self.history(id) {
+            labels.push((text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string()));
+
+            if features.labels_histories() {
+                let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
+                let announced = incomplete.into_iter().chain(features.worker_labels());
+                labels.extend(announced.map(|(key, value)| (key, value.into())));
+            }
+        }
+        labels
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.parse().ok()?, Reason::shortened(&value))))
+            .collect()
     }
 }

@@ -52,7 +52,10 @@ impl State {
         let is_automatic = self.lessor.is_automatic(lease);
         if self.features().rechecks_policy_at_grant()
             && !is_automatic
-            && self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).is_err()
+            && self
+                .operations
+                .check_lease_policy(&waiter.tenant, &waiter.to_request(lease), self.features())
+                .is_err()
         {
             return self.leave_queue(lease, WaitEnd::Forbidden, apply);
         }

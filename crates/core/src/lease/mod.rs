@@ -1,14 +1,16 @@
 //! The requests about leases: who may make them, their retries, and their responses.
 //!
-//! The [lessor] keeps the leases themselves. `additions.rs` connects it to operations, jobs and the
-//! gateway, and can be skipped by a reader who wants to understand leases.
-mod additions;
+//! This file has the way of a lease: [`State::acquire`] checks the request, [`State::grant`] starts the lease, and
+//! [`State::end_lease`] ends it. The [lessor] keeps the leases themselves, and `notifications.rs` reports each start and
+//! end to the features that are built on leases.
 mod break_glass;
 mod cancel;
 pub(crate) mod command;
 mod deadlocks;
 mod handoff;
 pub(crate) mod lessor;
+mod notifications;
+mod presence;
 mod renewals;
 pub(crate) mod views;
 mod waits;
@@ -18,6 +20,7 @@ use crate::{
         RequestContext, done, effective_run,
         state::records::{Owner, RecordedResult},
     },
+    limits,
     outcome::{ObjectKind, Refusal, Reply, Success, WaitEnd},
     state::{ApplyContext, State},
     stored::digest::KeyId,
@@ -25,7 +28,12 @@ use crate::{
 use alloc::format;
 use command::LeaseRequest;
 use lessor::{blockers::LeaseRequestRef, pools::Availability, records::RunRecord};
-use ringfence_protocol::{Fence, LeaseId, Reason, RunId, problem::EndReason};
+use ringfence_protocol::{
+    Fence, LeaseId, Reason, RunId, Tenant,
+    api::{RunState, WriteSetEntry},
+    problem::EndReason,
+    refusal::Limit,
+};
 
 impl State {
     /// Grants the whole write set under one fence, queues the request, or rejects it.
@@ -60,6 +68,35 @@ impl State {
             Availability::Blocked => return Err(self.lessor.conflicts_of(arriving, None, self.log_ms)),
         }
         Ok(self.grant_now(context, &Owner::Run(run), run, request, apply))
+    }
+
+    /// Makes all checks of a client's request that do not depend on other leases.
+    fn may_acquire(&self, tenant: &Tenant, run: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
+        self.check_admitted(Some(run))?;
+        self.may_lease(run, request)?;
+        self.lessor.check_lease_quota(tenant, request)?;
+        self.operations.check_lease_policy(tenant, request, self.features())
+    }
+
+    /// Checks that the run is active, and that the request is within its `allow` list, its job and the limits.
+    pub(crate) fn may_lease(&self, run: RunId, request: &LeaseRequest) -> Result<(), Refusal> {
+        let record = self.lessor.run(run).ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        if record.state != RunState::Active {
+            return Err(Refusal::RunEnded(run));
+        }
+        if let Some(allow) = &record.allow {
+            let outside = |entry: &&WriteSetEntry| !allow.iter().any(|bound| bound.contains(&entry.scope));
+            if let Some(entry) = request.entries().find(outside) {
+                return Err(Refusal::OutsideAllowance(entry.scope.clone()));
+            }
+        }
+        self.check_job_lease(run, request.entries())?;
+
+        // Waiters count because they will become holders.
+        if record.leases.len() + record.waiting.len() >= limits::MAX_LEASES_PER_RUN {
+            return Err(Limit::LeasesPerRun(limits::MAX_LEASES_PER_RUN).into());
+        }
+        self.lessor.may_grant(request)
     }
 
     /// Grants a lease immediately and builds the response.

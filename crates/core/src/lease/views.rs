@@ -1,21 +1,20 @@
 //! Leases as clients see them: views, grants, queue positions and the outcomes of waits.
-use super::{
-    additions::shown_entries,
-    lessor::{
-        blockers::LeaseRequestRef,
-        records::{WaitRecord, WaiterRecord},
-    },
+use super::lessor::{
+    blockers::LeaseRequestRef,
+    records::{LeaseRecord, WaitRecord},
 };
 use crate::{
     access::Subject,
-    outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd, WaitingLease},
+    job::state::private_scopes::requested_entries,
+    outcome::{GrantedLease, ObjectKind, Refusal, Reply, WaitEnd},
     state::State,
     time::Now,
 };
-use alloc::boxed::Box;
+use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, Timestamp,
-    api::{Lease, LeaseState, WaitBlocker},
+    LeaseId, Mode, RunId, Timestamp,
+    api::{Lease, LeaseState, Previous, WaitBlocker},
+    problem::EndReason,
 };
 
 /// The state of a lease that a client polls.
@@ -33,7 +32,7 @@ impl State {
     /// Builds the API view of a held, waiting or ended lease.
     pub(crate) fn lease_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
         let Some(record) = self.lessor.lease(lease) else {
-            return self.waiter_view(lease, log_ms, wall);
+            return self.lessor.waiter_view(lease, log_ms, wall);
         };
         let expires_in_ms = if record.is_held() { record.deadline_ms.saturating_sub(log_ms) } else { 0 };
         let state = if record.is_held() { LeaseState::Held } else { LeaseState::Ended };
@@ -41,7 +40,7 @@ impl State {
         view.reason = record.end_reason;
         view.fence = Some(record.fence);
         view.end_fence = record.end().and_then(|end| end.fence);
-        view.write_set = shown_entries(record).to_vec();
+        view.write_set = requested_entries(&record.write_set).to_vec();
         view.ttl_ms = record.ttl_ms.into();
         view.expires_in_ms = expires_in_ms;
         view.granted_at = Some(record.granted_at);
@@ -61,12 +60,13 @@ impl State {
             tenant: run.tenant.clone(),
             principal: run.created_by.clone(),
             authority: run.authority,
+            required_approvals: self.operations.required_approvals(&run.tenant, &lease.write_set),
             lease,
         })
     }
 
     pub(crate) fn lease_reply(&self, lease: LeaseId, wall: Timestamp) -> Option<Reply> {
-        self.granted(lease, Now { log_ms: self.log_ms, wall }).map(|granted| self.grant_reply(granted))
+        self.granted(lease, Now { log_ms: self.log_ms, wall }).map(Box::new).map(Reply::Lease)
     }
 
     /// Returns the size of the write set of a held or ended lease.
@@ -113,7 +113,10 @@ impl State {
             }
             WaitEnd::Canceled => Some(Refusal::Canceled),
             WaitEnd::RunEnded => Some(Refusal::RunEnded(waiter.run)),
-            WaitEnd::Forbidden => self.check_lease_policy(&waiter.tenant, &waiter.to_request(lease)).err(),
+            WaitEnd::Forbidden => self
+                .operations
+                .check_lease_policy(&waiter.tenant, &waiter.to_request(lease), self.features())
+                .err(),
             WaitEnd::Deadlock => self.lessor.check_self_overlap(request).err().or_else(|| {
                 self.lessor
                     .find_cycle(LeaseRequestRef { seq: None, ..request }, self.lessor.search_budget())
@@ -156,41 +159,28 @@ impl State {
         self.lessor.ended_wait(lease).is_some()
     }
 
-    /// Builds the API view of a lease that is waiting or was never granted.
-    pub(crate) fn waiter_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
-        if let Some(waiter) = self.lessor.waiter(lease) {
-            let mut view = view_of(lease, waiter, wall);
-            view.waited_ms = log_ms.saturating_sub(waiter.arrived_ms);
-            // A wait ends with its run.
-            let mut ends_ms = waiter.wait_until_ms;
-            if self.features().explains_waits()
-                && let Some(run) = self.lessor.run(waiter.run)
-            {
-                ends_ms = ends_ms.min(run.deadline_ms);
-            }
-            view.expires_in_ms = ends_ms.saturating_sub(log_ms);
-            view.expires_at = wall.plus_ms(view.expires_in_ms);
-            view.queue_position = Some(self.queue_position(lease));
-            return Some(view);
+    /// Returns a lease's previous holders, with their operations that are still unknown.
+    fn previous_of(&self, record: &LeaseRecord) -> Vec<Previous> {
+        let previous = record.extras.iter().flat_map(|extras| &extras.previous);
+        previous
+            .map(|previous| Previous {
+                unknown_operations: self.unknown_under(previous.lease),
+                ..previous.clone()
+            })
+            .collect()
+    }
+
+    /// Adds a job's private scope to the view of a lease, because the guard must find it in the grant.
+    fn add_private_scope(&self, lease: &mut Lease) {
+        if lease.write_set.iter().all(|entry| entry.mode != Mode::Exclusive)
+            && let Some(record) = self.lessor.lease(lease.id)
+        {
+            lease.write_set.extend_from_slice(&record.write_set[lease.write_set.len()..]);
         }
-        let ended = self.lessor.ended_wait(lease)?;
-        let mut view = view_of(lease, &ended.waiter, wall);
-        view.state = LeaseState::Ended;
-        view.reason = Some(ended.why.as_reason());
-        view.abandoned = ended.why == WaitEnd::Abandoned && self.features().explains_waits();
-        Some(view)
     }
 
-    pub(crate) fn waiting_reply(&self, lease: LeaseId, wall: Timestamp) -> Option<Reply> {
-        let view = self.waiter_view(lease, self.log_ms, wall)?;
-        Some(Reply::Waiting(Box::new(WaitingLease { lease: view, log_ms: self.log_ms })))
+    /// Whether a lease has ended only to pass to a job's worker. That can happen before its assigner has learned of it.
+    fn is_passed_on(&self, run: RunId, reason: EndReason) -> bool {
+        reason == EndReason::Released && self.jobs.is_assignment(run)
     }
-}
-
-fn view_of(lease: LeaseId, waiter: &WaiterRecord, wall: Timestamp) -> Lease {
-    let mut view = Lease::new(lease, waiter.run, LeaseState::Waiting, wall);
-    view.write_set = waiter.write_set.to_vec();
-    view.ttl_ms = waiter.terms.ttl_ms;
-    waiter.attributes.describe(&mut view);
-    view
 }

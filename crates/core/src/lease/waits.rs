@@ -1,8 +1,5 @@
 //! Requests that wait for a lease: joining the queue, keepalives, and the idempotency key of a failed wait.
-use super::{
-    command::{LeaseRequest, presence::ReporterId},
-    lessor::blockers::LeaseRequestRef,
-};
+use super::{command::LeaseRequest, lessor::blockers::LeaseRequestRef};
 use crate::{
     access::{
         RequestContext, done,
@@ -29,7 +26,7 @@ impl State {
         let tenant =
             self.lessor.run(run).map(|record| record.tenant.clone()).ok_or(Refusal::RunEnded(run))?;
         let arriving = LeaseRequestRef::arriving(&tenant, run, &request);
-        self.may_wait(arriving)?;
+        self.lessor.may_wait(arriving)?;
         let budget = self.lessor.search_budget();
         if let Some(cycle) = self.lessor.find_cycle(arriving, budget) {
             return Err(Refusal::Deadlock(cycle));
@@ -39,13 +36,7 @@ impl State {
         let id = request.id;
         let key = self.record_key(context, &Owner::Run(run), RecordedResult::Lease(id));
         self.add_waiter(tenant, run, request, key, apply);
-        Ok(done(self.waiting_reply(id, apply.wall).expect("the lease was just queued")))
-    }
-
-    /// Checks the limits on waiters, and the tenant's share of them.
-    pub(crate) fn may_wait(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
-        self.lessor.may_wait(request)?;
-        self.check_waiter_quota(request.tenant)
+        Ok(done(self.lessor.waiting_reply(id, apply.wall, self.log_ms).expect("the lease was just queued")))
     }
 
     pub(crate) fn add_waiter(
@@ -80,39 +71,9 @@ impl State {
         self.lessor.has_waiter_ahead(LeaseRequestRef::fixed(&caller.tenant, run, write_set))
     }
 
-    /// Returns the time for which clients may be unable to reach a leader, in milliseconds.
-    pub(crate) fn grace_ms(&self) -> u64 {
-        self.genesis.as_ref().map_or(0, |genesis| genesis.grace_ms)
-    }
-
-    /// Returns the keepalive deadline of a waiter whose client was last heard of at `now_ms`.
-    pub(super) fn present_until_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_add(self.grace_ms()).saturating_add(limits::KEEPALIVE_SLACK_MS)
-    }
-
-    /// Records that a waiter's client is still waiting at `now_ms`.
-    pub(crate) fn keep_waiter_alive(&mut self, lease: LeaseId, now_ms: u64) {
-        let until_ms = self.present_until_ms(now_ms);
-        self.lessor.keep_waiter_alive(lease, until_ms, &mut self.deadlines);
-    }
-
-    /// Records that a node which reports waiters is still running at `now_ms`.
-    pub(crate) fn keep_reporter_alive(&mut self, id: ReporterId, now_ms: u64) {
-        let until_ms = now_ms.saturating_add(self.grace_ms()).saturating_add(limits::PRESENCE_SLACK_MS);
-        self.lessor.keep_reporter_alive(id, until_ms, &mut self.deadlines);
-    }
-
     /// Removes a waiter whose wait timeout or keepalive deadline has passed.
     pub(crate) fn expire_wait(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
-        if let Some(waiter) = self.lessor.waiter(lease) {
-            let why = if !self.lessor.is_active(waiter.run) {
-                // The run had more waiters than one log entry can end.
-                WaitEnd::RunEnded
-            } else if waiter.wait_until_ms <= waiter.present_until_ms {
-                WaitEnd::TimedOut
-            } else {
-                WaitEnd::Abandoned
-            };
+        if let Some(why) = self.lessor.cause_of_expiry(lease) {
             self.leave_queue(lease, why, apply);
         }
     }

@@ -4,7 +4,10 @@
 //! summary is in memory, or comes with the request: see [`super::lookup`].
 use super::{
     command::OperationRequest,
-    state::archive::{business_digest, outcome_digest},
+    state::{
+        Operations,
+        archive::{business_digest, outcome_digest},
+    },
 };
 use crate::{
     access::{
@@ -29,48 +32,62 @@ use ringfence_protocol::{
 };
 
 impl State {
-    pub(crate) fn summary(&self, id: OperationId) -> Option<&OperationSummary> {
-        let entry = self.archive_entry(id).filter(|entry| {
-            entry.id == id && entry.job.is_none() && self.operations.expiry_ms(entry) > self.log_ms
-        });
-        entry.map(|entry| &entry.summary).or_else(|| self.operations.archive().summary(id))
-    }
-
-    fn summary_of(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
-        self.summary(id).filter(|summary| summary.tenant == Digest::of(tenant))
-    }
-
-    /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
-    fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
-        let summary = self.summary(id)?;
-        let number = self.operations.archive().on_disk(summary.number);
-        (number > 0).then_some(Archived { operation: id, number, state: summary.state, outcome })
-    }
-
-    /// Finds an archived operation by idempotency key or business key. Fails if it has expired.
-    pub(super) fn archived_id(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
-        match self.archive_entry(key).filter(|entry| entry.own_keys().any(|own| own == key)) {
-            Some(entry) if self.operations.expiry_ms(entry) > self.log_ms => Ok(Some(entry.id)),
-            Some(_) => Err(OperationRefusal::KeyRetired.into()),
-            None => self.operations.archive().by_key(key),
-        }
-    }
-
-    /// Returns whether a key was used for an operation, including an archived or evicted one.
-    pub(crate) fn is_operation_key(&self, owner: &Owner, key: KeyId) -> bool {
-        // Keys owned by runs are never used for operations.
-        !matches!(owner, Owner::Run(_))
-            && (self.operations.by_key(key).is_some() || self.archived_id(key) != Ok(None))
-    }
-
     /// Returns the fingerprint and result of a keyed request, which may have been archived with its operation.
     pub(crate) fn recorded_request(&self, key: KeyId) -> Option<(Digest, RecordedResult)> {
         self.access.request(key).map(|record| (record.meaning, record.made)).or_else(|| {
-            let entry = self.archive_entry(key)?;
+            let entry = self.operations.archive_entry(key)?;
             let (_, fingerprint, _) =
                 entry.requests.iter().find(|(own, _, until_ms)| *own == key && *until_ms > self.log_ms)?;
             Some((*fingerprint, RecordedResult::Operation(entry.id)))
         })
+    }
+
+    /// Returns the retained range of archive sequence numbers.
+    #[must_use]
+    pub fn archived_numbers(&self) -> Range<u64> {
+        self.operations.archived_numbers()
+    }
+
+    /// Returns the number of operations evicted from the start of the archive.
+    #[must_use]
+    pub fn evicted_operations(&self) -> u64 {
+        self.archived_numbers().start - 1
+    }
+}
+
+impl Operations {
+    pub(crate) fn summary(&self, id: OperationId, log_ms: u64) -> Option<&OperationSummary> {
+        let entry = self
+            .archive_entry(id)
+            .filter(|entry| entry.id == id && entry.job.is_none() && self.expiry_ms(entry) > log_ms);
+        entry.map(|entry| &entry.summary).or_else(|| self.archive().summary(id))
+    }
+
+    fn summary_of(&self, tenant: &Tenant, id: OperationId, log_ms: u64) -> Option<&OperationSummary> {
+        self.summary(id, log_ms).filter(|summary| summary.tenant == Digest::of(tenant))
+    }
+
+    /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
+    fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>, log_ms: u64) -> Option<Archived> {
+        let summary = self.summary(id, log_ms)?;
+        let number = self.archive().on_disk(summary.number);
+        (number > 0).then_some(Archived { operation: id, number, state: summary.state, outcome })
+    }
+
+    /// Finds an archived operation by idempotency key or business key. Fails if it has expired.
+    pub(super) fn archived_id(&self, key: KeyId, log_ms: u64) -> Result<Option<OperationId>, Refusal> {
+        match self.archive_entry(key).filter(|entry| entry.own_keys().any(|own| own == key)) {
+            Some(entry) if self.expiry_ms(entry) > log_ms => Ok(Some(entry.id)),
+            Some(_) => Err(OperationRefusal::KeyRetired.into()),
+            None => self.archive().by_key(key),
+        }
+    }
+
+    /// Returns whether a key was used for an operation, including an archived or evicted one.
+    pub(crate) fn is_operation_key(&self, owner: &Owner, key: KeyId, log_ms: u64) -> bool {
+        // Keys owned by runs are never used for operations.
+        !matches!(owner, Owner::Run(_))
+            && (self.by_key(key).is_some() || self.archived_id(key, log_ms) != Ok(None))
     }
 
     /// Builds the response for an archived operation.
@@ -78,38 +95,10 @@ impl State {
         &self,
         id: OperationId,
         outcome: Option<ClaimOutcome>,
+        log_ms: u64,
     ) -> Result<Reply, Refusal> {
-        let place = self.locate(id, outcome).ok_or(Refusal::NotFound(ObjectKind::Operation))?;
+        let place = self.locate(id, outcome, log_ms).ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         Ok(Reply::Operation(Box::new(OperationReply::Archived(place))))
-    }
-
-    /// Handles a claim whose idempotency key belongs to an archived operation.
-    pub(crate) fn claim_archived(
-        &self,
-        key: KeyId,
-        meaning: Fingerprint,
-    ) -> Result<Option<Success>, Refusal> {
-        let Some(operation) = self.archived_id(key)? else { return Ok(None) };
-        let summary = self.summary(operation).ok_or(OperationRefusal::KeyRetired)?;
-        if summary.meaning != Digest::of(&meaning) {
-            return Err(OperationRefusal::OtherMeaning { operation, state: summary.state }.into());
-        }
-        self.claimed_archived(operation, ClaimOutcome::Replayed).map(Some)
-    }
-
-    /// Handles a claim whose business key belongs to a successful archived operation.
-    pub(crate) fn same_business_archived(
-        &self,
-        tenant: &Tenant,
-        request: &CreateOperation,
-    ) -> Result<Option<Success>, Refusal> {
-        let Some(key) = &request.business_key else { return Ok(None) };
-        let business = business_digest(tenant, key, &request.resource, &request.action);
-        let found = match self.operations.archive().by_business_key(business) {
-            Some(operation) => Some(operation),
-            None => self.archived_id(KeyId::of_digest(business))?,
-        };
-        found.map(|operation| self.claimed_archived(operation, ClaimOutcome::Reused)).transpose()
     }
 
     /// Builds the response to a duplicate claim. If the details are lost, rejects the claim so that it is not
@@ -118,22 +107,60 @@ impl State {
         &self,
         operation: OperationId,
         outcome: ClaimOutcome,
+        log_ms: u64,
     ) -> Result<Success, Refusal> {
-        let reply =
-            self.archived_reply(operation, Some(outcome)).map_err(|_| OperationRefusal::KeyRetired)?;
+        let reply = self
+            .archived_reply(operation, Some(outcome), log_ms)
+            .map_err(|_| OperationRefusal::KeyRetired)?;
         Ok(Success { reply, replayed: outcome == ClaimOutcome::Replayed })
     }
 
+    /// Handles a claim whose idempotency key belongs to an archived operation.
+    pub(crate) fn claim_archived(
+        &self,
+        key: KeyId,
+        meaning: Fingerprint,
+        log_ms: u64,
+    ) -> Result<Option<Success>, Refusal> {
+        let Some(operation) = self.archived_id(key, log_ms)? else { return Ok(None) };
+        let summary = self.summary(operation, log_ms).ok_or(OperationRefusal::KeyRetired)?;
+        if summary.meaning != Digest::of(&meaning) {
+            return Err(OperationRefusal::OtherMeaning { operation, state: summary.state }.into());
+        }
+        self.claimed_archived(operation, ClaimOutcome::Replayed, log_ms).map(Some)
+    }
+
+    /// Handles a claim whose business key belongs to a successful archived operation.
+    pub(crate) fn same_business_archived(
+        &self,
+        tenant: &Tenant,
+        request: &CreateOperation,
+        log_ms: u64,
+    ) -> Result<Option<Success>, Refusal> {
+        let Some(key) = &request.business_key else { return Ok(None) };
+        let business = business_digest(tenant, key, &request.resource, &request.action);
+        let found = match self.archive().by_business_key(business) {
+            Some(operation) => Some(operation),
+            None => self.archived_id(KeyId::of_digest(business), log_ms)?,
+        };
+        found.map(|operation| self.claimed_archived(operation, ClaimOutcome::Reused, log_ms)).transpose()
+    }
+
     /// Returns whether an operation, in memory or archived, has this fingerprint.
-    pub(crate) fn has_fingerprint(&self, id: OperationId, meaning: Fingerprint) -> bool {
-        let summary = self.summary(id);
-        let here = self.operations.get(id).is_some_and(|operation| operation.fingerprint == meaning);
+    pub(crate) fn has_fingerprint(&self, id: OperationId, meaning: Fingerprint, log_ms: u64) -> bool {
+        let summary = self.summary(id, log_ms);
+        let here = self.get(id).is_some_and(|operation| operation.fingerprint == meaning);
         here || summary.is_some_and(|summary| summary.meaning == Digest::of(&meaning))
     }
 
     /// Returns the final state of a tenant's archived operation.
-    pub(crate) fn archived_state(&self, tenant: &Tenant, id: OperationId) -> Option<OperationState> {
-        self.summary_of(tenant, id).map(|summary| summary.state)
+    pub(crate) fn archived_state(
+        &self,
+        tenant: &Tenant,
+        id: OperationId,
+        log_ms: u64,
+    ) -> Option<OperationState> {
+        self.summary_of(tenant, id, log_ms).map(|summary| summary.state)
     }
 
     /// Accepts a request that repeats an archived operation's outcome, and rejects any other change to it.
@@ -142,6 +169,7 @@ impl State {
         &self,
         context: &RequestContext,
         request: &OperationRequest,
+        log_ms: u64,
     ) -> Result<Option<OperationId>, Refusal> {
         let by = context.subject.principal.as_ref();
         let end = |result: Option<&OperationResult>| outcome_digest(by, result, None);
@@ -165,7 +193,7 @@ impl State {
             | OperationRequest::Deny { .. }
             | OperationRequest::Allow { .. } => return Ok(None),
         };
-        let Some(summary) = self.summary_of(context.subject.tenant()?, id) else {
+        let Some(summary) = self.summary_of(context.subject.tenant()?, id, log_ms) else {
             return Ok(None);
         };
         if said == Some((summary.state, summary.end)) {
@@ -176,32 +204,20 @@ impl State {
         ))
     }
 
-    /// Returns the retained range of archive sequence numbers.
-    #[must_use]
-    pub fn archived_numbers(&self) -> Range<u64> {
-        self.operations.archived_numbers()
-    }
-
     /// Locates a tenant's operation in the archive.
-    pub(crate) fn archive_location(&self, tenant: &Tenant, id: OperationId) -> Option<Archived> {
-        self.summary_of(tenant, id)?;
-        self.locate(id, None)
+    pub(crate) fn archive_location(&self, tenant: &Tenant, id: OperationId, log_ms: u64) -> Option<Archived> {
+        self.summary_of(tenant, id, log_ms)?;
+        self.locate(id, None, log_ms)
     }
 
     /// Returns whether the archive contains an operation.
-    pub(crate) fn is_archived(&self, id: OperationId) -> bool {
-        self.locate(id, None).is_some()
+    pub(crate) fn is_archived(&self, id: OperationId, log_ms: u64) -> bool {
+        self.locate(id, None, log_ms).is_some()
     }
 
     /// Locates an operation in the archive by idempotency key.
-    pub(crate) fn archived_by_key(&self, key: KeyId) -> Option<Archived> {
-        let id = self.archived_id(key).ok().flatten()?;
-        self.locate(id, None)
-    }
-
-    /// Returns the number of operations evicted from the start of the archive.
-    #[must_use]
-    pub fn evicted_operations(&self) -> u64 {
-        self.archived_numbers().start - 1
+    pub(crate) fn archived_by_key(&self, key: KeyId, log_ms: u64) -> Option<Archived> {
+        let id = self.archived_id(key, log_ms).ok().flatten()?;
+        self.locate(id, None, log_ms)
     }
 }

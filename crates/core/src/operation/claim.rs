@@ -1,6 +1,7 @@
 //! Claims: binding an idempotency key to one operation before any side effect occurs.
 use super::{
     approval::supersede::update_expected_versions,
+    lifecycle::set_cause,
     names::Name,
     policy::requirements::Requirements,
     state::{
@@ -10,14 +11,15 @@ use super::{
 };
 use crate::{
     access::{RequestContext, owner_of},
+    capacity::SharedCapacity,
     freeze::check_unfrozen,
     limits,
     outcome::{
         Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
     },
-    quota::SharedCapacity,
     state::{ApplyContext, State, digest::KeyId},
+    upgrade::Features,
 };
 use alloc::{boxed::Box, string::String, sync::Arc};
 use ringfence_protocol::{
@@ -54,9 +56,9 @@ impl State {
         let name =
             Name::of_claim(&context.subject, &key, &claim.spec).filter(|_| self.features().keeps_names());
         if let Some(name) = &name {
-            self.check_not_retired(name, claim.fingerprint)?;
+            self.operations.check_not_retired(name, claim.fingerprint, self.log_ms)?;
         }
-        if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
+        if let Some(done) = self.operations.claim_archived(id, claim.fingerprint, self.log_ms)? {
             return Ok(done);
         }
         if self.recorded_request(id).is_some() || self.access.finished_lease(id, self.log_ms).is_some() {
@@ -65,7 +67,7 @@ impl State {
         if let Some(first) = self.operations.find_by_business_key(&tenant, &claim.spec) {
             return Ok(claimed(first, ClaimOutcome::Reused));
         }
-        if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
+        if let Some(done) = self.operations.same_business_archived(&tenant, &claim.spec, self.log_ms)? {
             return Ok(done);
         }
         if let Some(name) = &name {
@@ -73,12 +75,17 @@ impl State {
         }
 
         let call = self.gateway.call(claim.id);
-        let requirements = self.requirements_for(&tenant, &claim.spec, call.map(|call| &call.reach))?;
+        let requirements = self.operations.requirements_for(
+            &tenant,
+            &claim.spec,
+            call.map(|call| &call.reach),
+            self.features(),
+        )?;
         let requirements = self.with_gateway_rules((&tenant, context.subject.run), call, requirements);
         self.check_one_at_a_time(&tenant, &requirements.alone, claim.spec.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
-        check_unfrozen(self.freeze_of_operation(&operation))?;
-        self.check_operation_capacity(&operation)?;
+        check_unfrozen(self.freezes.of_operation(&operation))?;
+        self.operations.check_capacity(&operation, self.features())?;
         self.operations.bind_key(id, claim.id);
         if let Some(name) = name {
             self.operations.begin_name(name);
@@ -101,13 +108,15 @@ impl State {
         let owner = owner_of(&context.subject);
         let id = KeyId::new(&owner, &key);
         let Ok(mut operation) = self.new_operation(context, key, claim, apply) else { return };
-        if self.is_operation_key(&owner, id) || self.check_operation_capacity(&operation).is_err() {
+        if self.operations.is_operation_key(&owner, id, self.log_ms)
+            || self.operations.check_capacity(&operation, self.features()).is_err()
+        {
             return;
         }
 
         operation.state = OperationState::Canceled;
         (operation.cancel_reason, operation.ended_at) = (Some(CancelReason::NotSent), Some(apply.wall));
-        self.set_cause(&mut operation, Cause::of(refusal.clone()));
+        set_cause(&mut operation, Cause::of(refusal.clone()), self.features());
         self.operations.bind_key(id, claim.id);
         self.store_operation(operation, apply);
     }
@@ -137,7 +146,7 @@ impl State {
             return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
         if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
-            check_unfrozen(self.freeze_of_operation(operation))?;
+            check_unfrozen(self.freezes.of_operation(operation))?;
             let mut operation = operation.clone();
 
             // A write that is sent again without its statement makes its first request, which a later one includes.
@@ -239,14 +248,6 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
-        let tenant = &operation.tenant;
-        if self.operations.count() >= limits::MAX_OPERATIONS || self.has_too_many_summaries(tenant) {
-            return Err(OperationRefusal::Full.into());
-        }
-        self.operations.check_memory_quota(tenant, weight(operation))
-    }
-
     pub(super) fn new_operation(
         &self,
         context: &RequestContext,
@@ -255,7 +256,7 @@ impl State {
         apply: &ApplyContext,
     ) -> Result<Operation, Refusal> {
         let Claim { id, approval, fingerprint, spec } = claim;
-        if self.operations.contains(*id) || self.summary(*id).is_some() {
+        if self.operations.contains(*id) || self.operations.summary(*id, self.log_ms).is_some() {
             return Err(Refusal::IdTaken);
         }
         self.operations.check_new_approval(context.subject.tenant()?, *approval)?;
@@ -274,7 +275,7 @@ impl State {
 
     /// Checks that the operation to roll back may have taken effect.
     fn check_rollback(&self, context: &RequestContext, undone: OperationId) -> Result<(), Refusal> {
-        let state = match self.archived_state(context.subject.tenant()?, undone) {
+        let state = match self.operations.archived_state(context.subject.tenant()?, undone, self.log_ms) {
             Some(state) => state,
             None => self.operation_of(&context.subject, undone)?.state,
         };
@@ -318,6 +319,14 @@ impl Operations {
             return Err(OperationRefusal::Full.into());
         }
         self.check_memory_quota(tenant, 0)
+    }
+
+    pub(super) fn check_capacity(&self, operation: &Operation, features: Features) -> Result<(), Refusal> {
+        let tenant = &operation.tenant;
+        if self.count() >= limits::MAX_OPERATIONS || self.has_too_many_summaries(tenant, features) {
+            return Err(OperationRefusal::Full.into());
+        }
+        self.check_memory_quota(tenant, weight(operation))
     }
 }
 

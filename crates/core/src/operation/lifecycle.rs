@@ -17,6 +17,7 @@ use crate::{
     permission::Caller,
     state::{ApplyContext, State},
     stored::text,
+    upgrade::Features,
 };
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -66,7 +67,7 @@ impl State {
             self.operations.put(operation);
         } else {
             let call = self.gateway.call(id).filter(|call| call.write.is_some()).cloned();
-            self.track_gateway_call(&operation, before);
+            self.gateway.track_call(&operation, before, self.log_ms);
             self.operations.put(operation);
             self.follow_transition(id, stored.as_deref(), call.as_ref(), apply);
         }
@@ -108,7 +109,7 @@ impl State {
         id: OperationId,
     ) -> Result<Operation, Refusal> {
         let operation = self.own_operation(context, id)?;
-        self.check_direct(id)?;
+        self.gateway.check_direct(id)?;
         let Some(executor) = operation.executor else {
             return Err(Refusal::InvalidTransition(
                 format!(
@@ -188,7 +189,7 @@ impl State {
             return Err(OperationRefusal::OutcomeUnknown(id).into());
         }
         if operation.has_not_begun() {
-            check_unfrozen(self.freeze_of_operation(&operation))?;
+            check_unfrozen(self.freezes.of_operation(&operation))?;
         }
         let requirements = self.requirements_of(&operation)?;
         if operation.state != OperationState::Queued {
@@ -351,15 +352,6 @@ impl State {
         Ok(())
     }
 
-    /// Explains an operation's state, in the form that all members store at the current level.
-    pub(crate) fn set_cause(&self, operation: &mut Operation, cause: Cause) {
-        if self.features().stores_causes() {
-            (operation.detail, operation.cause) = (None, Some(cause.into()));
-        } else {
-            operation.set_detail(Some(Reason::shortened(&sentences::of_cause(&cause))));
-        }
-    }
-
     /// Cancels an operation that has not started.
     pub(crate) fn mark_canceled(
         &mut self,
@@ -410,7 +402,7 @@ impl State {
         for operation in begun.into_iter().filter(|operation| operation.state == OperationState::Running) {
             let mut operation = operation.as_ref().clone();
             operation.state = OperationState::Unknown;
-            self.set_cause(&mut operation, Cause::LeaseEnded(why));
+            set_cause(&mut operation, Cause::LeaseEnded(why), self.features());
             self.store_operation(operation, apply);
         }
         is_in_doubt
@@ -482,4 +474,13 @@ fn invalid_transition(operation: &Operation) -> Refusal {
     Refusal::InvalidTransition(
         format!("{} is in state {}, which does not allow this request", operation.id, operation.state).into(),
     )
+}
+
+/// Explains an operation's state, in the form that all members store at the current level.
+pub(crate) fn set_cause(operation: &mut Operation, cause: Cause, features: Features) {
+    if features.stores_causes() {
+        (operation.detail, operation.cause) = (None, Some(cause.into()));
+    } else {
+        operation.set_detail(Some(Reason::shortened(&sentences::of_cause(&cause))));
+    }
 }

@@ -13,7 +13,7 @@ use crate::{
     gateway::command::GatewayRequest,
     outcome::{Refusal, operation::OperationRefusal},
     state::{State, digest::KeyId},
-    stored::archive_entry::{ArchiveEntry, ArchiveLookup, LookupKey},
+    stored::archive_entry::{ArchiveLookup, LookupKey},
 };
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -158,10 +158,5 @@ impl State {
         let result = work(self);
         self.operations.end_lookup(loaded);
         result
-    }
-
-    /// Returns the newest entry for a key. Its retention may have expired.
-    pub(crate) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
-        self.operations.archive_entry(key.into())
     }
 }

@@ -16,7 +16,7 @@ pub(crate) mod command;
 pub(crate) mod policy;
 pub(crate) mod state;
 
-mod lifecycle;
+pub(crate) mod lifecycle;
 pub(crate) mod lookup;
 pub(crate) mod names;
 pub(crate) mod read;
@@ -94,8 +94,8 @@ impl State {
             self.record_key(context, &owner, RecordedResult::Operation(operation));
             return self.recorded_reply(context, RecordedResult::Operation(operation)).map(done);
         }
-        if let Some(operation) = self.replay_archived_outcome(context, &request)? {
-            let reply = self.archived_reply(operation, None)?;
+        if let Some(operation) = self.operations.replay_archived_outcome(context, &request, self.log_ms)? {
+            let reply = self.operations.archived_reply(operation, None, self.log_ms)?;
             self.record_key(context, &owner, RecordedResult::Operation(operation));
             return Ok(Success { reply, replayed: true });
         }
@@ -105,7 +105,7 @@ impl State {
         let may_add = matches!(request, OperationRequest::Doubt { .. } | OperationRequest::Recover { .. });
         let made = match request {
             OperationRequest::Start { operation, lease } => {
-                self.check_direct(operation)?;
+                self.gateway.check_direct(operation)?;
                 RecordedResult::Operation(self.start_operation(context, operation, lease, apply)?)
             }
             OperationRequest::Complete { operation, ending } => {
@@ -161,7 +161,7 @@ impl State {
         let reply = match made {
             RecordedResult::Operation(operation) => {
                 let Some(known) = self.operations.get(operation) else {
-                    return self.archived_reply(operation, None);
+                    return self.operations.archived_reply(operation, None, self.log_ms);
                 };
                 OperationReply::Operation(known.as_ref().clone())
             }

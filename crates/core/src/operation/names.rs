@@ -166,20 +166,6 @@ impl State {
         self.operations.end_permanent_lookup();
         result
     }
-
-    /// Rejects the claim of a name whose operation is no longer retained.
-    pub(super) fn check_not_retired(&self, name: &Name, fingerprint: Fingerprint) -> Result<(), Refusal> {
-        let Some(record) = self.operations.earlier_use(name) else { return Ok(()) };
-        if matches!(self.archived_id(name.key), Ok(Some(_))) {
-            return Ok(());
-        }
-        Err(Refusal::from(match record.operation {
-            Some((command, state)) => {
-                OperationRefusal::NameRetired { state, is_same_command: command == Digest::of(&fingerprint) }
-            }
-            None => OperationRefusal::KeyRetired,
-        }))
-    }
 }
 
 impl Operations {
@@ -228,5 +214,24 @@ impl Operations {
             self.permanent_mut().push(Arc::clone(&record));
             apply.permanent_keys.push(ArchiveRecord::PermanentKey(record));
         }
+    }
+
+    /// Rejects the claim of a name whose operation is no longer retained.
+    pub(super) fn check_not_retired(
+        &self,
+        name: &Name,
+        fingerprint: Fingerprint,
+        log_ms: u64,
+    ) -> Result<(), Refusal> {
+        let Some(record) = self.earlier_use(name) else { return Ok(()) };
+        if matches!(self.archived_id(name.key, log_ms), Ok(Some(_))) {
+            return Ok(());
+        }
+        Err(Refusal::from(match record.operation {
+            Some((command, state)) => {
+                OperationRefusal::NameRetired { state, is_same_command: command == Digest::of(&fingerprint) }
+            }
+            None => OperationRefusal::KeyRetired,
+        }))
     }
 }

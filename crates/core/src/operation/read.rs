@@ -104,7 +104,7 @@ impl State {
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_operation(&self, subject: &Subject, id: OperationId) -> Result<StoredOperation, Refusal> {
         subject.require_permission(Permission::ReadTenant)?;
-        if let Some(place) = self.archive_location(subject.tenant()?, id) {
+        if let Some(place) = self.operations.archive_location(subject.tenant()?, id, self.log_ms) {
             return Ok(StoredOperation::Archived(place));
         }
         self.operation_of(subject, id)
@@ -131,7 +131,10 @@ impl State {
             (Some(key), Some(principal)) => {
                 let owner = Owner::Principal(tenant.clone(), principal.clone());
                 let key = KeyId::new(&owner, key);
-                archived = self.archived_by_key(key).map_or(0..0, |place| place.number..place.number + 1);
+                archived = self
+                    .operations
+                    .archived_by_key(key, self.log_ms)
+                    .map_or(0..0, |place| place.number..place.number + 1);
                 let id = self.operations.by_key(key);
                 let behind = id.filter(|id| filter.is_after(*id, after));
                 Box::new(behind.and_then(|id| self.operations.get(id)).into_iter())
@@ -229,7 +232,9 @@ impl State {
             ApprovalSubject::Run(allowance) => (None, Some(allowance.clone())),
         };
         let here = operation.and_then(|operation| self.operations.get(operation));
-        if here.is_none() && operation.is_some_and(|operation| !self.is_archived(operation)) {
+        if here.is_none()
+            && operation.is_some_and(|operation| !self.operations.is_archived(operation, self.log_ms))
+        {
             return None;
         }
         let (yes, no) = match (record.state, &record.decision) {
@@ -278,7 +283,7 @@ impl State {
         let scopes: Vec<_> = operation.resources().map(ResourceId::scope).collect();
         let held = scopes.iter().flat_map(|scope| index.held().overlapping(scope));
         let holders = held.flat_map(|(scope, holders)| holders.iter().map(move |(_, lease)| (scope, lease)));
-        holders.filter_map(|(scope, lease)| self.holder(scope, lease, now)).take(MAX_HOLDERS).collect()
+        holders.filter_map(|(scope, lease)| self.lessor.holder(scope, lease, now)).take(MAX_HOLDERS).collect()
     }
 }
 

@@ -100,7 +100,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let mut operation = self.own_operation(context, id)?;
-        self.check_direct(id)?;
+        self.gateway.check_direct(id)?;
         if operation.state != OperationState::Unknown {
             return Err(Refusal::InvalidTransition(
                 format!(
@@ -143,7 +143,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let operation = self.operation_of(&context.subject, id)?.as_ref().clone();
-        self.check_direct(id)?;
+        self.gateway.check_direct(id)?;
         let reject = |why| Err(Refusal::InvalidTransition(format!("cannot preempt {id}: {why}").into()));
         if operation.business_key.is_none() {
             return reject("the operation has no business key; its owner or an admin can cancel it");

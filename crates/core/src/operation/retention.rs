@@ -10,6 +10,7 @@ use crate::{
         permanent_key::PermanentKey,
     },
     time::Timer,
+    upgrade::Features,
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{OperationId, Tenant, api::Operation};
@@ -32,12 +33,9 @@ impl State {
     /// The archive expires in order, so this never passes a paused or stuck job.
     #[must_use]
     pub fn archive_cutoff_ms(&self) -> u64 {
-        self.retention_cutoff_ms()
-            .min(self.oldest_kept_job().map_or(u64::MAX, |(archived_ms, _)| archived_ms))
-    }
-
-    pub(crate) fn retention_cutoff_ms(&self) -> u64 {
-        self.operations.retention_bounds().1.cutoff_ms(self.log_ms)
+        self.operations
+            .retention_cutoff_ms(self.log_ms)
+            .min(self.jobs.oldest_kept(self.features()).map_or(u64::MAX, |(archived_ms, _)| archived_ms))
     }
 
     pub(crate) fn apply_retention(&mut self, apply: &mut ApplyContext) {
@@ -106,13 +104,6 @@ impl State {
         }
     }
 
-    /// Notes a keyed request, so that its record is archived with the operation.
-    pub(crate) fn track_request(&mut self, operation: OperationId, key: KeyId, until_ms: u64) {
-        if self.features().archives_to_disk() {
-            self.operations.track_request(operation, key, until_ms);
-        }
-    }
-
     fn trim_cache(&mut self) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             let Some(entry) = self.operations.pop_cached(self.log_ms) else { return };
@@ -133,5 +124,22 @@ impl Operations {
     pub(crate) fn set_retention(&mut self, retention: Retention) -> Success {
         self.set_default_retention(retention);
         empty_reply()
+    }
+
+    /// Notes a keyed request, so that its record is archived with the operation.
+    pub(crate) fn track_keyed_request(
+        &mut self,
+        operation: OperationId,
+        key: KeyId,
+        until_ms: u64,
+        features: Features,
+    ) {
+        if features.archives_to_disk() {
+            self.track_request(operation, key, until_ms);
+        }
+    }
+
+    pub(crate) fn retention_cutoff_ms(&self, log_ms: u64) -> u64 {
+        self.retention_bounds().1.cutoff_ms(log_ms)
     }
 }

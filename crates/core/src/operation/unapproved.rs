@@ -28,7 +28,8 @@ impl State {
     ) -> Result<(), Refusal> {
         let key_id = KeyId::new(&owner_of(&context.subject), key);
         let Some(id) = self.operations.unapproved(key_id) else { return Ok(()) };
-        let is_retired = self.operations.by_key(key_id).is_none() && self.archived_id(key_id).is_err();
+        let is_retired = self.operations.by_key(key_id).is_none()
+            && self.operations.archived_id(key_id, self.log_ms).is_err();
         if !is_retired {
             return Ok(());
         }
@@ -36,7 +37,7 @@ impl State {
         self.check_allowed(&context.subject, &claim.spec.resource, &claim.spec.steps)?;
         let claim = Claim { id, spec: claim.spec.clone(), ..*claim };
         let operation = self.new_operation(context, key.into(), &claim, apply)?;
-        self.check_operation_capacity(&operation)?;
+        self.operations.check_capacity(&operation, self.features())?;
 
         self.operations.rebind_key(key_id, id);
         self.mark_canceled(operation, CancelReason::ApprovalExpired, None, apply);

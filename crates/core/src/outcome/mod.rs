@@ -70,7 +70,7 @@ pub struct Success {
 }
 
 /// The response to an accepted request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// An empty response.
     Nothing,
@@ -98,36 +98,6 @@ pub enum Reply {
     History(Box<ringfence_protocol::api::HistoryUpdate>),
 }
 
-impl Reply {
-    /// Returns the lease, with the actions that require approval for each entry of its write set, if any do.
-    ///
-    /// # Errors
-    /// Returns any other reply unchanged.
-    pub fn into_lease(self) -> Result<(GrantedLease, Vec<Vec<Action>>), Self> {
-        // The two forms are part of the protocol between nodes.
-        match self {
-            Self::Lease(granted) => Ok((*granted, Vec::new())),
-            Self::Operation(reply) => match *reply {
-                OperationReply::Lease(granted, wanted) => Ok((granted, wanted)),
-                other @ (OperationReply::Operation(_)
-                | OperationReply::Archived(_)
-                | OperationReply::Approval(_)
-                | OperationReply::Policies(..)) => Err(Self::Operation(Box::new(other))),
-            },
-            other @ (Self::Nothing
-            | Self::Run(_)
-            | Self::Waiting(_)
-            | Self::Renewals(_)
-            | Self::Beats(_)
-            | Self::Cancelled(..)
-            | Self::Token(_)
-            | Self::Gateway(_)
-            | Self::Each(_)
-            | Self::History(_)) => Err(other),
-        }
-    }
-}
-
 /// A lease and the additional claims for its signed grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantedLease {
@@ -139,6 +109,11 @@ pub struct GrantedLease {
     pub principal: Principal,
     /// Whether the run's grants permit writes.
     pub authority: Authority,
+    /// The actions that require approval, for each entry of the write set. It is empty if no entry has any.
+    ///
+    /// Between nodes, only a [`Reply`] carries this list.
+    #[serde(skip)]
+    pub required_approvals: Vec<Vec<Action>>,
 }
 
 /// A queued lease request.

@@ -1,16 +1,15 @@
 //! Responses to operation, approval and policy requests.
 pub use ringfence_protocol::refusal::{ApprovalRefusal, OperationRefusal, ReviewedVersion};
 
-use super::GrantedLease;
-use alloc::{sync::Arc, vec::Vec};
+use alloc::sync::Arc;
 use ringfence_protocol::{
-    Action, OperationId, OperationState,
+    OperationId, OperationState,
     api::{Approval, ClaimOutcome, Operation, Policies},
 };
 use serde::{Deserialize, Serialize};
 
 /// The response to an operation, approval or policy request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperationReply {
     /// The current state of the operation.
     Operation(Operation),
@@ -20,8 +19,6 @@ pub enum OperationReply {
     Approval(Approval),
     /// The policies and their version.
     Policies(u64, Arc<Policies>),
-    /// A lease, with the actions that require approval for each write set entry.
-    Lease(GrantedLease, Vec<Vec<Action>>),
 }
 
 /// A reference to an archived operation.

@@ -6,7 +6,7 @@
 use super::Features;
 use crate::{
     gateway::state::run_history::Undelivered,
-    job::state::assignments::JobWrite,
+    job::state::{Jobs, assignments::JobWrite},
     outcome::Refusal,
     state::{State, digest::Digest},
     stored::text,
@@ -37,16 +37,6 @@ impl Features {
 }
 
 impl State {
-    pub(crate) fn check_job_capacity(&self, run: RunId, write: &GatewayWrite) -> Result<(), Refusal> {
-        let record = self.jobs.assignment_of(run).and_then(|id| self.jobs.assignment(id));
-        if write.has_key || record.is_none_or(|record| record.writes.len() < MAX_JOB_WRITES) {
-            return Ok(());
-        }
-        let detail =
-            format!("{MAX_JOB_WRITES} writes without a key per assigned job; split the job, or send keys");
-        Err(Refusal::LimitExceeded(detail.into()))
-    }
-
     /// Records a write as its first copy is sent.
     pub(crate) fn record_job_write(&mut self, run: RunId, write: &GatewayWrite, operation: &Operation) {
         // Only the worker of a strict job decides whether a write is a repetition.
@@ -98,13 +88,6 @@ impl State {
         self.gateway.run_histories_mut().of(run).undelivered = undelivered;
     }
 
-    /// Lets the next worker send a write that had no effect.
-    pub(crate) fn remove_job_write(&mut self, run: RunId, operation: OperationId) {
-        if let Some(writes) = self.jobs.writes_mut(run) {
-            writes.retain(|write| write.operation != operation);
-        }
-    }
-
     /// Makes each request that an earlier worker sent a retry for this one, unless it already has an identical one to replay.
     pub(crate) fn expect_job_writes(&mut self, run: RunId) {
         for write in self.jobs.writes_mut(run).into_iter().flatten().filter(|write| write.worker != run) {
@@ -122,6 +105,25 @@ impl State {
                 };
                 undelivered.insert(write.identity, entry);
             }
+        }
+    }
+}
+
+impl Jobs {
+    pub(crate) fn check_write_capacity(&self, run: RunId, write: &GatewayWrite) -> Result<(), Refusal> {
+        let record = self.assignment_of(run).and_then(|id| self.assignment(id));
+        if write.has_key || record.is_none_or(|record| record.writes.len() < MAX_JOB_WRITES) {
+            return Ok(());
+        }
+        let detail =
+            format!("{MAX_JOB_WRITES} writes without a key per assigned job; split the job, or send keys");
+        Err(Refusal::LimitExceeded(detail.into()))
+    }
+
+    /// Lets the next worker send a write that had no effect.
+    pub(crate) fn remove_write(&mut self, run: RunId, operation: OperationId) {
+        if let Some(writes) = self.writes_mut(run) {
+            writes.retain(|write| write.operation != operation);
         }
     }
 }

@@ -62,7 +62,7 @@ impl State {
     /// Gives the names of the operations and jobs in memory to their principals. Several can already share one.
     fn begin_earlier_names(&mut self) {
         let of_jobs = self.jobs.assignments().iter().filter_map(|(id, record)| {
-            let run = self.jobs.history(*id).and_then(|_| self.run_view(*id, self.log_ms))?;
+            let run = self.jobs.history(*id).and_then(|_| self.lessor.run_view(*id, self.log_ms))?;
             Some(Name::of_job(&run.tenant, &run.created_by, &run.name, record.job))
         });
         let names: Vec<_> = self.operations.all().filter_map(Name::of_operation).chain(of_jobs).collect();

@@ -2,7 +2,10 @@
 //!
 //! Today's check is in `gateway/transparent/check/`. It still respects the reads and changes that this one has left.
 use crate::{
-    gateway::{is_related, state::upgrade::LegacyBasis},
+    gateway::{
+        is_related,
+        state::{Gateway, upgrade::LegacyBasis},
+    },
     outcome::Refusal,
     state::{ApplyContext, State},
 };
@@ -35,7 +38,7 @@ impl State {
                 let kind = if is_partial { ReadKind::Range } else { ReadKind::Read };
                 let items = Vec::from([Observation::new(resource, kind, ObjectState::Unknown)]);
                 self.record_observations(tenant, &GatewayObservations { run, version, items });
-            } else if self.is_active_in(tenant, run)
+            } else if self.lessor.is_active_in(tenant, run)
                 && (!is_partial || self.gateway.run_histories().basis(run, &resource) == LegacyBasis::Unread)
             {
                 self.gateway.run_histories_mut().record_read(run, &resource, version);
@@ -46,22 +49,6 @@ impl State {
                     &Observation::new(resource, ReadKind::Read, ObjectState::Unknown),
                 );
             }
-        }
-    }
-
-    /// Records that an operation has taken effect, or may have.
-    pub(crate) fn record_legacy_change(
-        &mut self,
-        operation: &Operation,
-        creates: bool,
-        apply: &ApplyContext,
-    ) {
-        let Some(executor) = operation.executor.filter(|_| self.gateway.changes().is_active()) else {
-            return;
-        };
-        let change = Change { operation: operation.id, run: executor.run, at: apply.wall };
-        for resource in operation.resources() {
-            self.gateway.changes_mut().record(&operation.tenant, resource, creates, change);
         }
     }
 
@@ -121,5 +108,23 @@ impl State {
             }
         }
         Ok(())
+    }
+}
+
+impl Gateway {
+    /// Records that an operation has taken effect, or may have.
+    pub(crate) fn record_legacy_change(
+        &mut self,
+        operation: &Operation,
+        creates: bool,
+        apply: &ApplyContext,
+    ) {
+        let Some(executor) = operation.executor.filter(|_| self.changes().is_active()) else {
+            return;
+        };
+        let change = Change { operation: operation.id, run: executor.run, at: apply.wall };
+        for resource in operation.resources() {
+            self.changes_mut().record(&operation.tenant, resource, creates, change);
+        }
     }
 }

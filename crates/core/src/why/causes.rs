@@ -1,7 +1,11 @@
 //! What a run or a job waits for besides leases.
 use crate::{
+    job::state::Jobs,
     limits::MAX_LISTED_BLOCKERS,
-    operation::state::tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
+    operation::state::{
+        Operations,
+        tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
+    },
     state::{Now, State},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -35,7 +39,7 @@ impl State {
         causes.extend(self.pending_approvals(run, now));
         causes.extend(self.unknown_outcomes(run));
         if let Some(job) = self.jobs.assignment_of(run) {
-            causes.extend(self.attention_cause(job));
+            causes.extend(self.jobs.attention_cause(job));
             causes.extend(self.worker_cause(job, now));
             causes.extend(self.continuation_cause(job));
         }
@@ -44,10 +48,10 @@ impl State {
 
     /// Returns the freeze of the tenant, or of a lease that the run or its job holds. A waiter is granted as usual.
     pub(super) fn freeze_cause(&self, run: RunId) -> Option<WaitCause> {
-        let records = self.working_runs(run).into_iter().filter_map(|run| self.lessor.run(run));
+        let records = self.jobs.working_runs(run).into_iter().filter_map(|run| self.lessor.run(run));
         let freeze = records.filter(|record| record.state == RunState::Active).find_map(|record| {
             let of_leases = || record.leases.iter().find_map(|lease| self.freeze_of_lease(*lease));
-            self.freeze_of_tenant(&record.tenant).or_else(of_leases)
+            self.freezes.of_tenant(&record.tenant).or_else(of_leases)
         })?;
 
         let mut cause = WaitCause::new(WaitCauseKind::Freeze);
@@ -59,7 +63,7 @@ impl State {
     pub(super) fn pending_approvals(&self, run: RunId, now: Now) -> Vec<WaitCause> {
         let Some(tenant) = self.lessor.run(run).map(|record| &record.tenant) else { return Vec::new() };
         let mut approvals = BTreeSet::new();
-        for run in self.working_runs(run) {
+        for run in self.jobs.working_runs(run) {
             approvals
                 .extend(self.operations.approvals_listed(ApprovalIndex::Run(run), None).map(|(id, _)| id));
             let named = self.jobs.waits().get(&run);
@@ -86,7 +90,7 @@ impl State {
     /// Returns the unknown operations of a run and its job, and those of earlier holders that keep its own from starting.
     pub(super) fn unknown_outcomes(&self, run: RunId) -> Vec<WaitCause> {
         let is_unknown = |it: &Operation| it.state == OperationState::Unknown && !it.is_settled;
-        let runs = self.working_runs(run);
+        let runs = self.jobs.working_runs(run);
         let own = runs.iter().flat_map(|run| self.operations.listed(OperationIndex::Run(*run), None));
 
         let mut unknown = BTreeSet::<OperationId>::new();
@@ -123,20 +127,6 @@ impl State {
         })
     }
 
-    fn attention_cause(&self, job: RunId) -> Option<WaitCause> {
-        let attention = self.jobs.history(job)?.attention.as_ref()?;
-        // The remedy for a job that has expired half done is to continue it, which has a cause of its own.
-        if attention.cause == AttentionCause::Expired {
-            return None;
-        }
-
-        let is_unknown = attention.cause == AttentionCause::UnknownWrite;
-        let mut cause =
-            WaitCause::new(if is_unknown { WaitCauseKind::UnknownOutcome } else { WaitCauseKind::Attention });
-        cause.attention = Some(attention.clone());
-        Some(cause)
-    }
-
     /// Returns the cause of a job that has given up its write set, unless it still waits for an approver.
     fn continuation_cause(&self, job: RunId) -> Option<WaitCause> {
         let tenant = &self.lessor.run(job)?.tenant;
@@ -145,7 +135,7 @@ impl State {
             return None;
         }
 
-        if let Some(denial) = self.denial_among(tenant, &view.waits_for) {
+        if let Some(denial) = self.operations.denial_among(tenant, &view.waits_for) {
             return Some(denial);
         }
 
@@ -157,16 +147,34 @@ impl State {
         };
         Some(WaitCause::new(kind))
     }
+}
 
+impl Operations {
     /// Returns a denied request of a pause. If another is still open, the job has more to do than to see the denial.
     fn denial_among(&self, tenant: &Tenant, approvals: &[ApprovalId]) -> Option<WaitCause> {
         let records = || {
-            let found = approvals.iter().filter_map(|id| Some((*id, self.operations.approval(*id)?)));
+            let found = approvals.iter().filter_map(|id| Some((*id, self.approval(*id)?)));
             found.filter(|(_, record)| record.tenant == *tenant)
         };
         if records().any(|(_, record)| record.is_open()) {
             return None;
         }
         records().find_map(|(id, record)| denial(WaitCauseKind::DeniedWhilePaused, id, record))
+    }
+}
+
+impl Jobs {
+    fn attention_cause(&self, job: RunId) -> Option<WaitCause> {
+        let attention = self.history(job)?.attention.as_ref()?;
+        // The remedy for a job that has expired half done is to continue it, which has a cause of its own.
+        if attention.cause == AttentionCause::Expired {
+            return None;
+        }
+
+        let is_unknown = attention.cause == AttentionCause::UnknownWrite;
+        let mut cause =
+            WaitCause::new(if is_unknown { WaitCauseKind::UnknownOutcome } else { WaitCauseKind::Attention });
+        cause.attention = Some(attention.clone());
+        Some(cause)
     }
 }

@@ -7,7 +7,7 @@ mod stuck;
 
 use crate::{
     access::Subject,
-    job::state::assignments::Phase,
+    job::state::{Jobs, assignments::Phase},
     limits::MAX_LISTED_BLOCKERS,
     outcome::{ObjectKind, Refusal},
     permission::{Caller, Permission},
@@ -30,7 +30,7 @@ impl State {
         let mut explanation = self.introduce(tenant, run)?;
         explanation.causes = self.causes_of(run, now);
 
-        let records = self.working_runs(run).into_iter().filter_map(|run| self.lessor.run(run));
+        let records = self.jobs.working_runs(run).into_iter().filter_map(|run| self.lessor.run(run));
         let waiting = records.flat_map(|record| record.waiting.iter().copied()).take(MAX_LISTED_BLOCKERS);
         explanation.waits = waiting.filter_map(|lease| self.lease_wait(lease, now)).collect();
         Ok(explanation)
@@ -102,15 +102,6 @@ impl State {
         Ok(WaitExplanation::new(run, record.name.clone(), job, state.into()))
     }
 
-    /// Returns a run, or for a job its latest assignment and the run of its worker.
-    fn working_runs(&self, run: RunId) -> Vec<RunId> {
-        let Some(job) = self.jobs.assignment_of(run) else { return Vec::from([run]) };
-        if let Some(Phase::Taken { run, .. }) = self.jobs.assignment(job).map(|record| record.phase) {
-            return Vec::from([job, run]);
-        }
-        Vec::from([job])
-    }
-
     fn lease_wait(&self, lease: LeaseId, now: Now) -> Option<LeaseWait> {
         self.lessor.waiter(lease)?;
         let mut links = self.lessor.chains_of(lease, now.log_ms);
@@ -122,5 +113,16 @@ impl State {
             }
         }
         Some(LeaseWait::new(self.view(lease, now)?, self.lessor.blocker_count(lease), links))
+    }
+}
+
+impl Jobs {
+    /// Returns a run, or for a job its latest assignment and the run of its worker.
+    fn working_runs(&self, run: RunId) -> Vec<RunId> {
+        let Some(job) = self.assignment_of(run) else { return Vec::from([run]) };
+        if let Some(Phase::Taken { run, .. }) = self.assignment(job).map(|record| record.phase) {
+            return Vec::from([job, run]);
+        }
+        Vec::from([job])
     }
 }

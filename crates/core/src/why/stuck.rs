@@ -108,7 +108,7 @@ impl State {
             let (approval, record) = if let Some(in_memory) = self.operations.get(operation) {
                 (in_memory.approval?, self.operations.approval(in_memory.approval?)?)
             } else {
-                let (approval, record) = self.archive_entry(operation)?.approval.as_ref()?;
+                let (approval, record) = self.operations.archive_entry(operation)?.approval.as_ref()?;
                 (*approval, record)
             };
             denial(WaitCauseKind::Denied, approval, record)

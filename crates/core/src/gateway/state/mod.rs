@@ -99,6 +99,11 @@ impl Gateway {
         self.calls.get(id)
     }
 
+    /// Whether an operation belongs to a gateway and has not finished.
+    pub(crate) fn is_call(&self, id: OperationId) -> bool {
+        self.call(id).is_some()
+    }
+
     pub(crate) const fn calls(&self) -> &Calls {
         &self.calls
     }

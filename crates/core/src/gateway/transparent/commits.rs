@@ -4,8 +4,9 @@
 use super::Step;
 use crate::{
     gateway::state::Gateway,
-    operation::policy::discards,
+    operation::{policy::discards, state::Operations},
     state::{State, digest::Digest},
+    upgrade::Features,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -15,47 +16,6 @@ use ringfence_protocol::{
 };
 
 impl State {
-    fn discard_rules(&self, tenant: &Tenant) -> impl Iterator<Item = &PolicyRule> {
-        self.policies(tenant).into_iter().flat_map(|policies| &policies.rules).filter(|it| it.names_discard())
-    }
-
-    fn tracks_commits(&self, tenant: &Tenant) -> bool {
-        self.features().holds_discards() || self.discard_rules(tenant).next().is_some()
-    }
-
-    /// Assumes the worst of a write that can take commits from a ref, if its gateway has not examined them.
-    ///
-    /// Returns whether the gateway has to, because of this write or to record the owner of its commits.
-    pub(super) fn assume_discards(&self, tenant: &Tenant, step: &Step<'_>, reach: &mut WriteReach) -> bool {
-        if step.write.commits.is_some() || !self.tracks_commits(tenant) {
-            return false;
-        }
-        let has_default = self.features().holds_discards();
-
-        // The key of a file can look like a ref, and the default must not apply to that.
-        let is_ref = |target: &WriteTarget| {
-            let has_rule =
-                || self.discard_rules(tenant).any(|it| it.scope.intersection(&target.scope).is_some());
-            target.scope.as_str().contains("/refs/") && (!has_default || step.is_push() || has_rule())
-        };
-        for target in &mut reach.targets {
-            let may_hold =
-                |condition| target.conditions.contains(&condition) || target.possible.contains(&condition);
-            if may_hold(RuleCondition::Force) || (may_hold(RuleCondition::Delete) && is_ref(target)) {
-                target.possible.push(RuleCondition::Discard);
-            }
-        }
-        if !has_default {
-            return step.is_push();
-        }
-
-        let none = Policies::default();
-        let policies = self.policies(tenant).unwrap_or(&none);
-        let needs_owners = self.discard_rules(tenant).any(PolicyRule::holds_writes)
-            || reach.targets.iter().any(|target| discards::has_default_rule(policies, reach, target));
-        (step.is_push() && needs_owners) || discards::needs_approval(policies, reach)
-    }
-
     /// Identifies the agent of a run. A default name is that of a program, and does not tell two agents apart.
     fn agent_of(&self, run: RunId) -> Option<Digest> {
         let record = self.lessor.run(run)?;
@@ -82,7 +42,9 @@ impl State {
         let tenant = &self.lessor.run(run)?.tenant;
         let (owners, agent) = (self.gateway.commit_owners(tenant), self.agent_of(run)?);
         let is_own = |commit: &u64| owners.is_some_and(|owners| owners.is_owner(*commit, agent));
-        self.tracks_commits(tenant).then(|| commits.iter().copied().filter(is_own).collect())
+        self.operations
+            .tracks_commits(tenant, self.features())
+            .then(|| commits.iter().copied().filter(is_own).collect())
     }
 
     /// Records the commits of a push as it starts, so that they have their owner even if the response is lost.
@@ -101,5 +63,57 @@ impl Gateway {
         if self.commit_owners(tenant).is_some_and(|owners| owners.is_unconfirmed(push)) {
             self.commit_owners_mut(tenant).end_push(push, is_rejected);
         }
+    }
+}
+
+impl Operations {
+    fn discard_rules(&self, tenant: &Tenant) -> impl Iterator<Item = &PolicyRule> {
+        self.policies_of(tenant)
+            .into_iter()
+            .flat_map(|policies| &policies.rules)
+            .filter(|it| it.names_discard())
+    }
+
+    fn tracks_commits(&self, tenant: &Tenant, features: Features) -> bool {
+        features.holds_discards() || self.discard_rules(tenant).next().is_some()
+    }
+
+    /// Assumes the worst of a write that can take commits from a ref, if its gateway has not examined them.
+    ///
+    /// Returns whether the gateway has to, because of this write or to record the owner of its commits.
+    pub(super) fn assume_discards(
+        &self,
+        tenant: &Tenant,
+        step: &Step<'_>,
+        reach: &mut WriteReach,
+        features: Features,
+    ) -> bool {
+        if step.write.commits.is_some() || !self.tracks_commits(tenant, features) {
+            return false;
+        }
+        let has_default = features.holds_discards();
+
+        // The key of a file can look like a ref, and the default must not apply to that.
+        let is_ref = |target: &WriteTarget| {
+            let has_rule =
+                || self.discard_rules(tenant).any(|it| it.scope.intersection(&target.scope).is_some());
+            target.scope.as_str().contains("/refs/") && (!has_default || step.is_push() || has_rule())
+        };
+        for target in &mut reach.targets {
+            let may_hold =
+                |condition| target.conditions.contains(&condition) || target.possible.contains(&condition);
+            if may_hold(RuleCondition::Force) || (may_hold(RuleCondition::Delete) && is_ref(target)) {
+                target.possible.push(RuleCondition::Discard);
+            }
+        }
+        if !has_default {
+            return step.is_push();
+        }
+
+        let none = Policies::default();
+        let policies = self.policies_of(tenant).unwrap_or(&none);
+        let needs_owners = self.discard_rules(tenant).any(PolicyRule::holds_writes)
+            || reach.targets.iter().any(|target| discards::has_default_rule(policies, reach, target));
+        (step.is_push() && needs_owners) || discards::needs_approval(policies, reach)
     }
 }

@@ -10,8 +10,9 @@
 use super::Step;
 use crate::{
     gateway::state::{Gateway, calls::GuardRecord},
-    operation::state::tables::ApprovalRecord,
+    operation::state::{Operations, tables::ApprovalRecord},
     state::{ApplyContext, State},
+    upgrade::Features,
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::iter::once;
@@ -93,7 +94,7 @@ impl State {
             && is_conclusive
             && self.round_of(request.summary.as_ref()) > self.round_of(operation.summary.as_ref())
         {
-            self.give_up_approval(operation, apply);
+            self.operations.give_up_approval(operation, apply, self.features(), self.log_ms);
         }
 
         // With a larger lease, a resend can succeed, and that decides the outcome of every copy.
@@ -101,16 +102,6 @@ impl State {
             self.meet_demand(operation, demand);
         }
         is_conclusive
-    }
-
-    /// Ends the approval of a copy that has met further held changes, so that the next step requests one that includes them.
-    fn give_up_approval(&mut self, operation: &mut Operation, apply: &mut ApplyContext) {
-        if let Some(id) = operation.approval.take()
-            && let Some(record) = self.operations.approval(id)
-        {
-            let record = ApprovalRecord { state: ApprovalState::Superseded, ..record.as_ref().clone() };
-            self.operations.store_approval(id, record, apply, self.features(), self.log_ms);
-        }
     }
 
     /// The grant of a held copy requires approval everywhere, so its summary covers rows that no rule holds. The statement
@@ -122,10 +113,12 @@ impl State {
             .and_then(|record| record.route.as_ref())
             .is_some_and(|route| route.scopes.is_empty());
         if declares_none && operation.summary.is_some() {
-            let row_actions = self.row_actions(&operation.tenant, operation.summary.as_ref());
+            let row_actions =
+                self.operations.row_actions(&operation.tenant, operation.summary.as_ref(), self.features());
             let actions = || once(&operation.action).chain(&operation.further_actions).chain(&row_actions);
             covers.retain(|scope| {
-                actions().any(|action| self.requires_approval_within(&operation.tenant, scope, action))
+                actions()
+                    .any(|action| self.operations.requires_approval_within(&operation.tenant, scope, action))
             });
         }
         covers
@@ -208,5 +201,23 @@ impl Gateway {
         self.update_guard(operation.id, |record| (record.asks_first, record.fingerprint) = (true, None));
         (operation.further_actions, operation.covers, operation.summary) = (Vec::new(), Vec::new(), None);
         true
+    }
+}
+
+impl Operations {
+    /// Ends the approval of a copy that has met further held changes, so that the next step requests one that includes them.
+    fn give_up_approval(
+        &mut self,
+        operation: &mut Operation,
+        apply: &mut ApplyContext,
+        features: Features,
+        log_ms: u64,
+    ) {
+        if let Some(id) = operation.approval.take()
+            && let Some(record) = self.approval(id)
+        {
+            let record = ApprovalRecord { state: ApprovalState::Superseded, ..record.as_ref().clone() };
+            self.store_approval(id, record, apply, features, log_ms);
+        }
     }
 }

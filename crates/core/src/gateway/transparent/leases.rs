@@ -57,7 +57,13 @@ impl State {
         let needs_subtree = self.gateway.call(operation.id).is_some_and(|call| call.needs_subtree);
         let (mut covering, mut uncovered) = (None, Vec::new());
         for resource in operation.resources() {
-            match self.covering_lease(&operation.tenant, run, resource, &operation.action, needs_subtree) {
+            match self.lessor.covering_lease(
+                &operation.tenant,
+                run,
+                resource,
+                &operation.action,
+                needs_subtree,
+            ) {
                 Ok((lease, _)) => covering = covering.or(Some(lease)),
                 Err(Refusal::OutOfScope(_)) => uncovered.push(resource),
                 Err(refusal) => return Err(refusal),
@@ -76,10 +82,13 @@ impl State {
         self.check_alias_policy(step, operation)?;
         // Their holds still keep other writes back.
         let twins = (!self.gateway.writes().holds().is_empty())
-            .then(|| self.overlapping(&operation.tenant, &operation.resource))
+            .then(|| self.operations.overlapping(&operation.tenant, &operation.resource))
             .into_iter()
             .flatten();
-        for twin in twins.filter(|it| self.is_unknown_twin(it, operation)).map(|it| it.id).collect::<Vec<_>>()
+        for twin in twins
+            .filter(|it| self.gateway.is_unknown_twin(it, operation, self.features()))
+            .map(|it| it.id)
+            .collect::<Vec<_>>()
         {
             self.release_automatic_lease(twin, apply);
         }
@@ -108,11 +117,11 @@ impl State {
         let mut request = request_for(id, &write_set, terms);
         request.attributes.purpose = Some(text::automatic_lease_purpose(&step.write.route, operation.id));
         self.may_lease(run, &request)?;
-        self.check_lease_quota(tenant, &request)?;
+        self.lessor.check_lease_quota(tenant, &request)?;
         let arriving = LeaseRequestRef::fixed(tenant, run, &write_set);
         let is_blocked = self.lessor.blockers_of(arriving).next().is_some();
         if is_blocked {
-            self.may_wait(arriving)?;
+            self.lessor.may_wait(arriving)?;
         }
         self.lessor.mark_automatic(id, operation.id);
         self.gateway.update_write(operation.id, |record| record.progress.lease = Some(id));
@@ -144,7 +153,11 @@ impl State {
         operation.aliases.iter().try_for_each(|alias| {
             let actions = Actions::new(Vec::from([operation.action.clone()])).unwrap_or(Actions::ANY);
             let entry = WriteSetEntry { scope: alias.scope(), mode: Mode::Optimistic, actions };
-            self.check_lease_policy(&operation.tenant, &request_for(step.new_lease, &[entry], POLICY_TERMS))
+            self.operations.check_lease_policy(
+                &operation.tenant,
+                &request_for(step.new_lease, &[entry], POLICY_TERMS),
+                self.features(),
+            )
         })
     }
 
@@ -189,7 +202,7 @@ impl State {
             && check_breadth(&entry.scope, entry.mode).is_ok()
             && self.gateway.run_histories().lost(step.run, &entry.scope).is_none()
             && self.may_lease(step.run, &request).is_ok()
-            && self.check_lease_policy(&operation.tenant, &request).is_ok()
+            && self.operations.check_lease_policy(&operation.tenant, &request, self.features()).is_ok()
     }
 
     /// Returns the strongest entry for a resource that the run's `allow` list and the policies permit.
@@ -230,10 +243,9 @@ impl State {
         {
             let entry = WriteSetEntry { scope: scope.clone(), mode, actions: actions.clone() };
             let request = request_for(step.new_lease, core::slice::from_ref(&entry), POLICY_TERMS);
-            match self
-                .may_lease(run, &request)
-                .and_then(|()| self.check_lease_policy(&operation.tenant, &request))
-            {
+            match self.may_lease(run, &request).and_then(|()| {
+                self.operations.check_lease_policy(&operation.tenant, &request, self.features())
+            }) {
                 Ok(()) => return Ok(entry),
                 Err(other) => refusal = other,
             }

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     access::{RequestContext, owner_of},
-    operation::claim::Claim,
+    operation::{claim::Claim, lifecycle::set_cause},
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{
         ApplyContext, State,
@@ -38,8 +38,8 @@ use crate::{
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::ops::ControlFlow;
 use ringfence_protocol::{
-    Fingerprint, LeaseId, OperationId, OperationState, Reason, RunId, Tenant,
-    api::{CancelReason, Json, Operation, OperationResult, RunState},
+    Fingerprint, LeaseId, OperationId, OperationState, Reason, RunId,
+    api::{CancelReason, Json, Operation, OperationResult},
     gateway::{
         AttemptOutcome, CheckStatus, DETAILS, GatewayClaim, GatewayReport, GatewayStart, GatewayStatus,
         GatewayWrite, InspectionRequest, WriteWait,
@@ -95,11 +95,6 @@ impl NotSent<'_> {
 }
 
 impl State {
-    /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
-    pub(crate) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
-        self.lessor.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
-    }
-
     /// Unlike other requests, a rejected step has an effect: the write leaves the queue, and its operation records why.
     pub(super) fn step_write(
         &mut self,
@@ -219,12 +214,14 @@ impl State {
         claim: &GatewayClaim,
     ) -> Result<Option<InspectionRequest>, Refusal> {
         let (tenant, owner) = (step.context.subject.tenant()?, owner_of(&step.context.subject));
-        if claim.business_key.is_some() || self.is_operation_key(&owner, KeyId::new(&owner, &claim.key)) {
+        if claim.business_key.is_some()
+            || self.operations.is_operation_key(&owner, KeyId::new(&owner, &claim.key), self.log_ms)
+        {
             return Ok(None);
         }
         self.sweep_retries(step.run);
         self.gateway.check_retry_capacity(step)?;
-        self.check_job_capacity(step.run, step.write)?;
+        self.jobs.check_write_capacity(step.run, step.write)?;
         if !self.features().checks_objects() {
             return self.check_new_reads((tenant, step.run), step.write, claim).map(|()| None);
         }
@@ -420,7 +417,7 @@ impl State {
             (record.next_step, record.progress.sending_until_ms) =
                 (write.step.saturating_add(1), Some(until_ms));
         });
-        self.remove_ticket(id);
+        self.gateway.remove_ticket(id, &mut self.deadlines);
         self.keep_automatic_lease(id, until_ms);
         self.void_replaced_retries(step.run, operation);
         Ok(reply(self.attempt_status(id, true, apply.wall)))
@@ -439,8 +436,10 @@ impl State {
             NotSent::Rejected(refusal) if !self.features().stores_causes() => {
                 operation.set_detail(Some(Reason::shortened(&sentences::of_refusal(refusal))));
             }
-            NotSent::Rejected(refusal) => self.set_cause(&mut operation, Cause::of(refusal.clone())),
-            NotSent::Cause(cause) => self.set_cause(&mut operation, cause),
+            NotSent::Rejected(refusal) => {
+                set_cause(&mut operation, Cause::of(refusal.clone()), self.features());
+            }
+            NotSent::Cause(cause) => set_cause(&mut operation, cause, self.features()),
             NotSent::Withdrawn(text) => operation.set_detail(Some(Reason::shortened(text.as_str()))),
         }
         if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {

@@ -130,7 +130,7 @@ impl State {
 
         if let Some(run) = self.gateway.write_record(operation.id).map(|record| record.run)
             && is_first
-            && self.is_active_in(&operation.tenant, run)
+            && self.lessor.is_active_in(&operation.tenant, run)
         {
             self.record_positions(
                 run,

@@ -50,11 +50,13 @@ impl State {
         // Every read of a resource comes here, and the search seeks the index once for each path segment.
         let mut open = Vec::new();
         if !self.gateway.calls().is_empty() {
-            open.extend(self.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id)));
+            open.extend(
+                self.operations.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id)),
+            );
         }
         let blocking =
             open.iter().filter(|it| !it.has_not_begun()).map(|it| describe(WriteRole::Blocking, it));
-        let settling = self.overlapping_holds(tenant, resource).map(|(id, hold)| ResourceWrite {
+        let settling = self.gateway.overlapping_holds(tenant, resource).map(|(id, hold)| ResourceWrite {
             role: WriteRole::Blocking,
             operation: id,
             state: OperationState::Succeeded,

@@ -67,7 +67,7 @@ impl State {
             earlier.expires_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         }
         if matches!(operation.state, OperationState::Failed | OperationState::Canceled) {
-            self.remove_job_write(record.run, operation.id);
+            self.jobs.remove_write(record.run, operation.id);
         }
         let is_resolved = operation.resolved_by.is_some();
         let has_no_response = (operation.state == OperationState::Canceled && !is_denied)
@@ -88,7 +88,7 @@ impl State {
             let (identity, now_ms) = (Digest::of(&identity), self.log_ms);
             let is_expected =
                 self.gateway.undelivered(run, identity).is_some_and(|it| it.operation == operation);
-            if !is_expected || !self.is_active_in(tenant, run) || self.is_gateway_call(operation) {
+            if !is_expected || !self.lessor.is_active_in(tenant, run) || self.is_gateway_call(operation) {
                 continue;
             }
             let history = self.gateway.run_histories_mut().of(run);
@@ -110,7 +110,7 @@ impl State {
     /// Some clients also cancel requests that ended long ago. That must not turn their next write into a replay.
     pub(crate) fn record_cancellations(&mut self, tenant: &Tenant, requests: Vec<CanceledRequest>) {
         for CanceledRequest { run, request } in requests {
-            if !self.is_active_in(tenant, run) {
+            if !self.lessor.is_active_in(tenant, run) {
                 continue;
             }
             let (now_ms, history) = (self.log_ms, self.gateway.run_histories_mut().of(run));

@@ -35,7 +35,8 @@ impl State {
         if has_rules {
             claim.reach.follows_conflict = self.follows_conflict((tenant, step.run), write);
         }
-        let needs_examination = self.assume_discards(tenant, step, &mut claim.reach);
+        let needs_examination =
+            self.operations.assume_discards(tenant, step, &mut claim.reach, self.features());
         // A push that has been examined can still need the default approval of a discard.
         if !(has_rules || needs_examination || (self.features().holds_discards() && step.is_push())) {
             return Ok(None);
@@ -50,7 +51,10 @@ impl State {
                 known.state == OperationState::AwaitingApproval && self.has_valid_or_pending_approval(known);
             is_same && known.has_not_begun() && !is_pending && write.withdrawal.is_none()
         };
-        if !known.as_ref().map_or_else(|| !self.is_operation_key(&owner, key), is_undecided) {
+        if !known
+            .as_ref()
+            .map_or_else(|| !self.operations.is_operation_key(&owner, key, self.log_ms), is_undecided)
+        {
             return Ok(None);
         }
         once(&claim.resource)
@@ -58,7 +62,13 @@ impl State {
             .chain(&claim.sources)
             .try_for_each(|resource| self.check_allowed(subject, resource, &[]))?;
         let is_free = || {
-            self.requirements_for(tenant, &operation_request(claim.clone()), Some(&claim.reach))
+            self.operations
+                .requirements_for(
+                    tenant,
+                    &operation_request(claim.clone()),
+                    Some(&claim.reach),
+                    self.features(),
+                )
                 .is_ok_and(|it| it.holds.is_empty())
         };
         if depth == ReviewDepth::Request && (needs_examination || !is_free()) {

@@ -7,8 +7,9 @@ use crate::{
         calls::CallRecord,
         transparent_writes::{Hold, WriteRecord},
     },
-    operation::command::OperationRequest,
+    operation::{command::OperationRequest, lifecycle::set_cause},
     state::{ApplyContext, State},
+    time::Deadlines,
 };
 use alloc::sync::Arc;
 use ringfence_protocol::{
@@ -78,7 +79,7 @@ impl State {
             return self.record_effect(operation, call, apply);
         }
         let creates = call.and_then(|call| call.write.as_deref()).is_some_and(WriteRecord::creates);
-        self.record_legacy_change(operation, creates, apply);
+        self.gateway.record_legacy_change(operation, creates, apply);
     }
 
     fn end_write(
@@ -97,19 +98,19 @@ impl State {
             && !planted::has_write_bug(WriteBug::NoHoldAfterResend);
         if is_pending && operation.state == Succeeded && !record.creates() {
             // The upstream has only accepted the write, and could apply it over a later one.
-            self.put_hold(operation, record, apply);
+            self.gateway.put_hold(operation, record, apply, self.log_ms, &mut self.deadlines);
         } else if !other_copy_may_land {
             self.gateway.writes_mut().remove_hold(id, &mut self.deadlines);
         } else if record.progress.sending_until_ms.is_some() {
-            self.put_hold(operation, record, apply);
+            self.gateway.put_hold(operation, record, apply, self.log_ms, &mut self.deadlines);
         }
         if let Some(hold) = self.gateway.writes().holds().get(&id) {
             let mut operation = operation.clone();
-            self.set_cause(&mut operation, Cause::CopyMayLand(hold.until.map(|(_, at)| at)));
+            set_cause(&mut operation, Cause::CopyMayLand(hold.until.map(|(_, at)| at)), self.features());
             self.operations.put(operation);
         }
         if let Some(ticket) = record.progress.ticket {
-            self.drop_ticket(ticket);
+            self.gateway.drop_ticket(ticket, &mut self.deadlines);
         }
         if let Some(lease) = record.progress.lease {
             self.drop_automatic_lease(lease, apply);
@@ -128,7 +129,7 @@ impl State {
         if record.creates() {
             return self.settle(id, apply);
         }
-        self.put_hold(&operation, &record, apply);
+        self.gateway.put_hold(&operation, &record, apply, self.log_ms, &mut self.deadlines);
         let until = self.gateway.writes().holds().get(&id).and_then(|hold| hold.until);
         operation.settles_at = until.map(|(_, at)| at);
         let may_resend = self.may_resend(&operation, apply.wall);
@@ -138,26 +139,6 @@ impl State {
             None if may_resend => self.keep_automatic_lease(id, self.log_ms.saturating_add(RESEND_WINDOW_MS)),
             None => self.release_automatic_lease(id, apply),
         }
-    }
-
-    fn put_hold(&mut self, operation: &Operation, record: &WriteRecord, apply: &ApplyContext) {
-        let id = operation.id;
-        let sending_until_ms = record
-            .progress
-            .sending_until_ms
-            .filter(|_| !planted::has_write_bug(WriteBug::SettleWhileSending));
-        let sent_ms = sending_until_ms.unwrap_or(0).max(self.log_ms);
-        let until_ms = record.rules.settle_ms.map(|settle_ms| sent_ms.saturating_add(settle_ms));
-        let hold = Hold {
-            tenant: operation.tenant.clone(),
-            resources: operation.ordered_resources().cloned().collect(),
-            action: operation.action.clone(),
-            run: record.run,
-            identity: record.identity,
-            requested_at: operation.created_at,
-            until: until_ms.map(|until_ms| (until_ms, apply.wall.plus_ms(until_ms - self.log_ms))),
-        };
-        self.gateway.writes_mut().put_hold(id, hold, &mut self.deadlines);
     }
 
     /// Ends the hold of a write that can no longer land. If it is unknown, it counts as a change from now on.
@@ -230,5 +211,32 @@ impl Gateway {
         let was_sending = self.write_record(id).is_some_and(|it| it.progress.sending_until_ms.is_some());
         self.update_write(id, |record| record.progress.sending_until_ms = None);
         was_sending
+    }
+
+    fn put_hold(
+        &mut self,
+        operation: &Operation,
+        record: &WriteRecord,
+        apply: &ApplyContext,
+        log_ms: u64,
+        deadlines: &mut Deadlines,
+    ) {
+        let id = operation.id;
+        let sending_until_ms = record
+            .progress
+            .sending_until_ms
+            .filter(|_| !planted::has_write_bug(WriteBug::SettleWhileSending));
+        let sent_ms = sending_until_ms.unwrap_or(0).max(log_ms);
+        let until_ms = record.rules.settle_ms.map(|settle_ms| sent_ms.saturating_add(settle_ms));
+        let hold = Hold {
+            tenant: operation.tenant.clone(),
+            resources: operation.ordered_resources().cloned().collect(),
+            action: operation.action.clone(),
+            run: record.run,
+            identity: record.identity,
+            requested_at: operation.created_at,
+            until: until_ms.map(|until_ms| (until_ms, apply.wall.plus_ms(until_ms - log_ms))),
+        };
+        self.writes_mut().put_hold(id, hold, deadlines);
     }
 }

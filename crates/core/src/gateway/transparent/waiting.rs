@@ -5,10 +5,11 @@
 //! waits for one of the first, so the two queues cannot deadlock.
 use super::NotSent;
 use crate::{
-    gateway::state::transparent_writes::Ticket,
+    gateway::state::{Gateway, transparent_writes::Ticket},
     lease::lessor::index::wait_queue::Seq,
     limits,
     state::{ApplyContext, State, digest::Digest},
+    time::Deadlines,
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{
@@ -102,7 +103,10 @@ impl State {
     /// Queues a write, or keeps its position.
     pub(super) fn issue_ticket(&mut self, id: OperationId, unused: LeaseId) -> LeaseId {
         let lease = self.automatic_lease(id);
-        let (name, seq) = self.remove_ticket(id).unwrap_or_else(|| (unused, self.lessor.take_seq()));
+        let (name, seq) = self
+            .gateway
+            .remove_ticket(id, &mut self.deadlines)
+            .unwrap_or_else(|| (unused, self.lessor.take_seq()));
         let name = lease.unwrap_or(name);
         self.gateway.writes_mut().insert_ticket(
             name,
@@ -115,19 +119,9 @@ impl State {
         name
     }
 
-    pub(super) fn remove_ticket(&mut self, id: OperationId) -> Option<(LeaseId, Seq)> {
-        let name = self.gateway.write_record(id)?.progress.ticket?;
-        self.gateway.update_write(id, |record| record.progress.ticket = None);
-        self.drop_ticket(name).map(|ticket| (name, ticket.seq))
-    }
-
-    pub(super) fn drop_ticket(&mut self, name: LeaseId) -> Option<Ticket> {
-        self.gateway.writes_mut().remove_ticket(name, &mut self.deadlines)
-    }
-
     /// Removes a write from both queues. A write that may still land keeps its lease.
     pub(super) fn leave_write_queue(&mut self, id: OperationId, apply: &mut ApplyContext) {
-        self.remove_ticket(id);
+        self.gateway.remove_ticket(id, &mut self.deadlines);
         let is_running = self.operations.get(id).is_some_and(|it| it.state == OperationState::Running);
         let is_waiting = self.automatic_lease(id).is_some_and(|lease| self.lessor.is_waiting(lease));
         if is_waiting || !(is_running || self.gateway.writes().holds().contains_key(&id)) {
@@ -135,28 +129,53 @@ impl State {
         }
     }
 
-    fn set_ticket_deadline(&mut self, name: LeaseId, until_ms: u64) -> Option<OperationId> {
-        let ticket = self.drop_ticket(name)?;
-        self.gateway.writes_mut().insert_ticket(name, Ticket { until_ms, ..ticket }, &mut self.deadlines);
-        Some(ticket.operation)
-    }
-
     /// Records that a gateway still waits. It needs time to connect to the upstream before its next step.
     pub(crate) fn keep_ticket_alive(&mut self, name: LeaseId, now_ms: u64) {
         let until_ms = now_ms.saturating_add(limits::WRITE_PICKUP_MS);
-        if let Some(id) = self.set_ticket_deadline(name, until_ms) {
+        if let Some(id) = self.gateway.set_ticket_deadline(name, until_ms, &mut self.deadlines) {
             self.keep_automatic_lease(id, until_ms);
         }
     }
 
     pub(crate) fn shorten_ticket(&mut self, name: LeaseId) {
         let grace_ms = self.genesis.as_ref().map_or(0, |genesis| genesis.grace_ms);
-        self.set_ticket_deadline(name, self.log_ms.saturating_add(grace_ms).saturating_add(RECONNECT_MS));
+        self.gateway.set_ticket_deadline(
+            name,
+            self.log_ms.saturating_add(grace_ms).saturating_add(RECONNECT_MS),
+            &mut self.deadlines,
+        );
     }
 
     pub(crate) fn expire_ticket(&mut self, name: LeaseId, apply: &mut ApplyContext) {
-        if let Some(ticket) = self.drop_ticket(name) {
+        if let Some(ticket) = self.gateway.drop_ticket(name, &mut self.deadlines) {
             self.abandon_write(ticket.operation, NotSent::Cause(Cause::GatewayStoppedWaiting), apply);
         }
+    }
+}
+
+impl Gateway {
+    pub(super) fn drop_ticket(&mut self, name: LeaseId, deadlines: &mut Deadlines) -> Option<Ticket> {
+        self.writes_mut().remove_ticket(name, deadlines)
+    }
+
+    pub(super) fn remove_ticket(
+        &mut self,
+        id: OperationId,
+        deadlines: &mut Deadlines,
+    ) -> Option<(LeaseId, Seq)> {
+        let name = self.write_record(id)?.progress.ticket?;
+        self.update_write(id, |record| record.progress.ticket = None);
+        self.drop_ticket(name, deadlines).map(|ticket| (name, ticket.seq))
+    }
+
+    fn set_ticket_deadline(
+        &mut self,
+        name: LeaseId,
+        until_ms: u64,
+        deadlines: &mut Deadlines,
+    ) -> Option<OperationId> {
+        let ticket = self.drop_ticket(name, deadlines)?;
+        self.writes_mut().insert_ticket(name, Ticket { until_ms, ..ticket }, deadlines);
+        Some(ticket.operation)
     }
 }

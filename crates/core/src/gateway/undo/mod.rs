@@ -25,13 +25,16 @@ impl State {
         request: &CreateOperation,
         reach: &WriteReach,
     ) -> Result<bool, Refusal> {
-        Ok(!self.requirements_for(tenant, request, Some(reach))?.needs_no_approval())
+        Ok(!self
+            .operations
+            .requirements_for(tenant, request, Some(reach), self.features())?
+            .needs_no_approval())
     }
 
     /// Extends the approval of a write to its plan. The gateway has shown the whole plan as that write's view.
     pub(crate) fn approve_undo(&mut self, operation: &Operation, decision: &Decision) {
         if let Some(plan) = self.gateway.call(operation.id).and_then(|call| call.undo_plan)
-            && let Some(run) = operation.run.filter(|run| self.is_active_in(&operation.tenant, *run))
+            && let Some(run) = operation.run.filter(|run| self.lessor.is_active_in(&operation.tenant, *run))
         {
             self.gateway.approve_undo(run, plan, decision.clone());
         }

@@ -17,7 +17,7 @@ use super::state::{
     assignments::Phase,
     records::{CallState, History},
 };
-use crate::{limits, outcome::Refusal, quota::SharedCapacity, state::State};
+use crate::{capacity::SharedCapacity, limits, outcome::Refusal, state::State};
 use ringfence_protocol::{
     LeaseId, Reason, RunId, Tenant,
     api::{HistoryOutcome, ResumeJob},

@@ -147,7 +147,7 @@ impl State {
         let (id, state, operation) = match &**reply {
             OperationReply::Operation(operation) => (operation.id, operation.state, Some(operation)),
             OperationReply::Archived(archived) => (archived.operation, archived.state, None),
-            OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..) => {
+            OperationReply::Approval(_) | OperationReply::Policies(..) => {
                 return Ok(());
             }
         };

@@ -1,6 +1,12 @@
-//! The limits on held and waiting leases, and the counters from which tenants' quotas are computed.
-use super::{Lessor, blockers::LeaseRequestRef, records::TenantRecord};
-use crate::{collections::OrdSet, lease::command::LeaseRequest, limits, outcome::Refusal};
+//! The limits on held and waiting leases, and each tenant's share of them.
+use super::{
+    Lessor,
+    blockers::LeaseRequestRef,
+    records::{TenantRecord, TenantUsage},
+};
+use crate::{
+    capacity::SharedCapacity, collections::OrdSet, lease::command::LeaseRequest, limits, outcome::Refusal,
+};
 use ringfence_protocol::{Fence, Scope, Tenant, TokenId, refusal::Limit};
 
 impl Lessor {
@@ -27,7 +33,7 @@ impl Lessor {
         Ok(())
     }
 
-    /// Checks that the run, the cluster and the queue of each scope have room for another waiter.
+    /// Checks that the run, the cluster and the queue of each scope and the tenant have room for another waiter.
     pub(crate) fn may_wait(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
         let waiting = self.runs.get(&request.run).map_or(0, |run| run.waiting.len());
         if waiting >= limits::MAX_WAITERS_PER_RUN {
@@ -51,7 +57,7 @@ impl Lessor {
             Some(entry) => {
                 Err(Limit::WaitersPerScope(limits::MAX_WAITERS_PER_SCOPE, entry.scope.clone()).into())
             }
-            None => Ok(()),
+            None => self.check_waiter_quota(request.tenant),
         }
     }
 
@@ -87,6 +93,40 @@ impl Lessor {
     /// Returns the index of a tenant's tokens, and adds the tenant if it is new.
     pub(crate) fn tokens_mut(&mut self, tenant: &Tenant) -> &mut OrdSet<TokenId> {
         &mut self.tenants.get_or_default(tenant).tokens
+    }
+
+    /// Returns the counters from which a tenant's quotas are computed.
+    pub(crate) fn usage(&self, tenant: &Tenant) -> TenantUsage {
+        self.tenant(tenant).map(|record| record.uses).unwrap_or_default()
+    }
+
+    /// Checks the tenant's lease quotas. Break-glass requests skip this check.
+    pub(crate) fn check_lease_quota(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
+        let leases = SharedCapacity {
+            bound: limits::MAX_LIVE_LEASES,
+            used: self.live_leases() + self.waiters().len() as u64,
+        };
+        let entries = SharedCapacity { bound: limits::MAX_LIVE_ENTRIES, used: self.live_entries() };
+        if leases.allows_any_tenant(1) && entries.allows_any_tenant(request.entry_count()) {
+            return Ok(());
+        }
+        let uses = self.usage(tenant);
+        if !leases.allows(uses.leases, 1) {
+            return Err(Limit::LeaseShare(leases.bound, uses.leases).into());
+        }
+        if !entries.allows(uses.entries, request.entry_count()) {
+            return Err(Limit::EntryShare(entries.bound, uses.entries).into());
+        }
+        Ok(())
+    }
+
+    /// Checks the tenant's waiter quota.
+    pub(crate) fn check_waiter_quota(&self, tenant: &Tenant) -> Result<(), Refusal> {
+        let (own, bound) = (self.usage(tenant).waiting, limits::MAX_WAITERS as u64);
+        if (SharedCapacity { bound, used: self.waiters().len() as u64 }).allows(own, 1) {
+            return Ok(());
+        }
+        Err(Limit::WaiterShare(bound, own).into())
     }
 }
 

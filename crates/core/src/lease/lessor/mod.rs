@@ -44,6 +44,7 @@ pub(crate) mod roots;
 mod runs;
 mod tables;
 pub(crate) mod upgrade;
+mod views;
 pub(crate) mod work;
 
 use super::command::LeaseRequest;

@@ -199,6 +199,19 @@ impl Lessor {
         deadlines.remove(&(waiter.deadline_ms(), Timer::EndWait(lease)));
         Some(waiter)
     }
+
+    /// Returns the reason for which a wait ends when its timer is due, or `None` if the lease is not waiting.
+    pub(crate) fn cause_of_expiry(&self, lease: LeaseId) -> Option<WaitEnd> {
+        let waiter = self.waiters.get(&lease)?;
+        Some(if !self.is_active(waiter.run) {
+            // The run had more waiters than one log entry can end.
+            WaitEnd::RunEnded
+        } else if waiter.wait_until_ms <= waiter.present_until_ms {
+            WaitEnd::TimedOut
+        } else {
+            WaitEnd::Abandoned
+        })
+    }
 }
 
 /// Returns the number of waiters in the queues that cover a scope, plus that of the longest queue inside it.

@@ -4,11 +4,11 @@ use super::{
     index::scopes::ScopeIndex,
     records::{LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
 };
-use crate::collections::OrdMap;
+use crate::{collections::OrdMap, outcome::Refusal};
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    LeaseId, OperationId, RunId, Scope, Tenant,
-    api::{Previous, WriteSetEntry},
+    Action, LeaseId, Mode, OperationId, ResourceId, RunId, Scope, Tenant,
+    api::{Authority, Previous, WriteSetEntry},
 };
 
 /// Maximum number of previous holders listed in a response.
@@ -134,5 +134,36 @@ impl Lessor {
         if let Some(record) = self.leases.get_mut(&lease) {
             record.extras.get_or_insert_default().previous = previous;
         }
+    }
+
+    /// Returns a lease that the run has acquired itself, and that permits a write.
+    pub(crate) fn covering_lease(
+        &self,
+        tenant: &Tenant,
+        run: RunId,
+        resource: &ResourceId,
+        action: &Action,
+        needs_subtree: bool,
+    ) -> Result<(LeaseId, Mode), Refusal> {
+        let scope = resource.scope();
+        let may_write = self.run(run).is_some_and(|run| run.authority == Authority::Write);
+        let mut refusal = Refusal::OutOfScope(resource.clone());
+        let held = self.index(tenant).into_iter().flat_map(|index| index.held().overlapping(&scope));
+        for id in held.flat_map(|(_, holders)| holders.of(run)).filter(|id| !self.is_automatic(*id)) {
+            let lease = self.lease(id);
+            let Some(entry) =
+                lease.and_then(|lease| lease.write_set.iter().find(|entry| entry.scope.covers(resource)))
+            else {
+                continue;
+            };
+            if needs_subtree && !(entry.scope.is_subtree() && entry.mode == Mode::Exclusive) {
+                continue;
+            }
+            if may_write && entry.mode.may_write() && entry.actions.allows(action) {
+                return Ok((id, entry.mode));
+            }
+            refusal = Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() };
+        }
+        Err(refusal)
     }
 }

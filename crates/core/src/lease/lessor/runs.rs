@@ -2,9 +2,11 @@
 use super::{Lessor, records::RunRecord};
 use crate::{
     collections::OrdSet,
+    limits,
+    outcome::Refusal,
     time::{Deadlines, Timer},
 };
-use alloc::vec::Vec;
+use alloc::{format, vec::Vec};
 use ringfence_protocol::{LeaseId, Reason, RunId, Tenant, Timestamp, api::RunState, name::LabelKey};
 
 /// A run that has just ended, with the leases that the caller must now end.
@@ -91,5 +93,63 @@ impl Lessor {
         }
         self.tenants.get_or_default(&record.tenant).runs.insert(run);
         self.runs.insert(run, record);
+    }
+
+    /// Moves the end of an active run, and of the leases that it has cut short.
+    pub(crate) fn postpone_run_end(
+        &mut self,
+        run: RunId,
+        by_ms: u64,
+        log_ms: u64,
+        deadlines: &mut Deadlines,
+    ) {
+        let Some(record) = self.run(run) else { return };
+        let leases = record.leases.iter().filter_map(|lease| Some((*lease, self.lease(*lease)?)));
+        let cut_short: Vec<_> = leases
+            .filter(|(_, lease)| lease.deadline_ms == record.deadline_ms)
+            .map(|(id, lease)| (id, u64::from(lease.ttl_ms)))
+            .collect();
+        self.set_run_deadline(run, record.deadline_ms.saturating_add(by_ms), deadlines);
+
+        for (lease, ttl_ms) in cut_short {
+            // An automatic lease must last until its write releases it.
+            let longest_write_ms = limits::GATEWAY_ATTEMPT_MS.end() + limits::SETTLE_MS.end();
+            let ms = if self.is_automatic(lease) { longest_write_ms } else { ttl_ms };
+            self.extend_lease(lease, ms, log_ms, deadlines);
+        }
+    }
+
+    /// Restores the time that a job has spent waiting for its admission.
+    pub(crate) fn restart_run_lifetime(
+        &mut self,
+        id: RunId,
+        lifetime_ms: u64,
+        log_ms: u64,
+        deadlines: &mut Deadlines,
+    ) {
+        if let Some(run) = self.run(id) {
+            self.set_run_deadline(id, run.deadline_ms.max(log_ms.saturating_add(lifetime_ms)), deadlines);
+        }
+    }
+
+    pub(crate) fn may_create_run(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
+        if self.runs().contains_key(&id) {
+            return Err(Refusal::IdTaken);
+        }
+        if self.tenant(tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT) {
+            return Err(Refusal::LimitExceeded(
+                format!("{} active runs per tenant; end unused runs", limits::MAX_RUNS_PER_TENANT).into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
+    pub(crate) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
+        self.run(run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
+    }
+
+    pub(crate) fn awaits_admission(&self, run: RunId) -> bool {
+        self.run(run).is_some_and(|run| run.awaits_admission)
     }
 }

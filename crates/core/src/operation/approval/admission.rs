@@ -6,11 +6,12 @@ use crate::{
     limits,
     operation::{
         policy::{ADMIT, requirements::Requirements},
-        state::tables::key_of,
+        state::{Operations, tables::key_of},
     },
     outcome::{Refusal, operation::OperationRefusal},
     state::{ApplyContext, State},
     stored::{digest::Sha256, text},
+    upgrade::Features,
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
@@ -26,43 +27,8 @@ fn resource(creator: &Principal) -> ResourceId {
 }
 
 impl State {
-    /// Returns how long an approver has to decide, or `None` if the run needs no admission.
-    pub(crate) fn admission_timeout_ms(
-        &self,
-        tenant: &Tenant,
-        creator: &Principal,
-        run: RunId,
-    ) -> Result<Option<u64>, Refusal> {
-        // A rule must name the action, so that a rule for all writes does not also hold every run.
-        let mut rules = self
-            .policies(tenant)
-            .filter(|_| self.features().admits_runs())
-            .into_iter()
-            .flat_map(|policies| policies.rules.iter().enumerate());
-        let rule = rules.find(|(_, rule)| {
-            rule.actions
-                .list()
-                .into_iter()
-                .flatten()
-                .any(|action| action.as_str().eq_ignore_ascii_case(ADMIT))
-                && rule.scope.includes(&resource(creator).scope())
-                && rule.when.is_none()
-        });
-        let Some((index, rule)) = rule.filter(|(_, rule)| rule.holds_writes()) else { return Ok(None) };
-        if rule.deny {
-            return Err(Refusal::Forbidden(
-                alloc::format!(
-                    "rules[{index}] denies new runs of this token; ask an admin to change the policy"
-                )
-                .into(),
-            ));
-        }
-        self.operations.check_new_approval(tenant, ApprovalId::from_bits(run.bits()))?;
-        Ok(Some(rule.approve_within_ms.unwrap_or(limits::PENDING_APPROVAL_MS)))
-    }
-
     pub(crate) fn hold_for_admission(&mut self, id: RunId, approve_within_ms: u64, apply: &mut ApplyContext) {
-        let Some(run) = self.run_view(id, self.log_ms) else { return };
+        let Some(run) = self.lessor.run_view(id, self.log_ms) else { return };
         let command = Json::from(
             &serde_json::json!({"run": id, "created_by": run.created_by, "name": run.name, "allow": run.allow, "authority": run.authority}),
         );
@@ -95,7 +61,7 @@ impl State {
     }
 
     pub(crate) fn check_admitted(&self, run: Option<RunId>) -> Result<(), Refusal> {
-        let held = run.filter(|run| self.awaits_admission(*run));
+        let held = run.filter(|run| self.lessor.awaits_admission(*run));
         held.map_or(
             Ok(()),
             |run| Err(OperationRefusal::NotAdmitted(ApprovalId::from_bits(run.bits())).into()),
@@ -142,13 +108,47 @@ impl State {
         }
     }
 
-    fn awaits_admission(&self, run: RunId) -> bool {
-        self.lessor.run(run).is_some_and(|run| run.awaits_admission)
-    }
-
     fn take_admission(&mut self, run: RunId) -> Option<Operation> {
-        self.awaits_admission(run).then_some(())?;
+        self.lessor.awaits_admission(run).then_some(())?;
         self.lessor.admit_run(run);
         self.operations.get(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
+    }
+}
+
+impl Operations {
+    /// Returns how long an approver has to decide, or `None` if the run needs no admission.
+    pub(crate) fn admission_timeout_ms(
+        &self,
+        tenant: &Tenant,
+        creator: &Principal,
+        run: RunId,
+        features: Features,
+    ) -> Result<Option<u64>, Refusal> {
+        // A rule must name the action, so that a rule for all writes does not also hold every run.
+        let mut rules = self
+            .policies_of(tenant)
+            .filter(|_| features.admits_runs())
+            .into_iter()
+            .flat_map(|policies| policies.rules.iter().enumerate());
+        let rule = rules.find(|(_, rule)| {
+            rule.actions
+                .list()
+                .into_iter()
+                .flatten()
+                .any(|action| action.as_str().eq_ignore_ascii_case(ADMIT))
+                && rule.scope.includes(&resource(creator).scope())
+                && rule.when.is_none()
+        });
+        let Some((index, rule)) = rule.filter(|(_, rule)| rule.holds_writes()) else { return Ok(None) };
+        if rule.deny {
+            return Err(Refusal::Forbidden(
+                alloc::format!(
+                    "rules[{index}] denies new runs of this token; ask an admin to change the policy"
+                )
+                .into(),
+            ));
+        }
+        self.check_new_approval(tenant, ApprovalId::from_bits(run.bits()))?;
+        Ok(Some(rule.approve_within_ms.unwrap_or(limits::PENDING_APPROVAL_MS)))
     }
 }

@@ -105,7 +105,7 @@ impl State {
         let (record, meant, operation) = self.operations.load_for_decision(context, id)?;
         let by =
             operation.as_ref().map(|operation| check_approver(context, &operation.created_by)).transpose()?;
-        if !self.has_fingerprint(meant, fingerprint) {
+        if !self.operations.has_fingerprint(meant, fingerprint, self.log_ms) {
             return Err(ApprovalRefusal::OtherFingerprint.into());
         }
         match record.state {

@@ -107,7 +107,7 @@ impl State {
             .get(id)
             .filter(|operation| operation.approval == Some(approval) && operation.has_not_begun());
         // A frozen operation cannot ask again. The end of the freeze starts its time again.
-        if let Some(operation) = waits.filter(|it| self.freeze_of_operation(it).is_none()).cloned() {
+        if let Some(operation) = waits.filter(|it| self.freezes.of_operation(it).is_none()).cloned() {
             self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalSuperseded, None, apply);
         }
     }

@@ -4,7 +4,9 @@
 use super::requirements::{Hold, Requirements, stricter};
 use crate::{
     gateway::state::calls::CallRecord,
+    job::state::Jobs,
     state::{State, digest::Digest},
+    upgrade::Features,
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
@@ -18,16 +20,11 @@ fn key_of(rule: &PolicyRule) -> Digest {
 }
 
 impl State {
-    /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
-    fn job_with_budgets(&self, run: RunId) -> Option<RunId> {
-        let id = self.jobs.assignment_of(run)?;
-        (self.features().links_assignments() && self.jobs.history(id).is_some()).then_some(id)
-    }
-
     /// An attempt that began before jobs had budgets has spent a part as a run.
     fn spent(&self, run: RunId, key: Digest) -> u64 {
         let of_job = self
-            .job_with_budgets(run)
+            .jobs
+            .job_with_budgets(run, self.features())
             .and_then(|id| self.jobs.history(id))
             .and_then(|history| history.budgets.get(&key));
         self.operations.spent(run, key) + of_job.copied().unwrap_or(0)
@@ -87,7 +84,13 @@ impl State {
             .filter(|it| it.rules.iter().any(|rule| rule.approval_after.is_some()))?
             .rules;
         let holds = self
-            .demand(&operation.tenant, operation.into(), Some(&self.gateway.call(operation.id)?.reach))
+            .operations
+            .demand(
+                &operation.tenant,
+                operation.into(),
+                Some(&self.gateway.call(operation.id)?.reach),
+                self.features(),
+            )
             .ok()?
             .holds;
         let cost =
@@ -109,7 +112,7 @@ impl State {
     pub(crate) fn charge_budgets(&mut self, operation: &Operation, run: RunId) {
         let Some(charges) = self.charges_of(operation) else { return };
         for (key, objects) in &charges {
-            match self.job_with_budgets(run) {
+            match self.jobs.job_with_budgets(run, self.features()) {
                 Some(id) => {
                     self.jobs.update_history(id, |history| {
                         *history.budgets.get_or_default(key) += u64::from(*objects);
@@ -146,7 +149,7 @@ impl State {
         let mut charges = Vec::new();
         self.gateway.calls_mut().update(id, |call| charges = core::mem::take(&mut call.charges));
         for (key, objects) in charges {
-            match self.job_with_budgets(run) {
+            match self.jobs.job_with_budgets(run, self.features()) {
                 Some(id) => {
                     self.jobs.update_history(id, |history| {
                         if let Some(spent) = history.budgets.get_mut(&key) {
@@ -157,5 +160,13 @@ impl State {
                 None => self.operations.refund(run, key, objects),
             }
         }
+    }
+}
+
+impl Jobs {
+    /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
+    fn job_with_budgets(&self, run: RunId, features: Features) -> Option<RunId> {
+        let id = self.assignment_of(run)?;
+        (features.links_assignments() && self.history(id).is_some()).then_some(id)
     }
 }

@@ -1,5 +1,5 @@
 //! The checks of a policy that depend on the feature level.
-use crate::state::State;
+use crate::upgrade::Features;
 
 /// Each field follows the predicate of `Features` that [`State::policy_checks`] assigns to it.
 #[derive(Debug, Clone, Copy)]
@@ -16,14 +16,11 @@ impl Checks {
         Self { is_full: true, covers_subgroups: true, holds_discards: true, denies_covering_commands: true };
 }
 
-impl State {
-    pub(super) fn policy_checks(&self) -> Checks {
-        let features = self.features();
-        Checks {
-            is_full: features.checks_policies_fully(),
-            covers_subgroups: features.covers_subgroups(),
-            holds_discards: features.holds_discards(),
-            denies_covering_commands: features.denies_covering_commands(),
-        }
+pub(super) fn policy_checks(features: Features) -> Checks {
+    Checks {
+        is_full: features.checks_policies_fully(),
+        covers_subgroups: features.covers_subgroups(),
+        holds_discards: features.holds_discards(),
+        denies_covering_commands: features.denies_covering_commands(),
     }
 }

@@ -1,6 +1,6 @@
 //! Agreement between the cluster and its targets on which writes need approval, and which are denied.
 use super::matching::{CREATE, DELETE, EDIT, guarded_actions, of_guarded_action};
-use crate::state::State;
+use crate::{operation::state::Operations, state::State};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
@@ -195,10 +195,12 @@ impl State {
         let rules: Vec<_> = rules.flat_map(|rule| grant_forms(rule, [resource.scope()].iter())).collect();
         GrantRule::require_approval(&rules, resource, action)
     }
+}
 
+impl Operations {
     /// Whether they require approval of an action in any part of a scope.
     pub(crate) fn requires_approval_within(&self, tenant: &Tenant, scope: &Scope, action: &Action) -> bool {
-        self.policies(tenant).is_some_and(|policies| {
+        self.policies_of(tenant).is_some_and(|policies| {
             let matches = of_guarded_action(policies, scope, action);
             matches.iter().any(|found| policies.rules[found.index].holds_writes())
         })

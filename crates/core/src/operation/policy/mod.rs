@@ -17,7 +17,10 @@ mod row_actions;
 mod subgroups;
 pub(crate) mod values;
 
-use super::{command::validation::check_claim, state::tables::PolicyRecord};
+use super::{
+    command::validation::check_claim,
+    state::{Operations, tables::PolicyRecord},
+};
 use crate::{
     access::RequestContext,
     fields::{check_min_segments, check_write_set, invalid},
@@ -25,14 +28,15 @@ use crate::{
     lease::command::{LeaseRequest, Terms, check_terms},
     limits,
     outcome::{
-        GrantedLease, Refusal, Reply, Success,
+        Refusal, Reply, Success,
         operation::{OperationRefusal, OperationReply},
     },
     state::{ApplyContext, State},
     stored::text,
+    upgrade::Features,
 };
 use alloc::{boxed::Box, format, string::String, sync::Arc, vec::Vec};
-use checks::Checks;
+use checks::{Checks, policy_checks};
 use effects::Conditions;
 use input::{Part, PolicyInput};
 use matching::{applicable_rules, check_spelling, holds_under};
@@ -107,7 +111,7 @@ impl PolicyEvaluator<'_> {
         ))
     }
 
-    /// Like [`State::required_approvals`].
+    /// Returns the actions that require approval for each write set entry, or an empty list if no entry has any.
     #[must_use]
     pub fn required_approvals(&self, write_set: &[WriteSetEntry]) -> Vec<Vec<Action>> {
         let wanted: Vec<_> =
@@ -120,7 +124,7 @@ impl State {
     /// Returns the policies of a tenant, if it has any.
     #[must_use]
     pub fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
-        self.operations.policies().get(tenant).map(|record| record.policies.as_ref())
+        self.operations.policies_of(tenant)
     }
 
     /// Returns the version of a tenant's policies, or 0 if it has none.
@@ -129,33 +133,14 @@ impl State {
         self.operations.policies().get(tenant).map_or(0, |record| record.version)
     }
 
-    /// Returns the requirements before any budget.
-    pub(crate) fn requirements_for(
-        &self,
-        tenant: &Tenant,
-        request: &CreateOperation,
-        reach: Option<&WriteReach>,
-    ) -> Result<Requirements, Refusal> {
-        self.demand(tenant, request.into(), reach)
-    }
-
-    fn demand(
-        &self,
-        tenant: &Tenant,
-        input: PolicyInput<'_>,
-        reach: Option<&WriteReach>,
-    ) -> Result<Requirements, Refusal> {
-        demand(
-            self.policies(tenant).unwrap_or(&Policies::default()),
-            &self.with_row_actions(tenant, input),
-            reach.unwrap_or(&WriteReach::default()),
-            self.policy_checks(),
-        )
-    }
-
     pub(crate) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
         let call = self.gateway.call(operation.id);
-        let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
+        let requirements = self.operations.demand(
+            &operation.tenant,
+            operation.into(),
+            call.map(|call| &call.reach),
+            self.features(),
+        )?;
         Ok(self.with_gateway_rules((&operation.tenant, operation.run), call, requirements))
     }
 
@@ -166,29 +151,18 @@ impl State {
         run: ringfence_protocol::RunId,
     ) -> Result<Requirements, Refusal> {
         let call = self.gateway.call(operation.id);
-        let requirements = self.demand(&operation.tenant, operation.into(), call.map(|call| &call.reach))?;
+        let requirements = self.operations.demand(
+            &operation.tenant,
+            operation.into(),
+            call.map(|call| &call.reach),
+            self.features(),
+        )?;
         let call = call.map(|call| CallRecord { guard: None, ..call.clone() });
         Ok(self.with_gateway_rules(
             (&operation.tenant, operation.run.or(Some(run))),
             call.as_ref(),
             requirements,
         ))
-    }
-
-    /// Checks a lease request against the tenant's policies.
-    pub(crate) fn check_lease_policy(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
-        let Some(policies) = self.policies(tenant) else { return Ok(()) };
-        request.entries().try_for_each(|entry| {
-            check_entry(policies, entry, &request.terms, self.features().checks_policies_fully())
-        })
-    }
-
-    /// Returns the actions that require approval for each write set entry, or an empty list if no entry has
-    /// any.
-    #[must_use]
-    pub fn required_approvals(&self, granted: &GrantedLease) -> Vec<Vec<Action>> {
-        let policies = self.policies(&granted.tenant).map(PolicyEvaluator);
-        policies.map(|it| it.required_approvals(&granted.lease.write_set)).unwrap_or_default()
     }
 
     pub(crate) fn put_policies(
@@ -464,5 +438,56 @@ fn name_rule<'a>(
             return OperationRefusal::Rule(name, cause.clone()).into();
         }
         refusal
+    }
+}
+
+impl Operations {
+    fn demand(
+        &self,
+        tenant: &Tenant,
+        input: PolicyInput<'_>,
+        reach: Option<&WriteReach>,
+        features: Features,
+    ) -> Result<Requirements, Refusal> {
+        demand(
+            self.policies_of(tenant).unwrap_or(&Policies::default()),
+            &self.with_row_actions(tenant, input, features),
+            reach.unwrap_or(&WriteReach::default()),
+            policy_checks(features),
+        )
+    }
+
+    /// Returns the requirements before any budget.
+    pub(crate) fn requirements_for(
+        &self,
+        tenant: &Tenant,
+        request: &CreateOperation,
+        reach: Option<&WriteReach>,
+        features: Features,
+    ) -> Result<Requirements, Refusal> {
+        self.demand(tenant, request.into(), reach, features)
+    }
+
+    /// Checks a lease request against the tenant's policies.
+    pub(crate) fn check_lease_policy(
+        &self,
+        tenant: &Tenant,
+        request: &LeaseRequest,
+        features: Features,
+    ) -> Result<(), Refusal> {
+        let Some(policies) = self.policies_of(tenant) else { return Ok(()) };
+        request.entries().try_for_each(|entry| {
+            check_entry(policies, entry, &request.terms, features.checks_policies_fully())
+        })
+    }
+
+    /// Returns the actions that require approval for each write set entry, or an empty list if no entry has any.
+    pub(crate) fn required_approvals(
+        &self,
+        tenant: &Tenant,
+        write_set: &[WriteSetEntry],
+    ) -> Vec<Vec<Action>> {
+        let policies = self.policies_of(tenant).map(PolicyEvaluator);
+        policies.map(|it| it.required_approvals(write_set)).unwrap_or_default()
     }
 }

@@ -99,7 +99,7 @@ impl Operations {
         let is_known = |id| {
             self.contains(id)
                 || self.records.archive.summary(id).is_some()
-                || self.archive_entry(id.into()).is_some()
+                || self.archive_entry(id).is_some()
                 || !self.uncached_numbers().is_empty()
         };
         for (id, record) in &self.records.approvals {

@@ -5,7 +5,7 @@ use crate::{
     operation::command::retention::Retention,
     stored::{archive_entry::ArchiveEntry, digest::Digest},
 };
-use ringfence_protocol::{RunId, Tenant};
+use ringfence_protocol::{RunId, Tenant, api::Policies};
 
 impl PolicyRecord {
     fn retention(&self) -> Option<Retention> {
@@ -16,6 +16,10 @@ impl PolicyRecord {
 impl Operations {
     pub(crate) const fn policies(&self) -> &OrdMap<Tenant, PolicyRecord> {
         &self.records.policies
+    }
+
+    pub(crate) fn policies_of(&self, tenant: &Tenant) -> Option<&Policies> {
+        self.records.policies.get(tenant).map(|record| record.policies.as_ref())
     }
 
     /// Replaces a tenant's policies. A new retention period also applies to the operations that have ended.

@@ -106,7 +106,8 @@ impl Operations {
     }
 
     /// Returns the newest entry for a key, from the cache or the current lookup. Its retention may have expired.
-    pub(crate) fn archive_entry(&self, key: LookupKey) -> Option<&ArchiveEntry> {
+    pub(crate) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
+        let key = key.into();
         let found = self.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
         self.archive_cache.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
     }

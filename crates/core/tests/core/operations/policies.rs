@@ -210,10 +210,13 @@ fn grant_lists_the_actions_that_require_approval() {
     ]));
     let now = Now { log_ms: stage.world.log_ms, wall: Timestamp::default() };
     let granted = stage.world.state.granted(stage.lease, now).unwrap();
+    let policies = ringfence_core::PolicyEvaluator(stage.world.state.policies(&granted.tenant).unwrap());
+    assert_eq!(granted.required_approvals, policies.required_approvals(&granted.lease.write_set));
+    assert!(!granted.required_approvals.is_empty());
+
     let wanted = |scope: &str, mode, actions: Actions| {
-        let mut granted = granted.clone();
-        granted.lease.write_set = vec![WriteSetEntry { scope: scope.parse().unwrap(), mode, actions }];
-        let wanted = stage.world.state.required_approvals(&granted);
+        let wanted =
+            policies.required_approvals(&[WriteSetEntry { scope: scope.parse().unwrap(), mode, actions }]);
         wanted.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(wanted("release/us", Mode::Exclusive, Actions::ANY), "deploy read");
@@ -222,6 +225,28 @@ fn grant_lists_the_actions_that_require_approval() {
     assert_eq!(wanted("release/eu/a", Mode::Exclusive, read()), "");
     assert_eq!(wanted("release/**", Mode::Exclusive, read()), "read");
     assert_eq!(wanted("config/eu", Mode::Exclusive, Actions::ANY), "");
+}
+
+#[test]
+fn required_approvals_reach_a_follower_in_the_released_encoding() {
+    use ringfence_core::{GrantedLease, Reply};
+
+    let stage = under(&json!([{"scope": "release/**", "actions": ["deploy"], "approval": "per_operation"}]));
+    let now = Now { log_ms: stage.world.log_ms, wall: Timestamp::default() };
+    let held = stage.world.state.granted(stage.lease, now).unwrap();
+    let plain = GrantedLease { required_approvals: Vec::new(), ..held.clone() };
+    let claims = (&held.lease, &held.tenant, &held.principal, held.authority);
+
+    // The leading numbers are the variants.
+    let cases = [
+        (postcard::to_vec(&(2_u8, claims)).unwrap(), &plain),
+        (postcard::to_vec(&(8_u8, 4_u8, claims, [["deploy"].as_slice()].as_slice())).unwrap(), &held),
+    ];
+    for (bytes, granted) in cases {
+        let reply = Reply::Lease(Box::new(granted.clone()));
+        assert_eq!(postcard::to_vec(&reply).unwrap(), bytes);
+        assert_eq!(postcard::from_bytes::<Reply>(&bytes).unwrap(), reply);
+    }
 }
 
 #[test]

@@ -144,7 +144,8 @@ impl State {
     fn count_overlapping_writes(&self, owner: Owner<'_>, resource: &ResourceId, version: u64) -> usize {
         let (tenant, run) = owner;
         let ended = self.changes_since(owner, resource, Extent::Nested, version);
-        let running = self.overlapping(tenant, resource).filter(|it| it.state == OperationState::Running);
+        let running =
+            self.operations.overlapping(tenant, resource).filter(|it| it.state == OperationState::Running);
         ended.iter().filter(|it| it.change.run != run).count()
             + running.filter(|it| it.run != Some(run)).count()
     }

@@ -126,7 +126,7 @@ impl State {
         let written = if let Some(AttemptEffect::Written(written)) = effect { written } else { &unreported };
 
         let is_certain = operation.state != OperationState::Failed;
-        let has_bases = write.is_some() && is_certain && self.is_active_in(owner.0, run);
+        let has_bases = write.is_some() && is_certain && self.lessor.is_active_in(owner.0, run);
         let is_checked = write.is_some_and(|write| write.rules.read_check != ReadCheck::Off);
         let has_passed = is_checked && operation.state == OperationState::Succeeded;
         let is_partial = is_structured(rules, written);

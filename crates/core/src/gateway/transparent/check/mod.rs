@@ -300,7 +300,13 @@ impl State {
 
         match self.decide(
             &write,
-            rules.always_inspects || self.needs_origin(&operation.tenant, &operation.resource, &rules),
+            rules.always_inspects
+                || self.operations.needs_origin(
+                    &operation.tenant,
+                    &operation.resource,
+                    &rules,
+                    self.features(),
+                ),
         ) {
             Verdict::Pass(check) => Ok(ControlFlow::Continue(Some(check))),
             Verdict::Inspect(request) => Ok(ControlFlow::Break(request)),

@@ -106,7 +106,7 @@ impl State {
 
     pub(crate) fn record_observations(&mut self, tenant: &Tenant, observations: &GatewayObservations) {
         let GatewayObservations { run, version, items } = observations;
-        if !self.is_active_in(tenant, *run) {
+        if !self.lessor.is_active_in(tenant, *run) {
             return;
         }
 

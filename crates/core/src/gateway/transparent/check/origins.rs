@@ -5,7 +5,9 @@ use super::{
 };
 use crate::{
     gateway::state::{bases::Basis, object_state::StoredState},
+    operation::state::Operations,
     state::State,
+    upgrade::Features,
 };
 use ringfence_protocol::{
     OperationState, ResourceId, Tenant,
@@ -14,24 +16,6 @@ use ringfence_protocol::{
 };
 
 impl State {
-    /// Whether a budget could count the deletion of an object.
-    fn has_deletion_budget(&self, tenant: &Tenant, object: &ResourceId) -> bool {
-        let rules = self.policies(tenant).into_iter().flat_map(|policies| &policies.rules);
-        let mut budgets =
-            rules.filter(|rule| rule.approval_after.is_some() && rule.scope.includes(&object.scope()));
-        self.features().tracks_origins()
-            && budgets.any(|rule| {
-                rule.actions.list().is_none_or(|all| all.iter().any(|it| it.as_str() == "delete"))
-            })
-    }
-
-    /// Whether a write is inspected even without a basis, to find out whether it creates its object.
-    pub(super) fn needs_origin(&self, tenant: &Tenant, object: &ResourceId, rules: &CheckRules) -> bool {
-        rules.kind == WriteKind::Overwrite
-            && rules.repository.is_none()
-            && self.has_deletion_budget(tenant, object)
-    }
-
     /// Notes that a write which starts now will create its object if it succeeds.
     pub(in crate::gateway::transparent) fn expect_creation(
         &mut self,
@@ -44,7 +28,7 @@ impl State {
         let found = step.write.inspection.as_ref().and_then(|inspection| inspection.objects.first());
         let creates =
             rules.kind == WriteKind::Create || found.is_some_and(|it| it.state == ObjectState::Missing);
-        if creates && self.has_deletion_budget(&operation.tenant, object) {
+        if creates && self.operations.has_deletion_budget(&operation.tenant, object, self.features()) {
             self.gateway.update_origin(step.run, object, |origin| origin.creating = Some(operation.id));
         }
     }
@@ -69,7 +53,7 @@ impl State {
         }
 
         for probe in &written.probes {
-            if adds_member && self.has_deletion_budget(tenant, &probe.resource) {
+            if adds_member && self.operations.has_deletion_budget(tenant, &probe.resource, self.features()) {
                 self.gateway.update_origin(run, &probe.resource, |origin| origin.created = Some(version));
             } else if let (ReadKind::Unchecked, ObjectState::Version(content)) = (&probe.kind, &probe.state) {
                 let copy = Some((version, *content, operation.resource.clone()));
@@ -145,5 +129,31 @@ impl State {
                 self.gateway.update_origin(step.run, object, |origin| origin.is_copy = false);
             }
         }
+    }
+}
+
+impl Operations {
+    /// Whether a budget could count the deletion of an object.
+    fn has_deletion_budget(&self, tenant: &Tenant, object: &ResourceId, features: Features) -> bool {
+        let rules = self.policies_of(tenant).into_iter().flat_map(|policies| &policies.rules);
+        let mut budgets =
+            rules.filter(|rule| rule.approval_after.is_some() && rule.scope.includes(&object.scope()));
+        features.tracks_origins()
+            && budgets.any(|rule| {
+                rule.actions.list().is_none_or(|all| all.iter().any(|it| it.as_str() == "delete"))
+            })
+    }
+
+    /// Whether a write is inspected even without a basis, to find out whether it creates its object.
+    pub(super) fn needs_origin(
+        &self,
+        tenant: &Tenant,
+        object: &ResourceId,
+        rules: &CheckRules,
+        features: Features,
+    ) -> bool {
+        rules.kind == WriteKind::Overwrite
+            && rules.repository.is_none()
+            && self.has_deletion_budget(tenant, object, features)
     }
 }
