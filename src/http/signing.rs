@@ -58,7 +58,7 @@ pub(crate) fn sign_grant(issuer: &Issuer, input: &GrantInput) -> Result<String, 
 
 /// Returns the claims that tell a guard who holds which scopes, under which fence.
 fn lease_claims(issuer: &Issuer, granted: &GrantedLease) -> Result<GrantClaims, ApiError> {
-    let GrantedLease { lease, tenant, principal, authority } = granted;
+    let GrantedLease { lease, tenant, principal, authority, .. } = granted;
     let fence = lease.fence.ok_or_else(|| ApiError::internal("signing", "a queued lease has no grant"))?;
     let scopes = lease.write_set.iter().map(|entry| GrantScope {
         s: entry.scope.clone(),

@@ -204,7 +204,7 @@ fn reported(
     granted.lease.waited_ms = log_ms.saturating_sub(seen_ms);
     granted.lease.expires_in_ms = granted.lease.expires_in_ms.saturating_sub(seen_ms.saturating_sub(log_ms));
     Ok(WaitResult {
-        lease: signing::with_grant(call, GrantInput { granted, wanted: Vec::new(), of_write: None })?,
+        lease: signing::with_grant(call, GrantInput::new(granted))?,
         index,
     })
 }

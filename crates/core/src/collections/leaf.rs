@@ -1,9 +1,8 @@
 //! B-tree leaves.
 //!
 //! Keys and values are stored in separate arrays, so a search touches little memory regardless of value size.
-use super::node::search;
 use alloc::{vec, vec::Vec};
-use core::{borrow::Borrow, iter::Zip, ops::Bound, slice};
+use core::{borrow::Borrow, cmp::Ordering, iter::Zip, ops::Bound, slice};
 
 /// Approximate size of a full leaf in bytes, which is the amount copied on the first write after a clone.
 const LEAF_BYTES: usize = 4096;
@@ -137,4 +136,19 @@ fn put<T>(list: &mut Vec<T>, at: usize, one: T, more: usize) {
         list.reserve_exact(more);
     }
     list.insert(at, one);
+}
+
+/// Performs a branching binary search. The standard library's is branchless, which prevents speculation and
+/// serializes the cache misses of string comparisons.
+pub(super) fn search<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> Result<usize, usize> {
+    let (mut from, mut to) = (0, keys.len());
+    while from < to {
+        let middle = usize::midpoint(from, to);
+        match keys[middle].borrow().cmp(key) {
+            Ordering::Less => from = middle + 1,
+            Ordering::Equal => return Ok(middle),
+            Ordering::Greater => to = middle,
+        }
+    }
+    Err(from)
 }

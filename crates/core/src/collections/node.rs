@@ -1,9 +1,9 @@
 //! B-tree nodes: search, insertion, splitting and merging.
 //!
 //! All leaves have the same depth. Only the root of an empty map can be empty.
-use super::leaf::Leaf;
+use super::leaf::{Leaf, search};
 use alloc::{borrow::Cow, boxed::Box, vec::Vec};
-use core::{borrow::Borrow, cmp::Ordering};
+use core::borrow::Borrow;
 use triomphe::Arc;
 
 /// Maximum number of children per branch.
@@ -253,21 +253,6 @@ impl<K: Ord + Clone, V: Clone> Branch<K, V> {
         Arc::make_mut(&mut self.children[at]).append(key, next);
         true
     }
-}
-
-/// Performs a branching binary search. The standard library's is branchless, which prevents speculation and
-/// serializes the cache misses of string comparisons.
-pub(super) fn search<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> Result<usize, usize> {
-    let (mut from, mut to) = (0, keys.len());
-    while from < to {
-        let middle = usize::midpoint(from, to);
-        match keys[middle].borrow().cmp(key) {
-            Ordering::Less => from = middle + 1,
-            Ordering::Equal => return Ok(middle),
-            Ordering::Greater => to = middle,
-        }
-    }
-    Err(from)
 }
 
 fn insert_into_leaf<K: Clone, V>(

@@ -1,7 +1,7 @@
 //! The locks and the MCP sessions of active runs, which every gateway replica must see.
 use super::{
     results::reply,
-    state::{Gateway, locks::LockRecord},
+    state::{Gateway, records::LockRecord},
 };
 use crate::{
     access::RequestContext,

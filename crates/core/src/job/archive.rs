@@ -15,7 +15,10 @@ use crate::{
     operation::names::{Name, job_digest, key_of_job},
     outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
     state::{ApplyContext, State, digest::Digest, empty_reply},
-    stored::archive_entry::{ArchiveEntry, JobPart, JobSummary, LookupKey},
+    stored::{
+        archive_entry::{ArchiveEntry, JobPart, JobSummary},
+        lookup_key::LookupKey,
+    },
     upgrade::Features,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};

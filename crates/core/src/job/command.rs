@@ -5,7 +5,7 @@ use crate::{
     limits,
     outcome::Refusal,
     permission::Permission,
-    stored::archive_entry::LookupKey,
+    stored::lookup_key::LookupKey,
 };
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{

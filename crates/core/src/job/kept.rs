@@ -8,7 +8,10 @@ use crate::{
     limits,
     outcome::{Refusal, Success},
     state::{State, empty_reply},
-    stored::archive_entry::{ArchiveEntry, JobRenewal, LookupKey},
+    stored::{
+        archive_entry::{ArchiveEntry, JobRenewal},
+        lookup_key::LookupKey,
+    },
     upgrade::Features,
 };
 use alloc::{format, vec::Vec};

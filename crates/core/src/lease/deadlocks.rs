@@ -1,7 +1,7 @@
 //! Rejecting the waiters of deadlocks that no new request has closed, or that were too large to find at once.
 use super::{
     command::DeadlockReport,
-    lessor::{backlog::Suspects, records::WaiterRecord},
+    lessor::{rechecks::Suspects, records::WaiterRecord},
 };
 use crate::{
     outcome::{Success, WaitEnd},

@@ -1,7 +1,7 @@
 //! Granting the waiters that a change has unblocked.
 use super::{
     command::LeaseRequest,
-    lessor::{backlog::Suspects, handoff::Candidates, pools::Availability, records::WaiterRecord},
+    lessor::{handoff::Candidates, pools::Availability, rechecks::Suspects, records::WaiterRecord},
 };
 use crate::{
     outcome::WaitEnd,

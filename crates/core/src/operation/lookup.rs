@@ -13,7 +13,7 @@ use crate::{
     gateway::command::GatewayRequest,
     outcome::{Refusal, operation::OperationRefusal},
     state::{State, digest::KeyId},
-    stored::archive_entry::{ArchiveLookup, LookupKey},
+    stored::{archive_entry::ArchiveLookup, lookup_key::LookupKey},
 };
 use alloc::vec::Vec;
 use core::ops::Range;

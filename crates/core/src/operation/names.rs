@@ -19,7 +19,7 @@ use crate::{
         digest::{Digest, KeyId},
     },
     stored::{
-        archive_entry::LookupKey,
+        lookup_key::LookupKey,
         permanent_key::{NameUse, PermanentKey, PermanentLookup},
     },
     upgrade::features::Features,

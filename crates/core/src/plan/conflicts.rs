@@ -1,5 +1,5 @@
 //! Conflict detection between jobs, using a temporary scope index that is queried once per entry.
-use super::{MAX_JOB_CONFLICTS, waves::JobSet};
+use super::waves::JobSet;
 use crate::collections::scope_map::ScopeMap;
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -127,3 +127,6 @@ impl<'a> Overlap<'a> {
         }
     }
 }
+
+/// Maximum number of job conflicts listed in a response. The waves account for all conflicts.
+pub const MAX_JOB_CONFLICTS: usize = 10_000;

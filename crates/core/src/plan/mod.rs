@@ -20,14 +20,12 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use conflicts::ConflictGraph;
+pub use conflicts::MAX_JOB_CONFLICTS;
 use ringfence_protocol::{
     Mode, Scope,
     api::{BlockedJob, Job, MAX_JOBS, MAX_PLAN_ENTRIES, MAX_WRITE_SET, Planned},
     name::JobName,
 };
-
-/// Maximum number of job conflicts listed in a response. The waves account for all conflicts.
-pub const MAX_JOB_CONFLICTS: usize = 10_000;
 
 /// Jobs that have been checked and compared with each other.
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 use super::{
     approval::ApprovalRecord,
     digest::{Digest, KeyId},
+    lookup_key::LookupKey,
     permanent_key::PermanentLookup,
 };
 use alloc::{sync::Arc, vec::Vec};
@@ -20,34 +21,6 @@ pub(crate) struct OperationSummary {
     /// Set only if the operation succeeded, or may have. Otherwise its business key can be reused.
     pub(crate) business: Option<Digest>,
     pub(crate) state: OperationState,
-}
-
-/// An ID, or the digest of an idempotency key or business key, by which an archived operation is found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LookupKey(pub [u8; 16]);
-
-impl From<OperationId> for LookupKey {
-    fn from(id: OperationId) -> Self {
-        Self(id.bits().to_be_bytes())
-    }
-}
-
-impl From<RunId> for LookupKey {
-    fn from(id: RunId) -> Self {
-        Self(id.bits().to_be_bytes())
-    }
-}
-
-impl From<ApprovalId> for LookupKey {
-    fn from(id: ApprovalId) -> Self {
-        Self((!id.bits()).to_be_bytes())
-    }
-}
-
-impl From<KeyId> for LookupKey {
-    fn from(key: KeyId) -> Self {
-        Self(key.to_bytes())
-    }
 }
 
 /// The place of a record among the consecutive records of an archived job.

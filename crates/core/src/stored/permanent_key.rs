@@ -1,7 +1,7 @@
 //! The records that outlast the archive, and the part of a command that carries them.
 use super::{
-    archive_entry::LookupKey,
     digest::{Digest, KeyId},
+    lookup_key::LookupKey,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{OperationState, Principal};

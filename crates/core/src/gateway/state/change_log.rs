@@ -2,7 +2,7 @@
 //!
 //! Each tenant has its own log and budget, so that its volume cannot make another tenant's reads doubtful.
 use super::{
-    changes::Latest,
+    latest::Latest,
     object_state::{FieldKey, StoredState},
     versions::ancestors,
 };

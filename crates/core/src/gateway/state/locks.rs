@@ -1,25 +1,8 @@
 //! The Terraform locks of active runs.
-use super::Gateway;
-use crate::{collections::OrdMap, operation::state::tables::Decision};
+use super::{Gateway, records::LockRecord};
+use crate::collections::OrdMap;
 use alloc::vec::Vec;
-use ringfence_protocol::{
-    Action, LeaseId, OperationId, Reason, ResourceId, RunId, Tenant, api::WriteSetEntry,
-};
-use serde::{Deserialize, Serialize};
-
-/// The latest lock on a resource, until it is released or another lease is granted there.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LockRecord {
-    pub(crate) run: RunId,
-    pub(crate) name: Reason,
-    pub(crate) lease: LeaseId,
-    /// The TTL and the purpose with which the lease may be acquired again.
-    pub(crate) resumption: Option<(u64, Option<Reason>)>,
-    /// The action that an approver has permitted under the lock.
-    pub(crate) approval: Option<(Action, Decision)>,
-    /// The ID that the latest write which named the lock has, if it is new.
-    pub(crate) write: Option<OperationId>,
-}
+use ringfence_protocol::{ResourceId, RunId, Tenant, api::WriteSetEntry};
 
 impl Gateway {
     pub(crate) const fn has_locks(&self) -> bool {

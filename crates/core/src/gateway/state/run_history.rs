@@ -1,5 +1,5 @@
 //! The reads, lost leases and undelivered responses of an active run, from which transparent mode protects it.
-use super::upgrade::LegacyReads;
+use super::upgrade::records::LegacyReads;
 use crate::{collections::OrdMap, limits, stored::digest::Digest};
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{LeaseId, OperationId, ResourceId, RunId, Scope, problem::EndReason};

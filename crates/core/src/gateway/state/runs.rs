@@ -1,25 +1,11 @@
 //! The tables with an entry for each active run. [`Gateway::end_run`] evicts a run from all of them.
-use super::{Gateway, bases::Bases, read_positions::PositionLog, run_history::RunHistories};
+use super::{Gateway, bases::Bases, read_positions::PositionLog, records::Origin, run_history::RunHistories};
 use crate::{operation::state::tables::Decision, stored::digest::Digest};
 use alloc::{string::String, vec::Vec};
-use ringfence_protocol::{OperationId, Reason, ResourceId, RunId, Tenant};
-use serde::{Deserialize, Serialize};
+use ringfence_protocol::{Reason, ResourceId, RunId, Tenant};
 
 /// Further objects are treated like those of others.
 const MAX_ORIGINS_PER_RUN: usize = 10_000;
-
-/// A run's part in the existence of an object. Versions are those of the change log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
-    /// Whether the last write of the object that the run has started is a successful copy.
-    pub(crate) is_copy: bool,
-    /// The latest write that found the object missing.
-    pub(crate) creating: Option<OperationId>,
-    /// The version at which the run created it.
-    pub(crate) created: Option<u64>,
-    /// The version at which the run copied it, the digest of its content then, and the copy.
-    pub(crate) copy: Option<(u64, u64, ResourceId)>,
-}
 
 impl Gateway {
     pub(crate) fn end_run(&mut self, tenant: &Tenant, run: RunId) {

@@ -4,7 +4,7 @@ use crate::{
     access::RequestContext,
     job::state::{
         Jobs,
-        followers::FollowedOutcome,
+        index::FollowedOutcome,
         records::{Entry, History},
     },
     outcome::{Refusal, Reply, operation::OperationReply},

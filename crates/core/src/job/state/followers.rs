@@ -1,17 +1,7 @@
 //! The entries of histories that follow the state of an operation.
-use super::Jobs;
+use super::{Jobs, index::FollowedOutcome};
 use crate::stored::digest::Digest;
-use ringfence_protocol::{OperationId, RunId, api::HistoryOutcome};
-use serde::{Deserialize, Serialize};
-
-/// The state of an operation, as an entry of a history records it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FollowedOutcome {
-    pub(crate) outcome: HistoryOutcome,
-    pub(crate) status: Option<u16>,
-    /// Whether the operation has ended, and another may take its place if it had no effect.
-    pub(crate) is_replaceable: bool,
-}
+use ringfence_protocol::{OperationId, RunId};
 
 impl Jobs {
     /// Returns the job and the number of each entry that follows an unfinished operation.

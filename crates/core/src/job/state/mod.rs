@@ -1,9 +1,10 @@
 //! The state of jobs. The other files of `job/` have its transitions.
 pub(crate) mod assignments;
-mod earlier_ids;
 pub(crate) mod followers;
 pub(crate) mod index;
+mod indexing;
 mod invariants;
+mod lookup;
 pub(crate) mod private_scopes;
 pub(crate) mod reads;
 pub(crate) mod records;
@@ -17,9 +18,8 @@ use alloc::sync::Arc;
 use assignments::Assignments;
 use index::JobIndex;
 use private_scopes::PrivateScopes;
-use records::{History, JobRecord, JobRecords};
-use ringfence_protocol::{RunId, Tenant};
-use waits::JobWait;
+use records::{History, JobRecord, JobRecords, JobWait};
+use ringfence_protocol::{RunId, Scope, Tenant};
 
 /// Jobs, their assignments and their histories.
 ///
@@ -98,5 +98,18 @@ impl Jobs {
     pub(crate) fn evict_run(&mut self, run: RunId) {
         self.assignments.evict(run);
         self.records.remove(run);
+    }
+
+    pub(crate) fn take_private_scope(&mut self, tenant: &Tenant, job: Digest, now_ms: u64) -> Scope {
+        self.private_scopes.get_or_default(tenant).take(job, now_ms)
+    }
+
+    /// Lets other jobs take the private scope of an assignment's job from `free_at_ms`.
+    pub(crate) fn release_private_scope(&mut self, id: RunId, free_at_ms: u64) {
+        if let Some((record, job)) = self.records.get(id).zip(self.job_of_run(id))
+            && let Some(scopes) = self.private_scopes.get_mut(&record.tenant)
+        {
+            scopes.release(job, free_at_ms);
+        }
     }
 }

@@ -3,13 +3,12 @@
 //! Two optimistic grants never conflict, so a guard could not tell that one attempt has replaced another. Each attempt
 //! therefore also holds an exclusive scope that only its job uses. A guard keeps the high-water mark of every scope for
 //! ever, so the scopes are numbered and pass from job to job.
-use super::Jobs;
 use crate::{
     collections::{OrdMap, OrdSet},
     stored::{digest::Digest, text::PRIVATE_SCOPE_PREFIX},
 };
 use alloc::format;
-use ringfence_protocol::{Mode, RunId, Scope, Tenant, api::WriteSetEntry};
+use ringfence_protocol::{Mode, Scope, api::WriteSetEntry};
 use serde::{Deserialize, Serialize};
 
 /// Returns whether a scope is one that the cluster adds to the lease of a job.
@@ -46,24 +45,9 @@ pub(crate) struct PrivateScopes {
     released: OrdSet<(u64, Digest)>,
 }
 
-impl Jobs {
-    pub(crate) fn take_private_scope(&mut self, tenant: &Tenant, job: Digest, now_ms: u64) -> Scope {
-        self.private_scopes.get_or_default(tenant).take(job, now_ms)
-    }
-
-    /// Lets other jobs take the private scope of an assignment's job from `free_at_ms`.
-    pub(crate) fn release_private_scope(&mut self, id: RunId, free_at_ms: u64) {
-        if let Some((record, job)) = self.records.get(id).zip(self.job_of_run(id))
-            && let Some(scopes) = self.private_scopes.get_mut(&record.tenant)
-        {
-            scopes.release(job, free_at_ms);
-        }
-    }
-}
-
 impl PrivateScopes {
     /// Returns the job's own scope, or else the one that has been free for longest, or else a new one.
-    fn take(&mut self, job: Digest, log_ms: u64) -> Scope {
+    pub(super) fn take(&mut self, job: Digest, log_ms: u64) -> Scope {
         let free = self.released.first().filter(|(at, _)| *at <= log_ms).map(|(_, owner)| *owner);
         let owner = if self.slots.contains_key(&job) { job } else { free.unwrap_or(job) };
 
@@ -76,7 +60,7 @@ impl PrivateScopes {
         format!("{PRIVATE_SCOPE_PREFIX}{number}").parse().expect("a number is a valid segment")
     }
 
-    fn release(&mut self, job: Digest, free_at_ms: u64) {
+    pub(super) fn release(&mut self, job: Digest, free_at_ms: u64) {
         if let Some(slot) = self.slots.get_mut(&job).filter(|slot| slot.free_at_ms.is_none()) {
             slot.free_at_ms = Some(free_at_ms);
             self.released.insert((free_at_ms, job));

@@ -8,7 +8,7 @@ use crate::{
 };
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    Fingerprint, OperationId, Reason, RunId, Scope, Tenant,
+    ApprovalId, Fingerprint, OperationId, Reason, RunId, Scope, Tenant,
     api::{HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, StepResolution, WriteSetEntry},
 };
 use serde::{Deserialize, Serialize};
@@ -383,4 +383,12 @@ impl JobRecords {
             self.unfinished_bytes_of.change(&record.tenant, added, removed);
         }
     }
+}
+
+/// The approvals that a job's last pause has named.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobWait {
+    pub(crate) approvals: Arc<[ApprovalId]>,
+    /// Whether a worker has taken the job's latest assignment since.
+    pub(crate) is_taken: bool,
 }

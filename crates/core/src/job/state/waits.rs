@@ -1,17 +1,7 @@
 //! The approvals for which jobs have paused.
-use super::Jobs;
+use super::{Jobs, records::JobWait};
 use crate::collections::OrdMap;
-use alloc::sync::Arc;
 use ringfence_protocol::{ApprovalId, RunId};
-use serde::{Deserialize, Serialize};
-
-/// The approvals that a job's last pause has named.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JobWait {
-    pub(crate) approvals: Arc<[ApprovalId]>,
-    /// Whether a worker has taken the job's latest assignment since.
-    pub(crate) is_taken: bool,
-}
 
 impl Jobs {
     /// Returns the wait of each job, by its latest assignment.

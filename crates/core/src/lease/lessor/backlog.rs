@@ -8,40 +8,31 @@ use super::{
     blockers::{Blocker, BlockerKind, LeaseRequestRef},
     handoff::Candidates,
     index::wait_queue::Seq,
-    rechecks::Rechecks,
-    work::Budget,
+    rechecks::Suspects,
+    work::{Budget, MAX_LOOP_STEPS, MAX_SEARCH_STEPS},
 };
-use crate::collections::{OrdMap, OrdSet};
 use core::mem::{swap, take};
-use ringfence_protocol::{LeaseId, RunId};
-use serde::{Deserialize, Serialize};
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Backlog {
-    /// Waiters that may be unblocked, by arrival number. Some may have left the queue since.
-    waiters: OrdMap<Seq, LeaseId>,
-    suspects: Suspects,
-    /// Number of searches that ran out of steps, and how many of them a search of the whole graph has followed.
-    incomplete_searches: u64,
-    repeated_searches: u64,
-}
-
-/// Runs that may be part of a wait-for cycle.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Suspects(OrdSet<RunId>);
-
-impl Suspects {
-    /// Adds the runs that have been suspected since the last call. Each is searched once, however often it was named.
-    pub(crate) fn collect(&mut self, rechecks: &mut Rechecks) {
-        self.0.extend(rechecks.suspects.drain(..));
-    }
-
-    pub(crate) fn pop(&mut self) -> Option<RunId> {
-        self.0.pop_first()
-    }
-}
+use ringfence_protocol::LeaseId;
 
 impl Lessor {
+    /// Returns the budget of a loop that starts now.
+    pub(crate) fn loop_budget(&self) -> Budget {
+        self.budget(MAX_LOOP_STEPS)
+    }
+
+    /// Returns the budget of a search that starts now.
+    pub(crate) fn search_budget(&self) -> Budget {
+        self.budget(MAX_SEARCH_STEPS)
+    }
+
+    fn budget(&self, steps: u64) -> Budget {
+        if self.rules.limits_work { self.meter.budget(steps) } else { Budget::UNLIMITED }
+    }
+
+    pub(crate) fn has_spent(&self, budget: Budget) -> bool {
+        self.meter.has_spent(budget)
+    }
+
     pub(crate) const fn has_backlog(&self) -> bool {
         !self.backlog.waiters.is_empty() || !self.backlog.suspects.0.is_empty()
     }

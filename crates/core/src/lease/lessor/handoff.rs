@@ -4,7 +4,11 @@
 //! therefore take a scope from its waiter, and only the queues of those scopes are examined. A handoff that is too large
 //! for one command continues from the [backlog](super::backlog).
 use super::{
-    Lessor, index::wait_queue::Seq, pools::Availability, rechecks::Rechecks, records::WaiterRecord,
+    Lessor,
+    index::wait_queue::Seq,
+    pools::Availability,
+    rechecks::Rechecks,
+    records::{RunRecord, WaiterRecord},
     work::Budget,
 };
 use crate::collections::OrdMap;
@@ -27,7 +31,7 @@ impl Lessor {
     /// Returns whether a waiter can be granted now.
     pub(crate) fn availability_for(&self, waiter: &WaiterRecord, now_ms: u64) -> Availability {
         // A disconnected waiter still blocks later ones. A run can be about to expire in this command.
-        let is_active = |run: &&super::RunRecord| run.state == RunState::Active && run.deadline_ms > now_ms;
+        let is_active = |run: &&RunRecord| run.state == RunState::Active && run.deadline_ms > now_ms;
         self.meter.add(4);
         if waiter.is_absent || self.runs.get(&waiter.run).filter(is_active).is_none() {
             return Availability::Blocked;

@@ -17,9 +17,10 @@
 //! | `presence.rs`, `collection.rs` | Whether a waiter's client is still there |
 //! | `lock_delay.rs` | Keeping scopes free after a lease was lost |
 //! | `runs.rs` | The holders of leases |
+//! | `reads.rs`, `views.rs` | Lookups, and their results as clients see them |
 //! | `capacity.rs`, `eviction.rs` | Limits on memory |
 //! | `work.rs`, `backlog.rs` | The limit on the work of one log entry |
-pub(crate) mod backlog;
+mod backlog;
 pub(crate) mod blockers;
 mod capacity;
 mod chains;
@@ -56,14 +57,13 @@ use crate::{
     time::{Deadlines, Now, Timer},
 };
 use alloc::{sync::Arc, vec::Vec};
-use backlog::Backlog;
 use index::{
     ended_leases::{EndedLeases, EvictionClass},
     pool_waiters::PoolWaiters,
     presence::PresenceTable,
     wait_queue::Seq,
 };
-use rechecks::Rechecks;
+use rechecks::{Backlog, Rechecks};
 use records::{
     DelayRecord, LeaseExtras, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord, ceiling_ms,
 };

@@ -1,8 +1,8 @@
 //! The lessor's stored tables, for `format/`, which decides their order and their tags.
 use super::{
     Lessor,
-    backlog::Backlog,
     index::{ended_leases::EndedLeases, pool_waiters::PoolWaiters, presence::PresenceTable, wait_queue::Seq},
+    rechecks::Backlog,
     records::{DelayRecord, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
 };
 use crate::{

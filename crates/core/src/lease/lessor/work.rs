@@ -5,15 +5,14 @@
 //!
 //! Work is counted in steps, because replicas must stop at the same point. The counts are therefore part of a feature
 //! level: a change of what these loops count changes how a log replays.
-use super::Lessor;
 use crate::collections::scope_map::ScopeMap;
 use core::sync::atomic::{AtomicU64, Ordering};
 use ringfence_protocol::Scope;
 
 /// Steps of a loop that expires, evicts, grants or rejects leases.
-const MAX_LOOP_STEPS: u64 = 40_000;
+pub(super) const MAX_LOOP_STEPS: u64 = 40_000;
 /// Steps of one search through the waiters.
-const MAX_SEARCH_STEPS: u64 = 100_000;
+pub(super) const MAX_SEARCH_STEPS: u64 = 100_000;
 /// Number of neighbouring items that a loop can compare in one step.
 pub(super) const SCANNED_PER_STEP: usize = 16;
 
@@ -30,6 +29,15 @@ impl Meter {
     pub(super) fn add(&self, steps: usize) {
         // Concurrent reads can lose each other's steps. That is harmless, because none runs beside `apply`.
         self.0.store(self.count().wrapping_add(steps as u64), Ordering::Relaxed);
+    }
+
+    /// Returns a budget of this many steps from now.
+    pub(super) fn budget(&self, steps: u64) -> Budget {
+        Budget(self.count() + steps)
+    }
+
+    pub(super) fn has_spent(&self, budget: Budget) -> bool {
+        self.count() >= budget.0
     }
 
     /// Counts the addition or removal of a lease with this many entries.
@@ -69,24 +77,4 @@ pub(crate) struct Budget(u64);
 
 impl Budget {
     pub(crate) const UNLIMITED: Self = Self(u64::MAX);
-}
-
-impl Lessor {
-    /// Returns the budget of a loop that starts now.
-    pub(crate) fn loop_budget(&self) -> Budget {
-        self.budget(MAX_LOOP_STEPS)
-    }
-
-    /// Returns the budget of a search that starts now.
-    pub(crate) fn search_budget(&self) -> Budget {
-        self.budget(MAX_SEARCH_STEPS)
-    }
-
-    fn budget(&self, steps: u64) -> Budget {
-        if self.rules.limits_work { Budget(self.meter.count() + steps) } else { Budget::UNLIMITED }
-    }
-
-    pub(crate) fn has_spent(&self, budget: Budget) -> bool {
-        self.meter.count() >= budget.0
-    }
 }

@@ -2,7 +2,7 @@
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
-    stored::archive_entry::{ArchiveEntry, LookupKey},
+    stored::{archive_entry::ArchiveEntry, lookup_key::LookupKey},
 };
 use alloc::sync::Arc;
 use core::ops::Range;

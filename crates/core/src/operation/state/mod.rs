@@ -22,10 +22,9 @@ use crate::{
 use alloc::{sync::Arc, vec::Vec};
 use archive_cache::ArchiveCache;
 use core::ops::Bound;
-use permanent_keys::PermanentKeys;
+use permanent_keys::{EarlierKeys, PermanentKeys};
 use ringfence_protocol::{ApprovalId, OperationId, RunId, Tenant, api::Operation};
 use tables::{OperationIndex, OperationTables, index_keys_of, key_of, weight};
-use upgrade::EarlierKeys;
 
 /// Operations, from their claim to the expiry of their key, with their approvals and the policies that require those.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

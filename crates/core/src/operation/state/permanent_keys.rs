@@ -3,8 +3,8 @@ use crate::{
     collections::OrdMap,
     limits,
     stored::{
-        archive_entry::LookupKey,
         digest::{Digest, KeyId},
+        lookup_key::LookupKey,
         permanent_key::{NameUse, PermanentKey},
     },
 };
@@ -75,4 +75,16 @@ impl PermanentKeys {
     pub(crate) fn discard(&mut self) {
         *self = Self { in_use: core::mem::take(&mut self.in_use), ..Self::default() };
     }
+}
+
+/// The keys that had left memory before there were permanent keys.
+///
+/// Only their hashes are known, so any of them can be a slot or a job's name. All become permanent when their retirement
+/// ends, and so do the keys that were retired among them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum EarlierKeys {
+    /// Some are still in the archive, below this sequence number.
+    ArchivedBelow(u64),
+    /// The last was retired by this log time.
+    RetiredBy(u64),
 }

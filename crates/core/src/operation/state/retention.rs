@@ -5,8 +5,9 @@ use crate::{
     limits,
     operation::command::retention::DAY_MS,
     stored::{
-        archive_entry::{ArchiveEntry, ExpiredEntries, LookupKey, OperationSummary},
+        archive_entry::{ArchiveEntry, ExpiredEntries, OperationSummary},
         digest::KeyId,
+        lookup_key::LookupKey,
         permanent_key::PermanentKey,
     },
 };

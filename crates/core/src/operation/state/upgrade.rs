@@ -1,6 +1,7 @@
 //! The uses of the tables of operations that only the logs and snapshots of earlier releases need.
 use super::{
     Operations,
+    permanent_keys::EarlierKeys,
     tables::{OperationIndex, key_of},
 };
 use crate::{limits, stored::digest::KeyId};
@@ -10,19 +11,6 @@ use ringfence_protocol::{
     OperationId, OperationState, Tenant,
     api::{ApprovalState, CancelReason, Operation},
 };
-use serde::{Deserialize, Serialize};
-
-/// The keys that had left memory before there were permanent keys.
-///
-/// Only their hashes are known, so any of them can be a slot or a job's name. All become permanent when their retirement
-/// ends, and so do the keys that were retired among them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum EarlierKeys {
-    /// Some are still in the archive, below this sequence number.
-    ArchivedBelow(u64),
-    /// The last was retired by this log time.
-    RetiredBy(u64),
-}
 
 impl Operations {
     /// Notes the keys that have already left memory.

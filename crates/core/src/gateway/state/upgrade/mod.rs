@@ -1,19 +1,11 @@
 //! The reads and changes that were recorded below feature level 10. `upgrade/reads.rs` has their transitions.
-//!
-//! Each record is stored in place, as if its fields were those of the struct that has it.
 use super::{
-    bases::Basis,
-    changes::{Changes, Latest},
-    object_state::StoredState,
-    run_history::RunHistories,
-    versions::ancestors,
+    bases::Basis, changes::Changes, object_state::StoredState, run_history::RunHistories, versions::ancestors,
 };
-use crate::{
-    collections::{OrdMap, OrdSet},
-    stored::digest::Digest,
-};
+use crate::stored::digest::Digest;
 use ringfence_protocol::{ResourceId, RunId, Tenant, refusal::Change};
 use serde::{Deserialize, Serialize};
+pub(super) mod records;
 
 /// Maximum number of resources whose last read is tracked for one run. After an eviction, a write to a resource without
 /// a tracked read is rejected if another run has changed it since.
@@ -48,21 +40,6 @@ impl LegacyBasis {
     }
 }
 
-/// The last read of each resource by one run.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LegacyReads {
-    reads: OrdMap<Digest, u64>,
-    reads_by_age: OrdSet<(u64, Digest)>,
-    /// The lowest version of any evicted read.
-    evicted_read: Option<u64>,
-}
-
-impl LegacyReads {
-    pub(super) fn len(&self) -> usize {
-        self.reads.len()
-    }
-}
-
 impl RunHistories {
     pub(crate) const fn has_reads(&self) -> bool {
         self.reads > 0
@@ -93,20 +70,6 @@ impl RunHistories {
         history.reads_by_age.insert((version, key));
         self.reads += history.reads.len() - count;
     }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry {
-    at: Latest,
-    at_or_below: Latest,
-}
-
-/// The latest effects on each resource, and the runs that caused them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LegacyChanges {
-    evicted: Latest,
-    entries: OrdMap<Digest, Entry>,
-    by_age: OrdSet<(u64, Digest)>,
 }
 
 impl Changes {
