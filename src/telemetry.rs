@@ -134,14 +134,14 @@ fn log(term: u64, event: &Event) {
                 tracing::debug!(%tenant, %operation, run, %action, state = %to, term, "operation");
             }
         }
-        Event::Job { tenant, assignment, change: JobChange::Stuck(attention) } => {
-            tracing::warn!(%tenant, %assignment, cause = attention.cause.as_str(), term, "a job needs a person; see `ringfence job show`");
+        Event::Job { tenant, job_id, change: JobChange::Stuck(attention) } => {
+            tracing::warn!(%tenant, %job_id, cause = attention.cause.as_str(), term, "a job needs a person; see `ringfence job show`");
         }
-        Event::Job { tenant, assignment, change: JobChange::Idle } => {
-            tracing::warn!(%tenant, %assignment, cause = "no_progress", term, "a job needs a person; see `ringfence job show`");
+        Event::Job { tenant, job_id, change: JobChange::Idle } => {
+            tracing::warn!(%tenant, %job_id, cause = "no_progress", term, "a job needs a person; see `ringfence job show`");
         }
-        Event::Job { tenant, assignment, change } => {
-            tracing::debug!(%tenant, %assignment, ?change, term, "job");
+        Event::Job { tenant, job_id, change } => {
+            tracing::debug!(%tenant, %job_id, ?change, term, "job");
         }
         Event::Withdrawn { .. } | Event::PoliciesChanged { .. } => {}
         Event::Approval { tenant, approval, operation, state, .. } => {

@@ -61,12 +61,12 @@ impl Testbed {
 
     pub(super) async fn create_run(&mut self, name: &str, arguments: &mut Arguments) {
         let creator = self.token(arguments.option("--by").as_deref().unwrap_or("orchestrator")).await;
-        let assignment = arguments.option("--takes");
+        let job_id = arguments.option("--takes");
         let mut body = arguments.optional().map_or(json!({}), |it| serde_json::from_slice(&it).unwrap());
-        if assignment.is_none() {
+        if job_id.is_none() {
             body.as_object_mut().unwrap().entry("name").or_insert(name.into());
         }
-        let run = match assignment {
+        let run = match job_id {
             Some(id) => self.create(&creator, &format!("/v1/assignments/{id}/take"), body).await,
             None => self.create(&creator, "/v1/runs", body).await,
         };

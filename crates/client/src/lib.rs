@@ -107,7 +107,7 @@ pub use guarded::{Http, resources_to_read};
 pub use header_budget::fit_headers;
 pub use hold::{
     Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
-    TakenAssignment, TimingError, local_deadline,
+    TakenJob, TimingError, local_deadline,
 };
 pub use kind::ErrorKind;
 pub use listing::Listing;

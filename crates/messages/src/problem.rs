@@ -63,7 +63,7 @@ pub fn problem(refusal: Refusal) -> Problem {
             problem.resource = Some(resource.as_str().into());
         }
         Refusal::Operation(refusal) => add_operation_members(&mut problem, *refusal),
-        Refusal::Job(_, refusal) => add_assignment_members(&mut problem, &refusal),
+        Refusal::Job(_, refusal) => add_job_members(&mut problem, &refusal),
         Refusal::NotReady
         | Refusal::AlreadyBegun
         | Refusal::Unauthenticated
@@ -82,7 +82,7 @@ pub fn problem(refusal: Refusal) -> Problem {
 }
 
 /// Adds what the SDKs need to choose the class of an error.
-fn add_assignment_members(problem: &mut Problem, refusal: &JobRefusal) {
+fn add_job_members(problem: &mut Problem, refusal: &JobRefusal) {
     if *refusal == JobRefusal::Canceled {
         problem.state = Some(OperationState::Canceled);
     }

@@ -99,7 +99,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         Refusal::LimitExceeded(detail) => format!("limit reached: {}", of_detail(detail)),
         Refusal::NotFound(kind) => missing(*kind).into(),
         Refusal::Operation(refusal) => of_operation(refusal),
-        Refusal::Job(id, refusal) => format!("the job {id} {}", of_assignment(refusal)),
+        Refusal::Job(id, refusal) => format!("the job {id} {}", of_job(refusal)),
         Refusal::Conflict { conflicts, queue_position, .. } => {
             of_conflict(conflicts.first(), *queue_position)
         }
@@ -536,7 +536,7 @@ fn is_reservation(conflict: &Conflict) -> bool {
         && conflict.purpose.as_ref().is_some_and(|purpose| purpose.as_str() == "reserved for a worker")
 }
 
-fn of_assignment(refusal: &JobRefusal) -> String {
+fn of_job(refusal: &JobRefusal) -> String {
     let text = match refusal {
         JobRefusal::NotWorker(principal) => {
             return format!(

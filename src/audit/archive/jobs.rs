@@ -21,7 +21,7 @@ impl Archive {
         }
     }
 
-    /// Returns the next assignments that may match a query, including those whose job was assigned again since.
+    /// Returns the next job IDs that may match a query, including those whose job was assigned again since.
     pub(crate) async fn find_jobs(
         &self,
         tenant: Tenant,

@@ -147,15 +147,11 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
             set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
             record
         }
-        Event::Job { assignment, change: JobChange::Stuck(attention), .. } => {
-            job::stuck(at, *assignment, attention)
+        Event::Job { job_id, change: JobChange::Stuck(attention), .. } => job::stuck(at, *job_id, attention),
+        Event::Job { job_id, change: JobChange::Idle, .. } => {
+            job::stuck_because(at, *job_id, "no_progress".to_owned())
         }
-        Event::Job { assignment, change: JobChange::Idle, .. } => {
-            job::stuck_because(at, *assignment, "no_progress".to_owned())
-        }
-        Event::Job { assignment, change: JobChange::Unapplied(count), .. } => {
-            job::unapplied(at, *assignment, *count)
-        }
+        Event::Job { job_id, change: JobChange::Unapplied(count), .. } => job::unapplied(at, *job_id, *count),
         Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => {
             unreachable!("these events are not recorded")
         }

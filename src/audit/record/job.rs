@@ -1,4 +1,4 @@
-//! The records of requests about assignments. Each names the assignment in `run`.
+//! The records of requests about jobs. Each names the job in `run`.
 use super::{blank, http_record, set_resources};
 use ringfence_core::JobRequest;
 use ringfence_protocol::{
@@ -18,11 +18,10 @@ pub(super) fn record(at: Timestamp, request: &JobRequest) -> AuditRecord {
             AuditRecord { reason: Some(new.job.to_string()), ..record }
         }
         JobRequest::Take(takeover) | JobRequest::TakeStrict(takeover, _) => {
-            post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.assignment))
+            post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.job_id))
         }
         JobRequest::TakeNamed(takeover, _, worker) => {
-            let record =
-                post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.assignment));
+            let record = post("assignment.take", "/v1/assignments/{assignment}/take", Some(takeover.job_id));
             AuditRecord { reason: Some(worker.to_string()), ..record }
         }
         JobRequest::Update(id, update) => {
@@ -39,11 +38,9 @@ pub(super) fn record(at: Timestamp, request: &JobRequest) -> AuditRecord {
             let record = post(event, "/v1/assignments/{assignment}/history", Some(*id));
             AuditRecord { reason: name.map(ToString::to_string), ..record }
         }
-        JobRequest::Continue(continuation) => post(
-            "assignment.continue",
-            "/v1/assignments/{assignment}/continue",
-            Some(continuation.assignment),
-        ),
+        JobRequest::Continue(continuation) => {
+            post("assignment.continue", "/v1/assignments/{assignment}/continue", Some(continuation.job_id))
+        }
         JobRequest::Pause(id) | JobRequest::PauseFor(id, _) => {
             post("assignment.pause", "/v1/assignments/{assignment}/pause", Some(*id))
         }
@@ -62,23 +59,23 @@ pub(super) fn record(at: Timestamp, request: &JobRequest) -> AuditRecord {
         JobRequest::Load { .. } => blank(at, Stage::Accepted, "assignment.load"),
         JobRequest::Finish(id)
         | JobRequest::FinishAndWithdraw(id)
-        | JobRequest::FinishUnapplied { assignment: id, .. } => {
+        | JobRequest::FinishUnapplied { job_id: id, .. } => {
             post("assignment.finish", "/v1/assignments/{assignment}/finish", Some(*id))
         }
     }
 }
 
-pub(super) fn unapplied(at: Timestamp, assignment: RunId, count: u64) -> AuditRecord {
+pub(super) fn unapplied(at: Timestamp, job_id: RunId, count: u64) -> AuditRecord {
     let reason = Some(format!("unapplied_calls: {count}"));
-    AuditRecord { run: Some(assignment), reason, ..blank(at, Stage::Completed, "job.unapplied") }
+    AuditRecord { run: Some(job_id), reason, ..blank(at, Stage::Completed, "job.unapplied") }
 }
 
-pub(super) fn stuck(at: Timestamp, assignment: RunId, attention: &JobAttention) -> AuditRecord {
+pub(super) fn stuck(at: Timestamp, job_id: RunId, attention: &JobAttention) -> AuditRecord {
     let cause = attention.cause.as_str();
     let reason = attention.step.as_ref().map_or_else(|| cause.to_owned(), |step| format!("{cause}: {step}"));
-    stuck_because(at, assignment, reason)
+    stuck_because(at, job_id, reason)
 }
 
-pub(super) fn stuck_because(at: Timestamp, assignment: RunId, reason: String) -> AuditRecord {
-    AuditRecord { run: Some(assignment), reason: Some(reason), ..blank(at, Stage::Completed, "job.stuck") }
+pub(super) fn stuck_because(at: Timestamp, job_id: RunId, reason: String) -> AuditRecord {
+    AuditRecord { run: Some(job_id), reason: Some(reason), ..blank(at, Stage::Completed, "job.stuck") }
 }

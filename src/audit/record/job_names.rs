@@ -21,13 +21,13 @@ impl JobNames {
         }
 
         let RequestKind::Job(request) = operation else { return None };
-        if let JobRequest::TakeStrict(Takeover { assignment, .. }, _)
-        | JobRequest::TakeNamed(Takeover { assignment, .. }, ..)
-        | JobRequest::Continue(Continuation { assignment, .. })
-        | JobRequest::Update(assignment, _)
-        | JobRequest::Resolve(assignment, _) = &**request
+        if let JobRequest::TakeStrict(Takeover { job_id, .. }, _)
+        | JobRequest::TakeNamed(Takeover { job_id, .. }, ..)
+        | JobRequest::Continue(Continuation { job_id, .. })
+        | JobRequest::Update(job_id, _)
+        | JobRequest::Resolve(job_id, _) = &**request
         {
-            return Some(*assignment);
+            return Some(*job_id);
         }
         None
     }
@@ -65,7 +65,7 @@ const fn run_of_event(event: &Event) -> Option<RunId> {
     | Event::LeftQueue { run, .. }
     | Event::Ended { run, .. }
     | Event::RunOver { run, .. }
-    | Event::Job { assignment: run, .. } = event
+    | Event::Job { job_id: run, .. } = event
     {
         return Some(*run);
     }

@@ -54,9 +54,9 @@ impl JobReader<'_> {
             .map_err(ApiError::refused)
     }
 
-    /// Inserts an assignment, and the latest one of its job, into the copy of the state.
+    /// Inserts a job ID, and that job's current one, into the copy of the state.
     async fn load(&mut self, mut id: RunId) -> Result<(), ApiError> {
-        // An earlier ID leads to a later assignment, whose name then leads to the history.
+        // An earlier ID leads to a later ID, whose name then leads to the history.
         for _ in 0..2 {
             let Some(key) = self.state.missing_job_key(id) else { break };
             let Some(location) = self.locate(key).await? else { break };
@@ -74,7 +74,7 @@ impl JobReader<'_> {
         Ok(bytes)
     }
 
-    /// Returns an archived assignment without its history, unless its job has moved on.
+    /// Returns an archived job without its history, unless it has a later ID.
     async fn latest_view(&mut self, id: RunId) -> Result<Option<AssignedJob>, ApiError> {
         let Some(location) = self.locate(id.into()).await?.filter(|it| !it.is_in_memory) else {
             return Ok(None);
@@ -82,7 +82,7 @@ impl JobReader<'_> {
         if self.locate(location.name).await?.as_ref() != Some(&location) {
             return Ok(None);
         }
-        // An earlier ID leads to the latest assignment, which is listed under its own.
+        // A job is listed only under its current ID.
         let job = self.archive.read_job(location.numbers.end - 1).await?.0.filter(|job| job.id == id);
         Ok(job.map(|job| self.state.with_readiness(&self.tenant, job)))
     }
@@ -104,7 +104,7 @@ impl JobReader<'_> {
         Ok(page_of(ids, query.newest_first, after, limit))
     }
 
-    /// Returns the next archived assignments whose runs may match a query.
+    /// Returns the next archived jobs whose runs may match a query.
     async fn run_candidates(
         &self,
         query: &RunQuery,
@@ -175,7 +175,7 @@ impl JobReader<'_> {
     }
 }
 
-/// Reads the state as the caller, with the assignment `id` loaded if it is archived.
+/// Reads the state as the caller, with the job `id` loaded if it is archived.
 pub(super) async fn read_state<T>(
     call: &Call,
     consistency: Consistency,
@@ -201,7 +201,7 @@ pub(super) async fn read_state<T>(
     }
 }
 
-/// Lists the latest assignment of each job, in memory or archived.
+/// Lists each job under its current ID, in memory or archived.
 pub(super) async fn list(
     call: &Call,
     query: &JobQuery,
@@ -223,7 +223,7 @@ pub(super) async fn list(
     Ok((jobs, index))
 }
 
-/// Lists the runs in memory, and those that stand for an archived assignment.
+/// Lists the runs in memory, and those that stand for an archived job.
 pub(super) async fn list_runs(
     call: &Call,
     consistency: Consistency,

@@ -36,7 +36,7 @@ const DEFAULT_LIFETIME_MS: u64 = 86_400_000;
 /// Reserve a job's write set for a worker.
 ///
 /// The request waits for up to `wait_ms`, like one for a lease. It needs no idempotency key: a retry with the same
-/// `job` keeps its queue position, and returns the same assignment until that ends. To cancel an assignment, end the
+/// `job` keeps its queue position, and returns the same job ID until that ends. To cancel a job, end the
 /// run with its ID.
 #[utoipa::path(post, path = "/v1/assignments", operation_id = "create_assignment", tag = "leases",
     request_body = CreateAssignment,
@@ -69,18 +69,17 @@ pub(crate) async fn create(
 /// The job's assigner or a listed worker can call this with any of its IDs, and can repeat the call. It returns the ID
 /// of an open job, and assigns a paused or expired one again.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/continue", operation_id = "continue_assignment", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = Option<ContinueAssignment>,
     responses((status = 200, body = Assignment, description = "The write set is reserved."),
     (status = 202, body = Assignment, description = "Only with `Prefer: batch-poll`: the job is waiting. Poll its `reservation`.")))]
 pub(crate) async fn continue_job(
     call: Call,
-    path::Id(assignment): path::Id<RunId>,
+    path::Id(job_id): path::Id<RunId>,
     OptionalJson(body): OptionalJson<ContinueAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
-    let continuation =
-        Continuation { assignment, id: RunId::from_bits(ids::ulid_bits()), reservation, wait_ms };
+    let continuation = Continuation { job_id, id: RunId::from_bits(ids::ulid_bits()), reservation, wait_ms };
     reserve(call, JobRequest::Continue(continuation), (wait_ms > 0).then_some(reservation), None).await
 }
 
@@ -101,9 +100,9 @@ async fn reserve(
             let (id, lease, index) = (waiting.lease.run, waiting.lease.id, written.index);
             waiting::expect_batched_poll(&call, lease);
             let name = if let Some(name) = name { name } else { applied_run(&call, id, index).await?.name };
-            let mut assignment = Assignment::new(id, name);
-            assignment.reservation = Some(lease);
-            return Ok(ApiResponse::ok(assignment, index).pending_at(format!("/v1/assignments/{id}")));
+            let mut job = Assignment::new(id, name);
+            job.reservation = Some(lease);
+            return Ok(ApiResponse::ok(job, index).pending_at(format!("/v1/assignments/{id}")));
         }
         // A retry continues the wait of the first request.
         let wait_ms = waiting.lease.expires_in_ms;
@@ -121,7 +120,7 @@ async fn reserve(
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
 }
 
-/// Take an assignment over.
+/// Take a job over.
 ///
 /// This ends the run of any earlier worker. The response is a new run of the principal that assigned the job, with its
 /// credential in `token`, and the lease and its grant in `leases`. If the lease or the run ends before the job is
@@ -130,17 +129,17 @@ async fn reserve(
 /// The request returns `write_set_conflict` while another worker holds the job, unless `queue_attempt` is higher than
 /// that worker's. The new run has the number of its attempt in the label `strict_attempt`.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/take", operation_id = "take_assignment", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = Option<TakeAssignment>,
     responses((status = 200, body = Run, description = "The worker's run holds the write set under a new fencing token.")))]
 pub(crate) async fn take(
     call: Call,
-    path::Id(assignment): path::Id<RunId>,
+    path::Id(job_id): path::Id<RunId>,
     OptionalJson(body): OptionalJson<TakeAssignment>,
 ) -> Result<ApiResponse<Run>, ApiError> {
     let TakeAssignment { ttl_ms, max_hold_ms, stall_ms, strict, queue_attempt, worker_name, .. } = body;
     let takeover = Takeover {
-        assignment,
+        job_id,
         run: RunId::from_bits(ids::ulid_bits()),
         lease: LeaseId::from_bits(ids::ulid_bits()),
         reservation: LeaseId::from_bits(ids::ulid_bits()),
@@ -164,26 +163,26 @@ pub(crate) async fn take(
 /// Leaves room for 100 unapplied calls whose text is escaped.
 const MAX_FINISH_BYTES: usize = 1 << 20;
 
-/// Finish an assignment, and release its write set.
+/// Finish a job, and release its write set.
 ///
 /// Only the run of the current worker can call this, and it can repeat the call. End that run afterwards.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/finish", operation_id = "finish_assignment", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = Option<FinishAssignment>,
-    responses((status = 200, body = Assignment, description = "The assignment cannot be taken again.")))]
+    responses((status = 200, body = Assignment, description = "The job cannot be taken again.")))]
 pub(crate) async fn finish(
     call: Call,
-    path::Id(assignment): path::Id<RunId>,
+    path::Id(job_id): path::Id<RunId>,
     OptionalJson(body): OptionalJson<FinishAssignment, MAX_FINISH_BYTES>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     let listed = body.unapplied_calls.iter().filter(|call| !call.is_written_later).count() as u64;
     let unapplied = Unapplied { count: body.unapplied_count.unwrap_or(listed), calls: body.unapplied_calls };
     let request = if unapplied != Unapplied::default() {
-        JobRequest::FinishUnapplied { assignment, withdraws: body.withdraw, unapplied }
+        JobRequest::FinishUnapplied { job_id, withdraws: body.withdraw, unapplied }
     } else if body.withdraw {
-        JobRequest::FinishAndWithdraw(assignment)
+        JobRequest::FinishAndWithdraw(job_id)
     } else {
-        JobRequest::Finish(assignment)
+        JobRequest::Finish(job_id)
     };
     let (run, index, _) = run_of(write(&call, request).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
@@ -194,18 +193,18 @@ pub(crate) async fn finish(
 /// Only the run of the current worker can call this, and it can repeat the call. The job keeps its history until it
 /// is continued or assigned again.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/pause", operation_id = "pause_assignment", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = Option<PauseAssignment>,
     responses((status = 200, body = Assignment, description = "The job is paused.")))]
 pub(crate) async fn pause(
     call: Call,
-    path::Id(assignment): path::Id<RunId>,
+    path::Id(job_id): path::Id<RunId>,
     OptionalJson(body): OptionalJson<PauseAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     let request = if body.approvals.is_empty() {
-        JobRequest::Pause(assignment)
+        JobRequest::Pause(job_id)
     } else {
-        JobRequest::PauseFor(assignment, body.approvals)
+        JobRequest::PauseFor(job_id, body.approvals)
     };
     let (run, index, _) = run_of(write(&call, request).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
@@ -216,15 +215,15 @@ pub(crate) async fn pause(
 /// The request needs an idempotency key, and is rejected while a worker holds the job. A step can run again only once no
 /// copy of its write can take effect.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/resolve", operation_id = "resolve_step", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = ResolveStep,
     responses((status = 200, body = Assignment, description = "The decision applies from the next attempt.")))]
 pub(crate) async fn resolve(
     call: Call,
-    path::Id(assignment): path::Id<RunId>,
+    path::Id(job_id): path::Id<RunId>,
     Json(body): Json<ResolveStep>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
-    let (run, index, replayed) = run_of(write(&call, JobRequest::Resolve(assignment, body)).await?)?;
+    let (run, index, replayed) = run_of(write(&call, JobRequest::Resolve(job_id, body)).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index).replayed(replayed))
 }
 
@@ -232,35 +231,31 @@ pub(crate) async fn resolve(
 ///
 /// Only the run of the current worker can call this. The SDKs do so for each step, and before each write.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/history", operation_id = "update_history", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = UpdateHistory,
     responses((status = 200, body = HistoryUpdate, description = "The event is recorded.")))]
 pub(crate) async fn update_history(
     call: Call,
-    path::Id(assignment): path::Id<RunId>,
+    path::Id(job_id): path::Id<RunId>,
     Json(body): Json<UpdateHistory>,
 ) -> Result<ApiResponse<HistoryUpdate>, ApiError> {
-    let written = write(&call, JobRequest::Update(assignment, body)).await?;
+    let written = write(&call, JobRequest::Update(job_id, body)).await?;
     let Reply::History(update) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     Ok(ApiResponse::ok(*update, written.index))
 }
 
-/// Get an assignment with its attempts and its history.
+/// Get a job with its attempts and its history.
 ///
 /// A run sees only the history of its own job, and a worker those of the jobs that are meant for it.
 #[utoipa::path(get, path = "/v1/assignments/{assignment}", operation_id = "get_assignment", tag = "leases",
-    params(("assignment" = RunId, Path, description = "Assignment ID.")),
-    responses((status = 200, body = AssignedJob, description = "The assignment.")))]
-pub(crate) async fn show(
-    call: Call,
-    path::Id(assignment): path::Id<RunId>,
-) -> Result<EncodedResponse, ApiError> {
-    let read =
-        archived_jobs::read_state(&call, Consistency::Linearizable, assignment, |state, subject, now| {
-            let mut job = state.read_job(subject, assignment)?;
-            job.stuck_because = state.stuck_because(job.continued_by.unwrap_or(job.id), now);
-            Ok(job)
-        });
+    params(("assignment" = RunId, Path, description = "Job ID.")),
+    responses((status = 200, body = AssignedJob, description = "The job.")))]
+pub(crate) async fn show(call: Call, path::Id(job_id): path::Id<RunId>) -> Result<EncodedResponse, ApiError> {
+    let read = archived_jobs::read_state(&call, Consistency::Linearizable, job_id, |state, subject, now| {
+        let mut job = state.read_job(subject, job_id)?;
+        job.stuck_because = state.stuck_because(job.continued_by.unwrap_or(job.id), now);
+        Ok(job)
+    });
     let (job, index) = read.await?;
     EncodedResponse::encode_offloaded(job, index).await
 }
@@ -281,7 +276,7 @@ impl utoipa::PartialSchema for StateFilter {
     }
 }
 
-/// List the latest assignment of each job, oldest first.
+/// List the jobs, each under its latest ID, oldest first.
 #[utoipa::path(get, path = "/v1/assignments", operation_id = "list_assignments", tag = "leases", params(
     ("state" = inline(Option<StateFilter>), Query, description = "Filter by state. `ready` selects the jobs that can continue after an approval, and `stuck` those that need a person or make no progress."),
     ("job" = Option<Reason>, Query, description = "Filter by the job's exact name."),

@@ -203,10 +203,7 @@ fn reported(
         *attachment.report().ok_or_else(|| still_queued_error(lease))?;
     granted.lease.waited_ms = log_ms.saturating_sub(seen_ms);
     granted.lease.expires_in_ms = granted.lease.expires_in_ms.saturating_sub(seen_ms.saturating_sub(log_ms));
-    Ok(WaitResult {
-        lease: signing::with_grant(call, GrantInput::new(granted))?,
-        index,
-    })
+    Ok(WaitResult { lease: signing::with_grant(call, GrantInput::new(granted))?, index })
 }
 
 fn current_lease(call: &Call, lease: LeaseId) -> Result<WaitResult, ApiError> {

@@ -149,13 +149,13 @@ pub(crate) async fn run(
                 (wait_ms, expires_in_ms, lifetime_ms);
             (request.pool, request.redo) = (pool, redo);
 
-            let assignment = client.assign_job(&request).await?.body;
-            print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
+            let assigned = client.assign_job(&request).await?.body;
+            print_result(how, &assigned, || assigned.id.to_string()).map(|()| ExitCode::SUCCESS)
         }
         JobCommand::Continue { job, wait_ms } => {
             let wait = Duration::from_millis(wait_ms.unwrap_or(0));
-            let assignment = client.continue_job(find(&client, &job).await?, wait).await?.body;
-            print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
+            let assigned = client.continue_job(find(&client, &job).await?, wait).await?.body;
+            print_result(how, &assigned, || assigned.id.to_string()).map(|()| ExitCode::SUCCESS)
         }
         JobCommand::List { state, paging } => {
             let listing = Listing::new(&client).with("state", state.map(JobFilter::as_str));

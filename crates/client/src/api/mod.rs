@@ -185,7 +185,7 @@ impl Api<'_> {
 
     /// Ends a run and its leases.
     ///
-    /// Fails with `409 invalid_transition` if this client's take of that assignment has failed and its job has continued
+    /// Fails with `409 invalid_transition` if this client's take of that job ID has failed and the job has continued
     /// under another ID, as with a queue's late message. [`Self::revoke_run`] cancels a job through any of its IDs.
     pub async fn end_run(&self, run: RunId, reason: Reason, key: Option<IdempotencyKey>) -> Result<Run> {
         self.0.check_not_late(run).await?;

@@ -1,4 +1,4 @@
-//! Assignments: an orchestrator reserves a job's write set, and a worker in another process takes it over.
+//! Jobs: an orchestrator reserves a job's write set, and a worker in another process takes it over.
 use super::{HeldLease, KeepAlive, LeaseView, Lost, Renewals, Timing, task};
 use crate::{ApiResponse, Call, Client, Error, response::decode, wait::millis};
 use ringfence_protocol::{
@@ -15,19 +15,19 @@ use std::{
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// The shortest and longest pause before asking again for an assignment that another worker holds.
+/// The shortest and longest pause before asking again for a job that another worker holds.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// The reason with which an attempt ends its run. It is unset unless the attempt has finished or paused its job.
 type Outcome = Arc<OnceLock<&'static str>>;
 const FAILED: &str = "failed";
 
-/// An assignment whose lease this process holds and renews. It [derefs](Deref) to a [`LeaseView`].
+/// A job whose lease this process holds and renews. It [derefs](Deref) to a [`LeaseView`].
 ///
 /// Call [`finish`](Self::finish) when the job is done. Dropping it instead fences this worker out, and reserves the
 /// write set for the next one.
 #[must_use = "the job is not finished unless `finish` is called"]
-pub struct TakenAssignment {
+pub struct TakenJob {
     id: RunId,
     attempt: u64,
     run: Run,
@@ -40,7 +40,7 @@ impl Client {
     /// Reserves a job's write set. Pass the `id` of the response to a worker, for [`Client::take_job`].
     ///
     /// The ID is not a credential. The job always writes in steps, whatever `request.strict` says.
-    /// Repeating the call returns the same assignment. To cancel it, call [`Client::cancel_job`].
+    /// Repeating the call returns the same job ID. To cancel it, call [`Client::cancel_job`].
     ///
     /// # Errors
     /// Returns `write_set_conflict` if the write set is not free within `wait_ms`, and `assignment_finished` if the
@@ -78,7 +78,7 @@ impl Client {
         terms: &TakeAssignment,
         keep: KeepAlive,
         wait: Duration,
-    ) -> Result<TakenAssignment, Error> {
+    ) -> Result<TakenJob, Error> {
         let (started, mut pause, mut terms) = (Instant::now(), PAUSES.0, terms.clone());
         terms.strict = true;
         terms.worker_name.get_or_insert_with(worker_name);
@@ -95,12 +95,7 @@ impl Client {
     }
 
     /// Takes over a job, and fences out any earlier worker. If the future is dropped, the job can be taken again at once.
-    async fn take(
-        &self,
-        id: RunId,
-        terms: &TakeAssignment,
-        keep: KeepAlive,
-    ) -> Result<TakenAssignment, Error> {
+    async fn take(&self, id: RunId, terms: &TakeAssignment, keep: KeepAlive) -> Result<TakenJob, Error> {
         let mut limits = AcquireLease::new(Vec::new());
         (limits.ttl_ms, limits.max_hold_ms, limits.stall_ms) =
             (terms.ttl_ms, terms.max_hold_ms, terms.stall_ms);
@@ -143,7 +138,7 @@ impl Client {
         ));
         let lease = HeldLease::new(view, owner, task);
         lease.check().map_err(|_| Error::TooLate { lease: lease.id() })?;
-        Ok(TakenAssignment { id, attempt, run, client, lease, outcome })
+        Ok(TakenJob { id, attempt, run, client, lease, outcome })
     }
 }
 
@@ -153,7 +148,7 @@ fn worker_name() -> Reason {
     Reason::shortened(name.trim())
 }
 
-/// Returns the number of a worker's attempt. A stored assignment without a history has none.
+/// Returns the number of a worker's attempt. A stored job without a history has none.
 fn attempt_of(run: &Run) -> Option<u64> {
     run.labels.iter().find(|(key, _)| key.as_str() == "strict_attempt")?.1.as_str().parse().ok()
 }
@@ -195,7 +190,7 @@ async fn keep_run(
     None
 }
 
-impl TakenAssignment {
+impl TakenJob {
     /// Returns the worker's run, which has the job's name and its own credential.
     #[must_use]
     pub const fn run(&self) -> &Run {
@@ -217,7 +212,7 @@ impl TakenAssignment {
     /// Marks the job as finished, and releases its write set. Stop the work first.
     ///
     /// # Errors
-    /// Returns `run_ended` if this worker has lost the assignment. See also [`Client::send`].
+    /// Returns `run_ended` if this worker has lost the job. See also [`Client::send`].
     pub async fn finish(self) -> Result<(), Error> {
         let finished = self.end_with("finish", serde_json::json!({})).await;
         self.close().await;
@@ -249,7 +244,7 @@ impl TakenAssignment {
     }
 }
 
-impl Deref for TakenAssignment {
+impl Deref for TakenJob {
     type Target = LeaseView;
 
     fn deref(&self) -> &LeaseView {
@@ -257,11 +252,8 @@ impl Deref for TakenAssignment {
     }
 }
 
-impl fmt::Debug for TakenAssignment {
+impl fmt::Debug for TakenJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TakenAssignment")
-            .field("id", &self.id)
-            .field("run", &self.run.id)
-            .finish_non_exhaustive()
+        f.debug_struct("TakenJob").field("id", &self.id).field("run", &self.run.id).finish_non_exhaustive()
     }
 }

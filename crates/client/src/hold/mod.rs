@@ -18,7 +18,7 @@ pub use deadline::local_deadline;
 pub(crate) use failed_takes::FailedTakes;
 pub(crate) use freeze::FREEZE_POLL;
 pub use held::{Ending, HeldLease};
-pub use job::TakenAssignment;
+pub use job::TakenJob;
 pub use keeper::{Keeper, Renewals};
 pub(crate) use outdated::{MAX_GRANT_RENEWALS, wants_newer_grant};
 pub(crate) use revocations::Revocations;

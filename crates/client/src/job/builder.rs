@@ -1,4 +1,4 @@
-//! The assignment of a job whose scopes are given as text.
+//! A builder for a job whose scopes are given as text.
 use crate::{Client, Error, WriteSet, wait::millis, write_set::parse};
 use futures_util::future::BoxFuture;
 use ringfence_protocol::{RunId, api::CreateAssignment};

@@ -16,7 +16,7 @@ pub enum JobError {
     /// A request to the cluster failed, or the job's history does not permit the call.
     #[error(transparent)]
     Cluster(#[from] Error),
-    /// This worker has lost the assignment.
+    /// This worker has lost the job.
     #[error(transparent)]
     Lost(#[from] Lost),
     /// A request to a service got no response.

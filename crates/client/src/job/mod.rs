@@ -43,7 +43,7 @@ pub use ringfence_protocol::api::{JobFilter, JobState, StuckBecause};
 pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
 
-use crate::{Call, Client, Error, Exchange, KeepAlive, SendError, TakenAssignment, reads::TaskReads};
+use crate::{Call, Client, Error, Exchange, KeepAlive, SendError, TakenJob, reads::TaskReads};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
@@ -75,7 +75,7 @@ fn invalid(error: impl fmt::Display) -> JobError {
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct StrictJob {
     id: RunId,
-    taken: TakenAssignment,
+    taken: TakenJob,
     http: Box<dyn Fn(Request<Bytes>) -> Exchange + Send + Sync>,
     sequence: AtomicU64,
     routing: route::RoutingNames,
@@ -103,7 +103,7 @@ impl Client {
     /// # Errors
     /// The error's [kind](JobError::kind) is `Conflict` if another worker still holds the job, and `JobFinished`,
     /// `JobPaused`, `JobCanceled` or `JobExpired` if it must not run. Returns `foreign_assignment` if the job is not for
-    /// this token, and `invalid_transition` for a stored assignment that has no history. See also [`Client::send`].
+    /// this token, and `invalid_transition` for a stored job that has no history. See also [`Client::send`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the job can be taken again at once.
@@ -221,7 +221,7 @@ impl Client {
 impl StrictJob {
     /// Returns the worker's lease and run, for reads and to notice a loss. The history does not see a write that you
     /// send with this grant yourself.
-    pub const fn lease(&self) -> &TakenAssignment {
+    pub const fn lease(&self) -> &TakenJob {
         &self.taken
     }
 
@@ -425,7 +425,7 @@ impl StrictJob {
     ///
     /// # Errors
     /// Returns `outcome_unknown` if a step's write is still unknown, and `invalid_transition` with the field `redo` if a
-    /// restore has lost a write. See also [`TakenAssignment::finish`].
+    /// restore has lost a write. See also [`TakenJob::finish`].
     pub async fn finish(self) -> Result<(), JobError> {
         let job = self.settle().await?;
         if !job.attempts.last().is_some_and(|attempt| attempt.is_resumed) {

@@ -3,8 +3,7 @@ use super::{
     JobError, JobWrite, StepCall, StrictJob, call_of, invalid, moves::Moves, require_entry, rerunnable_call,
 };
 use crate::{
-    Client, Error, Http, LeaseView, Lost, TakenAssignment, guarded, reads::RunReads, wait::millis,
-    write_set::parse,
+    Client, Error, Http, LeaseView, Lost, TakenJob, guarded, reads::RunReads, wait::millis, write_set::parse,
 };
 use futures_util::future::BoxFuture;
 use reqwest_middleware::{Middleware, Next, RequestBuilder};
@@ -307,7 +306,7 @@ pub struct Job {
 
 impl Job {
     /// Returns the worker's lease and run, for a pool's chosen member and to notice a loss.
-    pub fn lease(&self) -> &TakenAssignment {
+    pub fn lease(&self) -> &TakenJob {
         self.strict.lease()
     }
 

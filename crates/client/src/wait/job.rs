@@ -59,7 +59,7 @@ impl Wait<'_> {
 
         let reservation = response.body.reservation.take().ok_or_else(|| Error::Unreadable {
             status: QUEUED,
-            detail: "the queued assignment has no reservation".to_owned(),
+            detail: "the queued job has no reservation".to_owned(),
         })?;
         if let Some(reply) = self.follow(reservation, response.body.id, blocking, None).await? {
             return decode(reply.response);

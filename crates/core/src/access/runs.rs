@@ -142,11 +142,8 @@ impl State {
             return;
         };
         // The next attempt of a job gets the same scopes at once, so nothing of a job's run may remain.
-        let budget = if self.jobs.assignment_of(run).is_some() {
-            Budget::UNLIMITED
-        } else {
-            self.lessor.loop_budget()
-        };
+        let budget =
+            if self.jobs.job_id_of(run).is_some() { Budget::UNLIMITED } else { self.lessor.loop_budget() };
         let tenant = ended.tenant;
         if !self.retain_job(&tenant, run) {
             self.schedule_run_eviction(run);
@@ -178,7 +175,7 @@ impl State {
         self.operations.end_run(run);
         self.gateway.end_run(&tenant, run);
         self.release_run_name(run);
-        apply.interrupted.extend(self.jobs.assignment_of(run));
+        apply.interrupted.extend(self.jobs.job_id_of(run));
 
         apply.events.push(Event::RunOver { tenant, run, state });
     }

@@ -275,7 +275,7 @@ tagged_tables! {
     21 => access.joined_runs,
     22 => gateway.locks,
     23 => gateway.upstream_sessions,
-    24 => jobs.assignments,
+    24 => jobs.ids,
     25 => operations.budgets,
     26 => jobs.records,
     27 => gateway.commit_owners,

@@ -72,7 +72,7 @@ impl State {
 
     /// Pauses a run, and the job of which it is an attempt.
     pub(crate) fn pause_run(&mut self, run: RunId) {
-        for run in [run].into_iter().chain(self.jobs.assignment_of(run)) {
+        for run in [run].into_iter().chain(self.jobs.job_id_of(run)) {
             if self.lessor.is_active(run) && self.freezes.postponed_until_ms(run).is_none() {
                 self.freezes.pause(run, self.log_ms);
             }
@@ -91,7 +91,7 @@ impl State {
         let run = if let Timer::EndRun(run) = due {
             Some(run)
         } else if let Timer::EndLease(lease) = due {
-            self.lessor.lease(lease).map(|record| record.run).filter(|run| self.jobs.is_assignment(*run))
+            self.lessor.lease(lease).map(|record| record.run).filter(|run| self.jobs.is_job_id(*run))
         } else if let Timer::EndWait(lease) = due {
             self.lessor.waiter(lease).filter(|_| self.lessor.can_extend_wait(lease)).map(|waiter| waiter.run)
         } else {
@@ -105,12 +105,7 @@ impl State {
             return false;
         };
         self.freezes.pause(run, until_ms);
-        self.lessor.postpone_limits(
-            run,
-            until_ms - from_ms,
-            self.jobs.is_assignment(run),
-            &mut self.deadlines,
-        );
+        self.lessor.postpone_limits(run, until_ms - from_ms, self.jobs.is_job_id(run), &mut self.deadlines);
         true
     }
 

@@ -1,12 +1,12 @@
 //! Strict jobs in the archive.
 //!
 //! A job that has ended leaves memory as consecutive records, of which the last is found by the job's name and by its
-//! assignment's ID. That record's entry decides most requests. One that needs the history is rejected with the job's
+//! job's ID. That record's entry decides most requests. One that needs the history is rejected with the job's
 //! location, and its node then proposes the records and repeats the request, so `apply` reads no disk.
 use super::{
     Strictness,
     command::JobRequest,
-    state::{Jobs, assignments::AssignmentRecord, records::JobRecord},
+    state::{Jobs, ids::IdRecord, records::JobRecord},
 };
 use crate::{
     command::{ClientRequest, RequestKind},
@@ -41,14 +41,14 @@ struct StoredJob {
     id: RunId,
     incarnation: Option<Incarnation>,
     run: RunRecord,
-    assignment: AssignmentRecord,
+    id_record: IdRecord,
     record: JobRecord,
 }
 
 /// The place of a job in the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobLocation {
-    /// The key of its name, which leads to its latest assignment.
+    /// The key of its name, which leads to its current ID.
     pub name: LookupKey,
     /// The sequence numbers of its records.
     pub numbers: Range<u64>,
@@ -91,7 +91,7 @@ impl State {
             self.jobs.cancel_unloading(id, at);
             if let Some(history) = self.jobs.history(id) {
                 bytes += history.bytes();
-                self.archive_job(id, apply).expect("a job has an assignment and a run");
+                self.archive_job(id, apply).expect("a job has an ID record and a run");
             }
         }
 
@@ -122,14 +122,14 @@ impl State {
             id,
             incarnation: self.genesis.as_ref().map(|genesis| genesis.incarnation),
             run: self.lessor.run(id)?.clone(),
-            assignment: self.jobs.assignment(id)?.clone(),
+            id_record: self.jobs.id_record(id)?.clone(),
             record,
         };
         self.evict_run(id);
-        let name = Name::of_job(&tenant, &view.created_by, &view.job, stored.assignment.job);
+        let name = Name::of_job(&tenant, &view.created_by, &view.job, stored.id_record.job);
         self.operations.keep_name(name, None, apply, self.features());
 
-        let (job, bytes) = (stored.assignment.job, postcard::to_vec(&stored).ok()?);
+        let (job, bytes) = (stored.id_record.job, postcard::to_vec(&stored).ok()?);
         let (leading, last) = bytes.split_at(if bytes.len() > MAX_INLINE_BYTES { bytes.len() } else { 0 });
         let leading = leading.chunks(PART_BYTES).map(|bytes| (JobPart::Leading, None, bytes));
         let summary = JobSummary {
@@ -161,10 +161,10 @@ impl State {
         Some(())
     }
 
-    /// The run of an earlier assignment can stay in memory for longer than its job.
+    /// The run of an earlier ID can stay in memory for longer than its job.
     fn may_be_archived(&self, id: RunId) -> bool {
-        let has_left = || self.jobs.is_assignment(id) && self.jobs.assignment_of(id).is_none();
-        !self.lessor.runs().contains_key(&id) || (self.features().links_assignments() && has_left())
+        let has_left = || self.jobs.is_job_id(id) && self.jobs.job_id_of(id).is_none();
+        !self.lessor.runs().contains_key(&id) || (self.features().links_job_ids() && has_left())
     }
 
     /// Returns the key of the job that a request names, unless that job is in memory.
@@ -177,22 +177,22 @@ impl State {
             return of_id(run);
         }
 
-        let RequestKind::Job(assignment) = &request.operation else { return None };
-        match &**assignment {
+        let RequestKind::Job(job_request) = &request.operation else { return None };
+        match &**job_request {
             JobRequest::Create(new) | JobRequest::CreateStrict { new, .. } => {
                 let job = job_digest(&self.subject(&request.actor).ok()?, &new.job).ok()?;
-                self.jobs.latest_assignment(job).is_none().then(|| key_of_job(job).into())
+                self.jobs.current_id(job).is_none().then(|| key_of_job(job).into())
             }
             JobRequest::Take(takeover)
             | JobRequest::TakeStrict(takeover, _)
-            | JobRequest::TakeNamed(takeover, ..) => of_id(&takeover.assignment),
+            | JobRequest::TakeNamed(takeover, ..) => of_id(&takeover.job_id),
             JobRequest::Finish(id)
             | JobRequest::FinishAndWithdraw(id)
-            | JobRequest::FinishUnapplied { assignment: id, .. }
+            | JobRequest::FinishUnapplied { job_id: id, .. }
             | JobRequest::Pause(id)
             | JobRequest::PauseFor(id, _)
             | JobRequest::Resolve(id, _) => of_id(id),
-            JobRequest::Continue(continuation) => of_id(&continuation.assignment),
+            JobRequest::Continue(continuation) => of_id(&continuation.job_id),
             JobRequest::Load { job, .. } => Some(*job),
             JobRequest::Update(..) => None,
         }
@@ -212,11 +212,11 @@ impl State {
         (last > summary.leading_parts).then(|| JobLocation {
             name: entry.summary.key.into(),
             numbers: last - summary.leading_parts..last + 1,
-            is_in_memory: self.jobs.latest_assignment(summary.job).is_some(),
+            is_in_memory: self.jobs.current_id(summary.job).is_some(),
         })
     }
 
-    /// Returns the reason that an assignment which is not in memory cannot be used.
+    /// Returns the reason that a job which is not in memory cannot be used.
     pub(super) fn archived_refusal(&self, tenant: &Tenant, id: RunId) -> JobRefusal {
         if let Some((_, earlier)) = self.jobs.continuation_of(tenant, id) {
             return if earlier.was_paused { JobRefusal::Paused } else { JobRefusal::Expired };
@@ -224,7 +224,7 @@ impl State {
         self.archived_job(tenant, id.into()).map_or(JobRefusal::Unknown, |(_, job)| job.refusal())
     }
 
-    /// Makes the node load an assignment if that is in the archive.
+    /// Makes the node load a job if that is in the archive.
     pub(crate) fn check_job_loaded(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
         match self.locate_job(tenant, id.into()) {
             Some(JobLocation { name, numbers, is_in_memory: false }) if self.may_be_archived(id) => {
@@ -234,7 +234,7 @@ impl State {
         }
     }
 
-    /// Checks that a name which is not in memory can start a job without a history. `id` is that of the new assignment.
+    /// Checks that a name which is not in memory can start a job without a history. `id` is the new job's.
     pub(super) fn check_name_is_new(
         &self,
         tenant: &Tenant,
@@ -272,7 +272,7 @@ impl State {
         number: u64,
         bytes: Vec<u8>,
     ) -> Result<Success, Refusal> {
-        // The records of an earlier assignment must not replace the history of a later one.
+        // The records of an earlier ID must not replace the history of a later one.
         let location =
             self.locate_job(tenant, name).filter(|it| it.name == name && it.numbers.contains(&number));
         let location = location.ok_or(Refusal::NotFound(ObjectKind::Run))?;
@@ -297,37 +297,35 @@ impl State {
         Ok(empty_reply())
     }
 
-    /// Returns the key of the next archived job that a read of an assignment needs: its own, and then its job's latest.
+    /// Returns the key of the next archived job that a read of a job ID needs: its own, and then its job's latest.
     #[must_use]
     pub fn missing_job_key(&self, id: RunId) -> Option<LookupKey> {
-        let key = match self.jobs.assignment(id) {
-            Some(record) => {
-                self.jobs.latest_assignment(record.job).is_none().then(|| key_of_job(record.job).into())
-            }
+        let key = match self.jobs.id_record(id) {
+            Some(record) => self.jobs.current_id(record.job).is_none().then(|| key_of_job(record.job).into()),
             None => (!self.lessor.runs().contains_key(&id) && self.jobs.job_of_earlier_id(id).is_none())
                 .then(|| id.into()),
         };
         key.filter(|_| self.has_archived_jobs())
     }
 
-    /// Inserts an archived assignment. It gets its history only if `key` is that of its name, which shows that it is the
+    /// Inserts an archived job ID. It gets its history only if `key` is that of its name, which shows that it is the
     /// job's latest. Outside `apply`, call this only on a copy of the state.
     ///
     /// # Errors
     /// [`Refusal::NotFound`] if the bytes are not a whole job.
     pub fn insert_archived_job(&mut self, key: LookupKey, bytes: &[u8]) -> Result<RunId, Refusal> {
-        let StoredJob { id, incarnation, run, assignment, record } =
+        let StoredJob { id, incarnation, run, id_record, record } =
             postcard::from_bytes(bytes).map_err(|_| Refusal::NotFound(ObjectKind::Run))?;
         self.lessor.reinsert_run(id, run);
-        if key != key_of_job(assignment.job).into() {
-            self.jobs.reinsert_assignment(id, assignment, None);
+        if key != key_of_job(id_record.job).into() {
+            self.jobs.reinsert_id(id, id_record, None);
             return Ok(id);
         }
 
         // The job may have continued after the backup from which this cluster was restored.
         let is_restored = incarnation != self.genesis.as_ref().map(|genesis| genesis.incarnation);
         let may_have_continued = is_restored && !record.is_finished;
-        self.jobs.reinsert_assignment(id, assignment, Some(record));
+        self.jobs.reinsert_id(id, id_record, Some(record));
         if may_have_continued {
             self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
             if self.features().cancels_restored_jobs() {

@@ -21,7 +21,7 @@ pub(super) const fn end_of(lease_end: Option<EndReason>) -> AttemptEnd {
 impl State {
     /// Records how the attempt of a run has ended. The first end counts, because each also ends the run and its lease.
     pub(super) fn note_attempt_end(&mut self, run: RunId, end: AttemptEnd, apply: &ApplyContext) {
-        let Some(id) = self.jobs.assignment_of(run).filter(|_| self.features().records_attempt_ends()) else {
+        let Some(id) = self.jobs.job_id_of(run).filter(|_| self.features().records_attempt_ends()) else {
             return;
         };
         // The run is evicted long before its job.

@@ -1,7 +1,7 @@
 //! The jobs that need a person, and the events and indexes with which operators find them.
 use super::{
     command::Unapplied,
-    state::{assignments::Phase, records::History},
+    state::{ids::Phase, records::History},
 };
 use crate::{
     outcome::{Event, JobChange},
@@ -25,7 +25,7 @@ impl History {
 
 impl State {
     pub(crate) fn is_paused(&self, id: RunId) -> bool {
-        self.jobs.assignment(id).is_some_and(|record| matches!(record.phase, Phase::Paused { .. }))
+        self.jobs.id_record(id).is_some_and(|record| matches!(record.phase, Phase::Paused { .. }))
             && self.lessor.run(id).is_some_and(|run| run.state == RunState::Expired)
     }
 
@@ -35,9 +35,9 @@ impl State {
         self.jobs.reindex(id, is_paused, until_ms);
     }
 
-    pub(super) fn emit_job_change(&self, assignment: RunId, change: JobChange, apply: &mut ApplyContext) {
-        if let Some(run) = self.lessor.run(assignment).filter(|_| self.features().reports_jobs()) {
-            apply.events.push(Event::Job { tenant: run.tenant.clone(), assignment, change });
+    pub(super) fn emit_job_change(&self, job_id: RunId, change: JobChange, apply: &mut ApplyContext) {
+        if let Some(run) = self.lessor.run(job_id).filter(|_| self.features().reports_jobs()) {
+            apply.events.push(Event::Job { tenant: run.tenant.clone(), job_id, change });
         }
     }
 
@@ -76,9 +76,9 @@ impl State {
         }
     }
 
-    /// Handles the end of a run, if it is that of an assignment.
+    /// Handles the end of a run, if it is that of a job.
     pub(crate) fn note_job_end(&mut self, id: RunId, apply: &mut ApplyContext) {
-        if !self.features().reports_jobs() || !self.jobs.is_assignment(id) {
+        if !self.features().reports_jobs() || !self.jobs.is_job_id(id) {
             return;
         }
         let Some(state) = self.lessor.run(id).and_then(|run| self.job_state(&run.tenant, id)) else { return };

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// A request about a job. A variant can only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobRequest {
-    /// Reserves a job's write set, or returns its open assignment.
+    /// Reserves a job's write set, or returns its open ID.
     Create(NewJob),
     /// Moves the write set to a new run.
     Take(Takeover),
@@ -30,7 +30,7 @@ pub enum JobRequest {
     Finish(RunId),
     /// Like `Create`, for a strict job.
     CreateStrict {
-        /// The assignment.
+        /// The job's ID.
         new: NewJob,
         /// Whether to reopen a job that has ended, and to repeat its lost writes.
         redo: bool,
@@ -56,12 +56,12 @@ pub enum JobRequest {
     FinishAndWithdraw(RunId),
     /// Like `Pause`. The job is ready once any of these approvals is no longer pending.
     PauseFor(RunId, Vec<ApprovalId>),
-    /// Assigns a paused or expired job again with its stored options, or returns its open assignment.
+    /// Assigns a paused or expired job again with its stored options, or returns its open ID.
     Continue(Continuation),
     /// Like `Finish`, or with `withdraws` like `FinishAndWithdraw`, and stores the calls that the job has not applied.
     FinishUnapplied {
-        /// The assignment.
-        assignment: RunId,
+        /// The job's ID.
+        job_id: RunId,
         /// Whether to withdraw the job's requests for approval.
         withdraws: bool,
         /// The calls.
@@ -115,8 +115,8 @@ impl Unapplied {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Continuation {
     /// Any of the job's IDs.
-    pub assignment: RunId,
-    /// ID of the new assignment, if the job needs one.
+    pub job_id: RunId,
+    /// The new ID, if the job needs one.
     pub id: RunId,
     /// ID of the lease that then reserves the write set.
     pub reservation: LeaseId,
@@ -140,11 +140,11 @@ pub struct NewJob {
     pub lifetime_ms: u64,
 }
 
-/// A worker's request to take an assignment.
+/// A worker's request to take a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeover {
-    /// The assignment.
-    pub assignment: RunId,
+    /// The job's ID.
+    pub job_id: RunId,
     /// ID of the worker's new run.
     pub run: RunId,
     /// ID of the worker's lease.

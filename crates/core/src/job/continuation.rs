@@ -62,22 +62,22 @@ impl State {
         job
     }
 
-    pub(super) fn continue_assignment(
+    pub(super) fn assign_again(
         &mut self,
         context: &RequestContext,
         continuation: Continuation,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?;
-        self.check_job_loaded(tenant, continuation.assignment)?;
-        let latest = self.jobs.latest_id(tenant, continuation.assignment);
-        match self.open_assignment(tenant, latest) {
+        self.check_job_loaded(tenant, continuation.job_id)?;
+        let latest = self.jobs.latest_id(tenant, continuation.job_id);
+        match self.open_id_record(tenant, latest) {
             Ok(_) | Err(JobRefusal::Paused | JobRefusal::Expired) => {}
             Err(refusal) => return Err(Refusal::Job(latest, refusal)),
         }
 
         let assigner = self.assigner_of(&context.subject, latest)?;
-        let new = self.next_assignment(latest, continuation)?;
+        let new = self.next_job(latest, continuation)?;
         self.assign(&RequestContext::new(assigner, context.wall, None), &new, Strictness::Strict, apply)
     }
 
@@ -102,10 +102,10 @@ impl State {
         Ok(Subject { caller: Caller::Role(Role::Orchestrator), principal, ..caller.clone() })
     }
 
-    fn next_assignment(&self, latest: RunId, continuation: Continuation) -> Result<NewJob, Refusal> {
+    fn next_job(&self, latest: RunId, continuation: Continuation) -> Result<NewJob, Refusal> {
         let options = self.jobs.history(latest).and_then(|history| history.options.as_ref());
         let (Some(options), Some(record), Some(run)) =
-            (options, self.jobs.assignment(latest), self.lessor.run(latest))
+            (options, self.jobs.id_record(latest), self.lessor.run(latest))
         else {
             let detail = format!(
                 "{latest} has no stored write set, because it was redone or was assigned by an earlier release; \

@@ -1,6 +1,6 @@
 //! The IDs and runs that belong to one job.
 //!
-//! Each assignment of a job has its own ID. The history lists the earlier ones, which lead to the job in memory and in
+//! A job gets a new ID each time it is assigned. The history lists the earlier ones, which lead to the job in memory and in
 //! the archive. A redo ends that list, so that a late cancellation of the old work cannot stop the new.
 use super::state::{Jobs, records::EarlierId};
 use crate::{limits, outcome::Refusal, state::State, upgrade::features::Features};
@@ -10,7 +10,7 @@ use ringfence_protocol::{RunId, Tenant};
 /// The runs whose writes count as those of one job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobRuns {
-    /// The job's latest assignment.
+    /// The job's current ID.
     pub latest: RunId,
     /// The runs of its attempts.
     pub attempts: BTreeSet<RunId>,
@@ -33,16 +33,16 @@ impl State {
         }
     }
 
-    /// Returns the runs of a job, or `None` if `id` is not that of an assignment.
+    /// Returns the runs of a job, or `None` if `id` is not a job ID.
     ///
     /// # Errors
     /// [`Refusal::InvalidTransition`] if the job was redone since.
     pub fn job_runs(&self, tenant: &Tenant, id: RunId) -> Result<Option<JobRuns>, Refusal> {
         let id = self.jobs.latest_id(tenant, id);
-        if !self.jobs.is_assignment(id) || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant) {
+        if !self.jobs.is_job_id(id) || self.lessor.run(id).is_none_or(|run| run.tenant != *tenant) {
             return Ok(None);
         }
-        let latest = self.jobs.assignment_of(id).unwrap_or(id);
+        let latest = self.jobs.job_id_of(id).unwrap_or(id);
         if latest != id {
             let detail = format!("the job of {id} was assigned again as {latest}; use that ID");
             return Err(Refusal::InvalidTransition(detail.into()));
@@ -58,11 +58,11 @@ impl State {
     #[must_use]
     pub fn is_same_job(&self, reader: RunId, run: RunId) -> bool {
         let is_attempt = |id: RunId| {
-            self.jobs.assignment_of(run) == Some(id)
+            self.jobs.job_id_of(run) == Some(id)
                 || self.jobs.history(id).is_some_and(|history| history.writers.contains(&run))
                 || self.jobs.record(id).is_some_and(|job| job.attempts.iter().any(|it| it.run == run))
         };
-        reader == run || self.jobs.assignment_of(reader).is_some_and(is_attempt)
+        reader == run || self.jobs.job_id_of(reader).is_some_and(is_attempt)
     }
 
     /// Makes `earlier` lead to the job that `id` continues. After a redo, no earlier ID does, and its budgets start again.
@@ -84,9 +84,9 @@ impl State {
 }
 
 impl Jobs {
-    /// Returns the latest assignment of the job in memory for which `id` is an earlier ID.
+    /// Returns the current ID of the job in memory for which `id` is an earlier ID.
     pub(super) fn continuation_of(&self, tenant: &Tenant, id: RunId) -> Option<(RunId, EarlierId)> {
-        let latest = self.latest_assignment(self.job_of_earlier_id(id)?)?;
+        let latest = self.current_id(self.job_of_earlier_id(id)?)?;
         let history = self.record(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
         Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
     }
@@ -97,7 +97,7 @@ impl Jobs {
 
     /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
     pub(super) fn note_writer(&mut self, id: RunId, run: RunId, features: Features) {
-        if features.links_assignments() && self.history(id).is_some_and(|it| !it.writers.contains(&run)) {
+        if features.links_job_ids() && self.history(id).is_some_and(|it| !it.writers.contains(&run)) {
             self.update_history(id, |history| history.writers.insert(run));
         }
     }

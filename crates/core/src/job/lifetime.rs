@@ -2,14 +2,14 @@
 //!
 //! While the reservation waits, the job's run lasts for the whole wait and the lifetime. The grant then subtracts the
 //! part of the wait that was not used. That keeps any extension, and needs no further field.
-use super::state::{Jobs, assignments::Phase};
+use super::state::{Jobs, ids::Phase};
 use crate::{lease::lessor::records::WaiterRecord, state::State};
 use ringfence_protocol::{LeaseId, RunId, Tenant};
 
 impl State {
-    /// Returns the waiting reservation of the assignment with this ID.
+    /// Returns the waiting reservation of the job with this ID.
     fn waiting_reservation(&self, id: RunId) -> Option<&WaiterRecord> {
-        let Phase::Reserved(lease) = self.jobs.assignment(id)?.phase else { return None };
+        let Phase::Reserved(lease) = self.jobs.id_record(id)?.phase else { return None };
         self.lessor.waiter(lease)
     }
 
@@ -32,7 +32,7 @@ impl State {
     /// Starts the lifetime of the job whose reservation is being granted. Does nothing for any other waiter.
     pub(crate) fn start_job_lifetime(&mut self, lease: LeaseId, waiter: &WaiterRecord) {
         let is_reservation =
-            self.jobs.assignment(waiter.run).is_some_and(|record| record.phase == Phase::Reserved(lease));
+            self.jobs.id_record(waiter.run).is_some_and(|record| record.phase == Phase::Reserved(lease));
         if self.features().starts_lifetime_at_reservation()
             && is_reservation
             && let Some(run) = self.lessor.run(waiter.run)
@@ -51,12 +51,12 @@ impl Jobs {
     /// Returns the run that a request to extend `id` acts on, and the run of its worker if that is a job's.
     pub(crate) fn runs_to_extend(&self, tenant: &Tenant, id: RunId) -> (RunId, Option<RunId>) {
         let worker_of = |job: RunId| {
-            let Phase::Taken { run, .. } = self.assignment(job)?.phase else {
+            let Phase::Taken { run, .. } = self.id_record(job)?.phase else {
                 return None;
             };
             Some(run)
         };
-        let job = self.assignment_of(id).filter(|job| worker_of(*job) == Some(id));
+        let job = self.job_id_of(id).filter(|job| worker_of(*job) == Some(id));
         let run = job.unwrap_or_else(|| self.latest_id(tenant, id));
         (run, worker_of(run))
     }

@@ -1,7 +1,7 @@
 //! Jobs: a write set that stays reserved while it passes from worker to worker.
 //!
-//! A job that has paused or expired can be assigned again. It then gets a new ID, and keeps its history. The time under
-//! one ID is an *assignment*.
+//! A job that has paused or expired can be assigned again. It then gets a new ID, and keeps its history. The HTTP
+//! API calls the time under one ID an *assignment*.
 //!
 //! The job has a run of its own, whose lease is the reservation. Each worker gets a new run and a new lease, so the
 //! credential and the fence of its predecessor both stop working. Those runs act for the principal that assigned the job,
@@ -45,7 +45,7 @@ use ringfence_protocol::{
 };
 use state::{
     Jobs,
-    assignments::{AssignmentRecord, Phase},
+    ids::{IdRecord, Phase},
 };
 
 /// The way in which a job is assigned.
@@ -136,27 +136,21 @@ impl State {
                 self.take_job(context, takeover, true, queue_attempt, Some(name), apply)
             }
             JobRequest::Update(id, update) => self.update_history(context, id, &update, apply),
-            JobRequest::Finish(id) => self.release_assignment(
-                context,
-                id,
-                Release::Finish { withdraws: false, unapplied: None },
-                apply,
-            ),
-            JobRequest::FinishAndWithdraw(id) => self.release_assignment(
-                context,
-                id,
-                Release::Finish { withdraws: true, unapplied: None },
-                apply,
-            ),
-            JobRequest::FinishUnapplied { assignment, withdraws, unapplied } => {
+            JobRequest::Finish(id) => {
+                self.release_job(context, id, Release::Finish { withdraws: false, unapplied: None }, apply)
+            }
+            JobRequest::FinishAndWithdraw(id) => {
+                self.release_job(context, id, Release::Finish { withdraws: true, unapplied: None }, apply)
+            }
+            JobRequest::FinishUnapplied { job_id, withdraws, unapplied } => {
                 let release = Release::Finish { withdraws, unapplied: Some(&unapplied) };
-                self.release_assignment(context, assignment, release, apply)
+                self.release_job(context, job_id, release, apply)
             }
-            JobRequest::Pause(id) => self.release_assignment(context, id, Release::Pause(&[]), apply),
+            JobRequest::Pause(id) => self.release_job(context, id, Release::Pause(&[]), apply),
             JobRequest::PauseFor(id, approvals) => {
-                self.release_assignment(context, id, Release::Pause(&approvals), apply)
+                self.release_job(context, id, Release::Pause(&approvals), apply)
             }
-            JobRequest::Continue(continuation) => self.continue_assignment(context, continuation, apply),
+            JobRequest::Continue(continuation) => self.assign_again(context, continuation, apply),
             JobRequest::Resolve(id, resolution) => self.resolve_step(context, id, resolution, apply),
             JobRequest::Load { job, number, bytes } => {
                 self.load_job_part(context.subject.tenant()?, job, number, bytes)
@@ -164,7 +158,7 @@ impl State {
         }
     }
 
-    /// Replies with the waiting reservation, or else with the assignment's run. That has no `leases` until it is admitted.
+    /// Replies with the waiting reservation, or else with the job's run. That has no `leases` until it is admitted.
     fn assign(
         &mut self,
         context: &RequestContext,
@@ -174,10 +168,10 @@ impl State {
     ) -> Result<Success, Refusal> {
         let (tenant, is_strict) = (context.subject.tenant()?, strictness != Strictness::Lenient);
         let job = job_digest(&context.subject, &new.job)?;
-        let earlier = self.jobs.latest_assignment(job);
+        let earlier = self.jobs.current_id(job);
         let name = self.check_job_name(&context.subject, new, strictness)?;
 
-        let (id, mut phase) = match earlier.map(|id| (id, self.open_assignment(tenant, id))) {
+        let (id, mut phase) = match earlier.map(|id| (id, self.open_id_record(tenant, id))) {
             Some((id, Err(refusal @ JobRefusal::Finished))) if strictness != Strictness::Redo => {
                 return Err(Refusal::Job(id, refusal));
             }
@@ -202,14 +196,14 @@ impl State {
                     new.id,
                     &new.to_reservation(earlier.and_then(|id| self.jobs.member_of(id)))?,
                 )?;
-                self.create_assignment(context, job, new, apply)?;
+                self.create_job_id(context, job, new, apply)?;
                 if let Some(name) = name {
                     self.operations.begin_name(name);
                 }
                 self.jobs.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
                 self.jobs.store_options(new, self.features());
-                if self.features().links_assignments()
+                if self.features().links_job_ids()
                     && let Some(earlier) = earlier
                 {
                     self.continue_job(earlier, new.id, strictness == Strictness::Redo);
@@ -228,7 +222,7 @@ impl State {
         if !replayed && self.check_admitted(Some(id)).is_ok() {
             phase = self.request_reservation(context, id, new, apply)?;
         }
-        let mut run = self.lessor.run_view(id, self.log_ms).expect("an open assignment has a run");
+        let mut run = self.lessor.run_view(id, self.log_ms).expect("an open job has a run");
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = phase {
             self.keep_waiter_alive(lease, self.log_ms);
             self.lessor.mark_reconnected(lease, &mut apply.rechecks);
@@ -240,7 +234,7 @@ impl State {
         Ok(Success { reply: Reply::Run(Box::new(run)), replayed })
     }
 
-    /// Checks a name that no job in memory has. Returns the name if the new assignment is to own it.
+    /// Checks a name that no job in memory has. Returns the name if the new job is to own it.
     fn check_job_name(
         &self,
         subject: &Subject,
@@ -254,7 +248,7 @@ impl State {
             .as_ref()
             .filter(|_| is_kept)
             .map(|owner| Name::of_job(tenant, owner, &new.job, job));
-        if self.jobs.latest_assignment(job).is_some() {
+        if self.jobs.current_id(job).is_some() {
             return Ok(name);
         }
 
@@ -306,7 +300,7 @@ impl State {
         }
     }
 
-    fn create_assignment(
+    fn create_job_id(
         &mut self,
         context: &RequestContext,
         job: Digest,
@@ -317,7 +311,7 @@ impl State {
         let request =
             RunRequest { id, name, labels: BTreeMap::new(), allow, authority: Authority::Write, lifetime_ms };
         self.create_run(context, request, apply)?;
-        let record = AssignmentRecord {
+        let record = IdRecord {
             job,
             settings: new.settings(),
             workers,
@@ -325,14 +319,14 @@ impl State {
             phase: Phase::Created,
             writes: Vec::new(),
         };
-        self.jobs.insert_assignment(id, record);
+        self.jobs.insert_id(id, record);
         Ok(())
     }
 
-    fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, JobRefusal> {
+    fn open_id_record(&self, tenant: &Tenant, id: RunId) -> Result<&IdRecord, JobRefusal> {
         let run = self.lessor.run(id).filter(|run| run.tenant == *tenant);
         let (run, record) =
-            run.zip(self.jobs.assignment(id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
+            run.zip(self.jobs.id_record(id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
         match run.state {
             RunState::Active => Ok(record),
             RunState::Ended if matches!(record.phase, Phase::Finished { .. }) => Err(JobRefusal::Finished),
@@ -343,7 +337,7 @@ impl State {
     }
 
     /// Finishes or pauses a job. The worker's run stays active, so that it can repeat this request after a lost response.
-    fn release_assignment(
+    fn release_job(
         &mut self,
         context: &RequestContext,
         id: RunId,
@@ -355,7 +349,7 @@ impl State {
             context.subject.run.filter(|run| self.jobs.job_of_run(*run).is_some()).ok_or_else(not_taken)?;
         self.check_job_loaded(context.subject.tenant()?, id)?;
 
-        let phase = self.jobs.assignment(id).ok_or_else(not_taken)?.phase;
+        let phase = self.jobs.id_record(id).ok_or_else(not_taken)?.phase;
         let ending = match release {
             Release::Finish { .. } => Phase::Finished { by: worker },
             Release::Pause(_) => Phase::Paused { by: worker },
@@ -397,7 +391,7 @@ impl State {
             }
             self.note_attempt_end(run, if pauses { AttemptEnd::Paused } else { AttemptEnd::Finished }, apply);
             self.end_attempt(run, apply);
-            self.jobs.end_assignment(id, ending);
+            self.jobs.end_id(id, ending);
             self.end_lease(lease, EndReason::Released, None, apply);
             let (state, reason) = if pauses {
                 (RunState::Expired, text::JOB_PAUSED)
@@ -406,7 +400,7 @@ impl State {
             };
             self.end_if_active(id, state, reason, apply);
         }
-        Ok(Success { replayed, ..done(self.run_reply(id).expect("an assignment is evicted with its run")) })
+        Ok(Success { replayed, ..done(self.run_reply(id).expect("a job ID is evicted with its run")) })
     }
 
     fn end_if_active(&mut self, run: RunId, state: RunState, reason: &str, apply: &mut ApplyContext) {

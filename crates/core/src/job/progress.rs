@@ -16,7 +16,7 @@ impl State {
         else {
             return;
         };
-        let id = worker.assignment;
+        let id = worker.job_id;
         let is_canceled =
             self.lessor.run(id).is_none_or(|own| matches!(own.state, RunState::Ended | RunState::Revoked));
         // A frozen attempt could not have applied a write.

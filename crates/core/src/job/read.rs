@@ -1,6 +1,6 @@
 //! Reads of assigned jobs.
 use super::state::{
-    assignments::Phase,
+    ids::Phase,
     private_scopes::requested_entries,
     records::{Entry, History},
 };
@@ -49,7 +49,7 @@ impl State {
             stuck: index.stuck().len() as u64,
             ..JobCounts::default()
         };
-        for record in index.open().filter_map(|id| self.jobs.assignment(id)) {
+        for record in index.open().filter_map(|id| self.jobs.id_record(id)) {
             match record.phase {
                 Phase::Taken { .. } => counts.taken += 1,
                 Phase::Reserved(lease) if !self.lessor.is_waiting(lease) => counts.reserved += 1,
@@ -75,7 +75,7 @@ impl State {
         Some(set.of(tenant).filter(|id| !self.lessor.runs().contains_key(id) && may_match(id)).collect())
     }
 
-    /// Returns an assignment with its history.
+    /// Returns a job with its history.
     ///
     /// # Errors
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
@@ -84,14 +84,14 @@ impl State {
         // Each of a job's IDs shows its present state.
         let (requested, id) = (id, self.jobs.latest_id(tenant, id));
         let mut job = self.job_view(tenant, id).ok_or(Refusal::NotFound(ObjectKind::Run))?;
-        // Programs find the latest ID in `continued_by`, for as long as the earlier assignment has its own record.
+        // Programs find the latest ID in `continued_by`, for as long as the earlier ID has its own record.
         if requested != id && self.lessor.runs().contains_key(&requested) {
             (job.id, job.continued_by) = (requested, Some(id));
         }
 
         // A run or a worker can be confined to other resources than those of this job.
         let is_outsider = match subject.run {
-            Some(run) => self.jobs.assignment_of(run) != Some(id),
+            Some(run) => self.jobs.job_id_of(run) != Some(id),
             None => subject.is_worker() && self.assigned_run(subject, id).is_none(),
         };
         job.may_be_incomplete |= is_outsider;
@@ -121,7 +121,7 @@ impl State {
         Ok(job)
     }
 
-    /// Lists the latest assignment of each job in memory, without its history.
+    /// Lists each job in memory under its current ID, without its history.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -134,7 +134,7 @@ impl State {
         now: Now,
     ) -> Result<Vec<AssignedJob>, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        let records = self.jobs.assignments();
+        let records = self.jobs.id_records();
         let ids: Box<dyn Iterator<Item = RunId>> = if query.newest_first {
             Box::new(records.iter_backwards().map(|(id, _)| *id).filter(|id| after.is_none_or(|it| *id < it)))
         } else {
@@ -144,7 +144,7 @@ impl State {
         let is_wanted = |&id: &RunId| {
             query.job.as_ref().is_none_or(|name| self.lessor.run(id).is_some_and(|run| run.name == *name))
                 && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter, now))
-                && self.jobs.assignment_of(id) == Some(id)
+                && self.jobs.job_id_of(id) == Some(id)
         };
         let view = |id| {
             let mut job = self.job_view(tenant, id)?;
@@ -167,7 +167,7 @@ impl State {
     }
 
     pub(super) fn job_state(&self, tenant: &Tenant, id: RunId) -> Option<JobState> {
-        Some(match self.open_assignment(tenant, id).map(|record| record.phase) {
+        Some(match self.open_id_record(tenant, id).map(|record| record.phase) {
             Ok(Phase::Taken { .. }) => JobState::Taken,
             Ok(Phase::Reserved(lease)) if self.lessor.leases().contains_key(&lease) => JobState::Reserved,
             Ok(_) => JobState::Waiting,
@@ -181,7 +181,7 @@ impl State {
     pub(crate) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
         let state = self.job_state(tenant, id)?;
         let mut job = AssignedJob::new(self.lessor.run_view(id, self.log_ms)?, state);
-        job.continued_by = self.jobs.assignment_of(id).filter(|latest| *latest != id);
+        job.continued_by = self.jobs.job_id_of(id).filter(|latest| *latest != id);
         job.is_paused = self.is_paused(id);
         job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
         job.idle_attempts = self.jobs.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
@@ -190,7 +190,7 @@ impl State {
         job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();
         job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
 
-        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = self.jobs.assignment(id)?.phase
+        if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = self.jobs.id_record(id)?.phase
             && let Some(lease) = self.lessor.lease(lease).filter(|lease| lease.is_held())
         {
             job.write_set = requested_entries(&lease.write_set).to_vec();

@@ -1,7 +1,7 @@
-//! The record of a job, which passes from each of its assignments to the next.
+//! The record of a job, which passes from each of its IDs to the next.
 use super::state::{
     Jobs,
-    assignments::Phase,
+    ids::Phase,
     records::{History, JobRecord},
 };
 use crate::{
@@ -42,7 +42,7 @@ impl State {
             self.jobs.list_as_open(id);
         }
 
-        // Without the history, the earlier assignment is an ordinary ended run.
+        // Without the history, the earlier ID is that of an ordinary ended run.
         if let Some(earlier) = earlier.filter(|_| was_retained) {
             self.schedule_run_eviction(earlier);
             self.clear_attention(id, |attention| attention.cause == AttentionCause::Expired);
@@ -58,7 +58,7 @@ impl State {
         }
         let mut labels = self.lessor.run(run).into_iter().flat_map(|record| record.labels.keys());
         labels.any(|label| label.as_str() == text::STRICT_ATTEMPT_LABEL)
-            || self.jobs.assignment_of(run).is_some_and(|id| self.jobs.history(id).is_some())
+            || self.jobs.job_id_of(run).is_some_and(|id| self.jobs.history(id).is_some())
     }
 
     /// Lets the next attempt make those writes again that it finds lost, or that failed midway.
@@ -82,7 +82,7 @@ impl State {
         self.jobs.update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
     }
 
-    /// Records the attempt of the worker that has just taken an assignment.
+    /// Records the attempt of the worker that has just taken a job.
     pub(super) fn record_attempt(
         &mut self,
         id: RunId,
@@ -91,7 +91,7 @@ impl State {
         queue_attempt: Option<u64>,
         apply: &mut ApplyContext,
     ) {
-        let Some(Phase::Taken { run, lease, .. }) = self.jobs.assignment(id).map(|it| it.phase) else {
+        let Some(Phase::Taken { run, lease, .. }) = self.jobs.id_record(id).map(|it| it.phase) else {
             return;
         };
         let Some(lease) = self.lessor.lease(lease) else { return };
@@ -125,7 +125,7 @@ impl State {
     /// Keeps what the next attempt needs of a run, if that holds a strict job.
     pub(crate) fn end_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
         let Some((worker, _)) = self.job_of(run) else { return };
-        let (id, attempt) = (worker.assignment, worker.attempt);
+        let (id, attempt) = (worker.job_id, worker.attempt);
         self.note_end_of_run(run, apply);
         let Some(lease) = self.lessor.lease(worker.lease) else { return };
         let quiet_at_ms = self.log_ms + u64::from(lease.ttl_ms) + limits::GRANT_SLACK_MS;
@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    /// Keeps the ended run of a strict assignment until it is archived. Returns `false` for any other run.
+    /// Keeps the ended run of a job with a history until it is archived. Returns `false` for any other run.
     pub(crate) fn retain_job(&mut self, tenant: &Tenant, run: RunId) -> bool {
         if self.jobs.history(run).is_none() {
             return false;
@@ -157,7 +157,7 @@ impl State {
         } else {
             self.retention_of(tenant).until_ms(self.log_ms)
         };
-        let phase = self.jobs.assignment(run).map(|record| record.phase);
+        let phase = self.jobs.id_record(run).map(|record| record.phase);
 
         self.jobs.update_history(run, |history| history.calls = OrdMap::default());
         self.jobs.update(run, |record| {
@@ -204,7 +204,7 @@ impl Jobs {
     }
 
     /// Lets other jobs use the private scope of one that has ended. If a write may still be on its way, the job keeps
-    /// the scope until every grant has expired, so that its next assignment can fence that write out.
+    /// the scope until every grant has expired, so that its next attempt can fence that write out.
     pub(super) fn retire_private_scope(&mut self, id: RunId, log_ms: u64) {
         let has_unknown = self.history(id).is_some_and(|history| {
             history.entries.values().any(|entry| entry.view.outcome == HistoryOutcome::Unknown)

@@ -5,7 +5,7 @@ use super::{
     reservation,
     state::{
         Jobs,
-        assignments::Phase,
+        ids::Phase,
         private_scopes::{needs_private_scope, requested_entries},
     },
 };
@@ -39,15 +39,15 @@ impl State {
         worker_name: Option<Reason>,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let Takeover { assignment: id, run, lease, reservation: next_reservation, terms } = takeover;
+        let Takeover { job_id: id, run, lease, reservation: next_reservation, terms } = takeover;
         let (tenant, owner) = (context.subject.tenant()?, owner_of(&context.subject));
         let worker = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
         let reject = |refusal| Refusal::Job(id, refusal);
         // The worker's run gets what is left of the job's lifetime.
         self.credit_pause(id);
-        let record = self.open_assignment(tenant, id).map_err(reject)?;
+        let record = self.open_id_record(tenant, id).map_err(reject)?;
         let (phase, job) = (record.phase, record.job);
-        let own = self.lessor.run_view(id, self.log_ms).expect("an open assignment has a run");
+        let own = self.lessor.run_view(id, self.log_ms).expect("an open job has a run");
         if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
             return Err(reject(JobRefusal::NotWorker(worker.clone())));
         }
@@ -116,7 +116,7 @@ impl State {
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
     }
 
-    /// Reserves the write sets that workers have lost, and ends what is left of the assignments that cannot continue.
+    /// Reserves the write sets that workers have lost, and ends what is left of the jobs that cannot continue.
     pub(crate) fn recover_jobs(&mut self, apply: &mut ApplyContext) {
         while let Some(id) = apply.interrupted.pop() {
             self.recover_job(id, apply);
@@ -124,7 +124,7 @@ impl State {
     }
 
     fn recover_job(&mut self, id: RunId, apply: &mut ApplyContext) {
-        let Some((record, own)) = self.jobs.assignment(id).zip(self.lessor.run(id)) else {
+        let Some((record, own)) = self.jobs.id_record(id).zip(self.lessor.run(id)) else {
             return;
         };
         let (phase, terms) = (record.phase, Terms::ttl(record.expires_in_ms));
@@ -140,7 +140,7 @@ impl State {
         if let Phase::Taken { run, next_reservation, .. } = phase {
             let next = lost
                 .map(|lost| reservation(next_reservation, requested_entries(&lost.write_set).into(), terms));
-            let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::ASSIGNMENT_ENDED };
+            let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::JOB_ENDED };
             self.note_attempt_end(run, attempts::end_of(lease_end.filter(|_| is_open)), apply);
             self.end_if_active(run, RunState::Ended, reason, apply);
             if let Some(next) =

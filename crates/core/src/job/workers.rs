@@ -11,14 +11,14 @@ fn is_listed(workers: &[String], name: &str) -> bool {
 }
 
 impl State {
-    /// Returns the run of an assignment that lists this token, or whose assigner has the name of this worker's token.
+    /// Returns the run of a job that lists this token, or whose assigner has the name of this worker's token.
     /// Only a worker may know that a job has failed for good.
     pub(crate) fn assigned_run(&self, subject: &Subject, id: RunId) -> Option<&RunRecord> {
         let name = subject.principal.as_ref().filter(|_| subject.run.is_none())?.name();
         let run = self.lessor.run(id).filter(|run| subject.tenant.as_ref() == Some(&run.tenant))?;
 
         let is_namesake = subject.is_worker() && run.created_by.name() == name;
-        (is_listed(&self.jobs.assignment(id)?.workers, name) || is_namesake).then_some(run)
+        (is_listed(&self.jobs.id_record(id)?.workers, name) || is_namesake).then_some(run)
     }
 }
 
@@ -32,7 +32,7 @@ impl Jobs {
         operation: &Operation,
     ) -> Result<(), Refusal> {
         let worker_of = |run: RunId| {
-            let attempts = &self.record(self.assignment_of(run)?)?.attempts;
+            let attempts = &self.record(self.job_id_of(run)?)?.attempts;
             attempts.iter().find(|attempt| attempt.run == run).map(|attempt| &attempt.worker)
         };
         let executor = operation.executor.as_ref().and_then(|executor| worker_of(executor.run));

@@ -75,7 +75,7 @@ impl State {
         self.grant(run, request, key, apply);
 
         // No client renews a job's reservation or an automatic lease.
-        if self.features().collects_grants() && !is_automatic && !self.jobs.is_assignment(run) {
+        if self.features().collects_grants() && !is_automatic && !self.jobs.is_job_id(run) {
             self.lessor.await_collection(lease, self.log_ms, &mut self.deadlines);
         }
     }

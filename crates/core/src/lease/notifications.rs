@@ -48,7 +48,7 @@ impl State {
             }
         }
 
-        apply.interrupted.extend(self.jobs.assignment_of(ended.run));
+        apply.interrupted.extend(self.jobs.job_id_of(ended.run));
         self.mark_unknown_under(lease, reason, apply)
     }
 }

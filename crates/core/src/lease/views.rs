@@ -181,6 +181,6 @@ impl State {
 
     /// Whether a lease has ended only to pass to a job's worker. That can happen before its assigner has learned of it.
     fn is_passed_on(&self, run: RunId, reason: EndReason) -> bool {
-        reason == EndReason::Released && self.jobs.is_assignment(run)
+        reason == EndReason::Released && self.jobs.is_job_id(run)
     }
 }

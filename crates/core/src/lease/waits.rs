@@ -97,6 +97,6 @@ impl State {
         if let Some(key) = ended.key {
             self.release_key(key, why);
         }
-        apply.interrupted.extend(self.jobs.assignment_of(ended.run));
+        apply.interrupted.extend(self.jobs.job_id_of(ended.run));
     }
 }

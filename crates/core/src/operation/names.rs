@@ -102,7 +102,7 @@ impl Name {
         let subject = state.subject(&request.actor).ok()?;
         let job = job_digest(&subject, &new.job).ok()?;
         let name = Self::of_job(subject.tenant.as_ref()?, subject.principal.as_ref()?, &new.job, job);
-        state.jobs.latest_assignment(job).is_none().then_some(name)
+        state.jobs.current_id(job).is_none().then_some(name)
     }
 
     fn lookup_keys(&self) -> impl Iterator<Item = LookupKey> {

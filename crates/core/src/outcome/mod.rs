@@ -309,8 +309,8 @@ pub enum Event {
     Job {
         /// The tenant.
         tenant: Tenant,
-        /// The job's assignment.
-        assignment: RunId,
+        /// The job's ID.
+        job_id: RunId,
         /// The change.
         change: JobChange,
     },
@@ -323,7 +323,7 @@ pub enum JobChange {
     Attempted,
     /// A worker has paused the job.
     Paused,
-    /// The assignment has ended in this state.
+    /// The job has ended in this state.
     Ended(JobState),
     /// The job needs a person.
     Stuck(JobAttention),

@@ -43,7 +43,7 @@ pub(crate) struct JobSummary {
 /// Everything that a decision about an archived operation or job depends on. Immutable, and stored with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveEntry {
-    /// For a job, the bits of its assignment's ID.
+    /// For a job, the bits of its ID.
     pub(crate) id: OperationId,
     /// The tenant.
     pub tenant: Tenant,
@@ -54,7 +54,7 @@ pub struct ArchiveEntry {
     pub(crate) requests: Vec<(KeyId, Digest, u64)>,
     pub(crate) approval: Option<(ApprovalId, Arc<ApprovalRecord>)>,
     pub(crate) job: Option<JobPart>,
-    /// The IDs of a job's earlier assignments, which also lead to this entry.
+    /// A job's earlier IDs, which also lead to this entry.
     pub(crate) earlier_ids: Vec<RunId>,
 }
 
@@ -97,7 +97,7 @@ pub struct ArchiveLookup {
 /// One step of moving a paused or stuck job to the end of the archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRenewal {
-    /// The job's latest assignment.
+    /// The job's current ID.
     pub id: RunId,
     /// The result of searching for that ID.
     pub lookup: ArchiveLookup,

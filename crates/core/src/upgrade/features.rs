@@ -102,7 +102,7 @@ predicates! {
         fn retires_settled_writes;
     }
     HISTORY {
-        /// An assignment has a record of its attempts.
+        /// A job has a record of its attempts.
         fn records_attempts;
         /// The cluster records the objects that a run has created or copied.
         fn tracks_origins;
@@ -126,8 +126,8 @@ predicates! {
     JOB_IDENTITY {
         /// Paused and stuck jobs outlast the retention, up to a limit.
         fn keeps_paused_jobs;
-        /// All assignments of a job share one identity, one budget and one list of writers.
-        fn links_assignments;
+        /// All IDs of a job share one identity, one budget and one list of writers.
+        fn links_job_ids;
         /// A job that holds nothing exclusively gets a private scope, which no client can request.
         fn has_private_scopes;
         /// A job's write to a guard can have an approval, which follows the outcome of its step.

@@ -1,12 +1,12 @@
-//! Assignments without a history, which old logs contain, and the labels that announce features to workers.
+//! Jobs without a history, which old logs contain, and the labels that announce features to workers.
 //!
-//! A new worker of such an assignment starts from the beginning, so no response to an earlier worker has reached it.
+//! A new worker of such a job starts from the beginning, so no response to an earlier worker has reached it.
 //! The writes that would do harm twice therefore count as undelivered for its run, and identical ones are replayed in
 //! their order.
 use super::Features;
 use crate::{
     gateway::state::run_history::Undelivered,
-    job::state::{Jobs, assignments::JobWrite},
+    job::state::{Jobs, ids::JobWrite},
     outcome::Refusal,
     state::{State, digest::Digest},
     stored::text,
@@ -40,7 +40,7 @@ impl State {
     /// Records a write as its first copy is sent.
     pub(crate) fn record_job_write(&mut self, run: RunId, write: &GatewayWrite, operation: &Operation) {
         // Only the worker of a strict job decides whether a write is a repetition.
-        if self.jobs.assignment_of(run).is_some_and(|id| self.jobs.history(id).is_some()) {
+        if self.jobs.job_id_of(run).is_some_and(|id| self.jobs.history(id).is_some()) {
             return;
         }
         if write.rules.effect == WriteEffect::Replace {
@@ -111,7 +111,7 @@ impl State {
 
 impl Jobs {
     pub(crate) fn check_write_capacity(&self, run: RunId, write: &GatewayWrite) -> Result<(), Refusal> {
-        let record = self.assignment_of(run).and_then(|id| self.assignment(id));
+        let record = self.job_id_of(run).and_then(|id| self.id_record(id));
         if write.has_key || record.is_none_or(|record| record.writes.len() < MAX_JOB_WRITES) {
             return Ok(());
         }

@@ -50,7 +50,7 @@ pub const FIDELITY: u32 = 9;
 /// shared runs, and subtrees of one segment in an `allow` list. The level of release 0.1.3.
 pub const CAUSES: u32 = 10;
 
-/// Strict assignments with their histories, the attempts of every job, the owners of commits, and the objects that a
+/// Jobs with their histories, the attempts of every job, the owners of commits, and the objects that a
 /// run has created or copied. The level of release 0.1.4.
 pub const HISTORY: u32 = 11;
 
@@ -58,7 +58,7 @@ pub const HISTORY: u32 = 11;
 /// The level of release 0.1.5.
 pub const JOBS: u32 = 12;
 
-/// One budget and one identity for all assignments of a job, paused and stuck jobs that outlast the retention, private
+/// One budget and one identity for all IDs of a job, paused and stuck jobs that outlast the retention, private
 /// scopes, approvals of a job's guarded writes, and optimistic leases on a collection. The level of release 0.1.6.
 pub const JOB_IDENTITY: u32 = 13;
 

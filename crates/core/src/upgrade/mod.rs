@@ -9,10 +9,10 @@
 //! | `requests.rs` | The level that each request needs |
 //! | `raise.rs` | Raising the level, and the conversions of the state |
 //! | `reads.rs` | The first check for lost updates |
-//! | `jobs.rs` | Assignments without a history, and the labels that announce features to workers |
+//! | `jobs.rs` | Jobs without a history, and the labels that announce features to workers |
 //! | `retention.rs` | Finished operations and jobs that stay in memory |
 //! | `deadlocks.rs` | The search for deadlocks after each change |
-//! | `open_work.rs` | Sagas and assignments without a history that are still open |
+//! | `open_work.rs` | Sagas and jobs without a history that are still open |
 mod deadlocks;
 pub(crate) mod features;
 mod jobs;

@@ -10,7 +10,7 @@ impl State {
         self.operations.open_sagas()
     }
 
-    /// Returns the open assignments that have no history. It finds none below [`JOBS`](super::level::JOBS).
+    /// Returns the open jobs that have no history. It finds none below [`JOBS`](super::level::JOBS).
     #[must_use]
     pub fn open_non_strict_assignments(&self) -> Vec<(Tenant, RunId)> {
         let open = self.jobs.index().open().filter(|id| self.jobs.history(*id).is_none());

@@ -20,7 +20,7 @@ impl State {
         }
         if (self.level + 1..=to).contains(&level::JOB_IDENTITY) {
             self.jobs.renew_kept();
-            self.link_earlier_assignments();
+            self.link_earlier_ids();
         }
         if (self.level + 1..=to).contains(&level::CONTINUATION) {
             self.operations.index_unapproved();
@@ -61,7 +61,7 @@ impl State {
 
     /// Gives the names of the operations and jobs in memory to their principals. Several can already share one.
     fn begin_earlier_names(&mut self) {
-        let of_jobs = self.jobs.assignments().iter().filter_map(|(id, record)| {
+        let of_jobs = self.jobs.id_records().iter().filter_map(|(id, record)| {
             let run = self.jobs.history(*id).and_then(|_| self.lessor.run_view(*id, self.log_ms))?;
             Some(Name::of_job(&run.tenant, &run.created_by, &run.name, record.job))
         });
@@ -85,7 +85,7 @@ impl State {
 
     /// Lists the jobs that are already open.
     fn index_open_jobs(&mut self) {
-        let ids = self.jobs.assignments().iter().map(|(id, _)| *id);
+        let ids = self.jobs.id_records().iter().map(|(id, _)| *id);
         let open: Vec<_> =
             ids.filter(|id| self.lessor.run(*id).is_some_and(|run| run.state == RunState::Active)).collect();
         for id in open {
@@ -93,10 +93,10 @@ impl State {
         }
     }
 
-    /// Links the assignments from below this level that are still in memory. Only a redo follows one that has not expired.
-    fn link_earlier_assignments(&mut self) {
-        for (earlier, _) in &self.jobs.assignments().clone() {
-            if let Some(latest) = self.jobs.assignment_of(*earlier).filter(|latest| latest != earlier) {
+    /// Links the job IDs from below this level that are still in memory. Only a redo follows one that has not expired.
+    fn link_earlier_ids(&mut self) {
+        for (earlier, _) in &self.jobs.id_records().clone() {
+            if let Some(latest) = self.jobs.job_id_of(*earlier).filter(|latest| latest != earlier) {
                 let is_redo = self.lessor.run(*earlier).is_none_or(|run| run.state != RunState::Expired);
                 self.continue_job(*earlier, latest, is_redo);
             }

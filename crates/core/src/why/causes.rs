@@ -38,7 +38,7 @@ impl State {
         let mut causes = Vec::from_iter(self.freeze_cause(run));
         causes.extend(self.pending_approvals(run, now));
         causes.extend(self.unknown_outcomes(run));
-        if let Some(job) = self.jobs.assignment_of(run) {
+        if let Some(job) = self.jobs.job_id_of(run) {
             causes.extend(self.jobs.attention_cause(job));
             causes.extend(self.worker_cause(job, now));
             causes.extend(self.continuation_cause(job));
@@ -120,7 +120,7 @@ impl State {
 
     /// Returns the operations in memory that the unfinished steps of a run's job have claimed.
     fn operations_of_job(&self, run: RunId) -> impl Iterator<Item = &Operation> {
-        let history = self.jobs.assignment_of(run).and_then(|job| self.jobs.history(job));
+        let history = self.jobs.job_id_of(run).and_then(|job| self.jobs.history(job));
         let entries = history.into_iter().flat_map(|history| history.entries.values());
         entries.filter(|entry| !entry.view.is_finished).filter_map(|entry| {
             self.operations.get(entry.approval_operation.or(entry.view.operation)?).map(|it| &**it)

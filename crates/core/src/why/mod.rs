@@ -7,7 +7,7 @@ mod stuck;
 
 use crate::{
     access::Subject,
-    job::state::{Jobs, assignments::Phase},
+    job::state::{Jobs, ids::Phase},
     limits::MAX_LISTED_BLOCKERS,
     outcome::{ObjectKind, Refusal},
     permission::{Caller, Permission},
@@ -57,8 +57,8 @@ impl State {
         Ok(explanation)
     }
 
-    /// Authorizes a read of a run's past leases, and returns the runs that had them. An assignment stands for all
-    /// assignments and attempts of its job.
+    /// Authorizes a read of a run's past leases, and returns the runs that had them. A job ID stands for all
+    /// IDs and attempts of its job.
     ///
     /// # Errors
     /// As [`Self::read_run_journal`].
@@ -96,7 +96,7 @@ impl State {
     fn introduce(&self, tenant: &Tenant, run: RunId) -> Result<WaitExplanation, Refusal> {
         let record = self.lessor.run(run).filter(|record| record.tenant == *tenant);
         let record = record.ok_or(Refusal::NotFound(ObjectKind::Run))?;
-        let job = self.jobs.assignment_of(run);
+        let job = self.jobs.job_id_of(run);
         let status = job.and_then(|job| self.job_view(tenant, job)).map(|job| job.status().as_str());
         let state = status.unwrap_or(record.state.as_str());
         Ok(WaitExplanation::new(run, record.name.clone(), job, state.into()))
@@ -107,7 +107,7 @@ impl State {
         let mut links = self.lessor.chains_of(lease, now.log_ms);
         for link in &mut links {
             let run = link.conflict.run;
-            (link.run_name, link.job) = (self.run_name(run), self.jobs.assignment_of(run));
+            (link.run_name, link.job) = (self.run_name(run), self.jobs.job_id_of(run));
             if link.is_root && link.conflict.state == LeaseState::Held {
                 link.causes = self.causes_of(run, now);
             }
@@ -117,10 +117,10 @@ impl State {
 }
 
 impl Jobs {
-    /// Returns a run, or for a job its latest assignment and the run of its worker.
+    /// Returns a run, or for a job its current ID and the run of its worker.
     fn working_runs(&self, run: RunId) -> Vec<RunId> {
-        let Some(job) = self.assignment_of(run) else { return Vec::from([run]) };
-        if let Some(Phase::Taken { run, .. }) = self.assignment(job).map(|record| record.phase) {
+        let Some(job) = self.job_id_of(run) else { return Vec::from([run]) };
+        if let Some(Phase::Taken { run, .. }) = self.id_record(job).map(|record| record.phase) {
             return Vec::from([job, run]);
         }
         Vec::from([job])

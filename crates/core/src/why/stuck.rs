@@ -4,7 +4,7 @@
 //! are recorded by `apply`, in `job/attention.rs`.
 use super::causes::denial;
 use crate::{
-    job::state::assignments::Phase,
+    job::state::ids::Phase,
     lease::lessor::records::LeaseRecord,
     limits,
     state::{Now, State},
@@ -51,7 +51,7 @@ impl State {
 
     /// Returns the held lease of an open job, which is either its reservation or that of its worker.
     fn lease_of_job(&self, job: RunId) -> Option<&LeaseRecord> {
-        let (Phase::Reserved(lease) | Phase::Taken { lease, .. }) = self.jobs.assignment(job)?.phase else {
+        let (Phase::Reserved(lease) | Phase::Taken { lease, .. }) = self.jobs.id_record(job)?.phase else {
             return None;
         };
         self.lessor.lease(lease).filter(|lease| lease.is_held())

@@ -20,9 +20,9 @@ pub enum JobState {
     Taken,
     /// A worker has finished the job.
     Finished,
-    /// The assignment was canceled or revoked, or the cluster was restored.
+    /// The job was canceled or revoked, or the cluster was restored.
     Canceled,
-    /// No worker took the assignment in time, or its lifetime has passed.
+    /// No worker took the job in time, or its lifetime has passed.
     Expired,
     /// A worker has paused the job. A node sends this as `expired` with `is_paused`, which the client converts.
     #[serde(skip_deserializing, rename = "expired")]
@@ -56,13 +56,13 @@ impl core::str::FromStr for JobState {
     }
 }
 
-/// An assignment with its attempts and its history.
+/// A job with its attempts and its history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct AssignedJob {
-    /// ID of the assignment.
+    /// ID of the job.
     pub id: RunId,
     /// Name of the job.
     pub job: Reason,
@@ -72,7 +72,7 @@ pub struct AssignedJob {
     pub strict: bool,
     /// The principal that assigned the job.
     pub created_by: Principal,
-    /// Time of the assignment.
+    /// Time at which the job was assigned.
     pub created_at: Timestamp,
     /// The scopes that the job holds. Empty unless it is reserved or taken.
     pub write_set: Vec<WriteSetEntry>,
@@ -82,7 +82,7 @@ pub struct AssignedJob {
     pub may_be_incomplete: bool,
     /// The job's steps and writes, oldest first. Empty in a list.
     pub history: Vec<HistoryEntry>,
-    /// The latest assignment of the same job, if `id` is an earlier one.
+    /// The job's latest ID, if `id` is an earlier one.
     pub continued_by: Option<RunId>,
     /// Whether a worker has paused the job. Its `state` is then `expired`, and assigning it again continues it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -184,7 +184,7 @@ pub struct JobAttempt {
     pub number: u64,
     /// The worker's run.
     pub run: RunId,
-    /// The token that took the assignment.
+    /// The token that took the job.
     pub worker: Principal,
     /// The fencing token of the worker's lease.
     pub fence: Fence,

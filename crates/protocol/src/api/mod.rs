@@ -7,13 +7,13 @@
 //! then set the fields that you need.
 #[cfg(feature = "json")]
 mod approval;
-mod assignment;
 mod audit;
 mod cluster;
 mod freeze;
 mod health;
 mod job;
 mod job_events;
+mod job_requests;
 #[cfg(feature = "json")]
 mod json;
 mod lease;
@@ -47,9 +47,6 @@ pub use approval::{
     Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, LastWrite, RunAllowance,
     StepStatement,
 };
-pub use assignment::{
-    Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, PauseAssignment, TakeAssignment,
-};
 pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
 pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
 pub use freeze::{Freeze, FreezeStatus, MAX_FREEZES, SetFreeze};
@@ -63,6 +60,9 @@ pub use job::{
 pub use job_events::{
     BeginStep, EndStep, FindingKind, HistoryEvent, HistoryUpdate, ResumeJob, SendWrite, ToolCall,
     UpdateHistory, WriteFinding, WriteRoute,
+};
+pub use job_requests::{
+    Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, PauseAssignment, TakeAssignment,
 };
 #[cfg(feature = "json")]
 pub use json::Json;

@@ -39,7 +39,7 @@ pub struct Job {
 const NO_POOLS: &str = "a plan cannot have a pool, because its member is chosen only when the job is granted; name one \
     member in `write_set`, or assign the job with a wait";
 
-/// Differs from the derived implementation only in its error for a pool, which is valid in an assignment.
+/// Differs from the derived implementation only in its error for a pool, which is valid in a job.
 impl<'de> Deserialize<'de> for Job {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         const FIELDS: &[&str] = &["name", "write_set"];

@@ -13,7 +13,7 @@ pub struct WaitExplanation {
     pub run: RunId,
     /// The name of that run, which is that of its job.
     pub run_name: Reason,
-    /// The latest assignment of the run's job, if it has one.
+    /// The latest ID of the run's job, if it has one.
     pub job: Option<RunId>,
     /// The state of the lease, or else of the job, or else of the run.
     pub state: String,
@@ -68,7 +68,7 @@ pub struct ChainLink {
     pub conflict: Conflict,
     /// The name of its run.
     pub run_name: Option<Reason>,
-    /// The latest assignment of that run's job, if it has one.
+    /// The latest ID of that run's job, if it has one.
     pub job: Option<RunId>,
     /// 0 if it blocks the waiter itself. Otherwise it blocks the run of the last link before it with a lower depth.
     pub depth: u64,

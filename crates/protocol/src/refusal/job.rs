@@ -1,27 +1,27 @@
-//! The rejections of requests about assignments.
+//! The rejections of requests about jobs.
 use crate::{ErrorCode, OperationId, Principal, Reason, Scope};
 use serde::{Deserialize, Serialize};
 
-/// The reason that an assignment cannot be used.
+/// The reason that a job cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobRefusal {
-    /// The caller's tenant has no such assignment.
+    /// The caller's tenant has no such job.
     Unknown,
     /// This principal is not among the workers.
     NotWorker(Principal),
     /// A worker has finished the job.
     Finished,
-    /// No worker took the assignment in time, or its lifetime has passed.
+    /// No worker took the job in time, or its lifetime has passed.
     Expired,
-    /// The assignment's run was ended or revoked.
+    /// The job's run was ended or revoked.
     Canceled,
     /// The job is assigned with other settings.
     Differs,
     /// The write set is not reserved yet.
     NotReserved,
-    /// The caller is not the run that has taken the assignment.
+    /// The caller is not the run that has taken the job.
     NotTaken,
-    /// The assignment is strict, and the worker does not record its writes.
+    /// The job is strict, and the worker does not record its writes.
     NeedsStrict,
     /// The worker of this attempt still renews its lease.
     Held(u64),

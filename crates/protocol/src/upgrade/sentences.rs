@@ -98,7 +98,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         Refusal::LimitExceeded(detail) => format!("limit reached: {}", of_detail(detail)),
         Refusal::NotFound(kind) => missing(*kind).into(),
         Refusal::Operation(refusal) => of_operation(refusal),
-        // Level 9 has no assignments.
+        // Level 9 has no jobs.
         Refusal::Job(..) => String::new(),
         // No gateway write is rejected with these.
         Refusal::Conflict { .. }

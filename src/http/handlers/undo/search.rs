@@ -110,7 +110,7 @@ fn explain_missing_record(history: &mut ObjectHistory, operation: &Operation) {
 pub(super) struct Search<'a> {
     call: &'a Call,
     subject: &'a Subject,
-    /// The run, or the latest assignment of a job.
+    /// The run, or the current ID of a job.
     run: RunId,
     /// The runs whose writes count as its own, which for a job are those of all attempts.
     writers: BTreeSet<RunId>,
@@ -143,7 +143,7 @@ impl<'a> Search<'a> {
                 .as_ref()
                 .is_ok_and(|run| JoinRun::command_in(&run.labels) == Some(JoinRun::NO_COMMAND));
             let record = record.map(|run| run.state);
-            // A later assignment would replay the undone steps as done.
+            // A job that is continued would replay the undone steps as done.
             let can_continue =
                 record == Ok(RunState::Expired) && state.read_job(subject, run).is_ok_and(|job| job.strict);
             let (is_active, since) =

@@ -76,8 +76,8 @@ pub(super) struct RetryOptions {
 
 impl RetryOptions {
     /// Clap waives `requires` when an option that conflicts with `--assignment` is present.
-    fn check(&self, has_assignment: bool) -> Result<(), Failure> {
-        if !has_assignment && (self.resume || self.attempt.is_some()) {
+    fn check(&self, has_job: bool) -> Result<(), Failure> {
+        if !has_job && (self.resume || self.attempt.is_some()) {
             let text =
                 "--resume and --attempt apply only to an assigned job; add --assignment, or remove them";
             return Err(Failure::Usage(text.to_owned()));

@@ -1,7 +1,7 @@
 //! `--assignment`: the command as the worker of an assigned job.
 use super::{Session, args::Job, is_still_running, keep_alive, once::CONFLICT};
 use crate::shared::{connection::ConnectionArgs, failure::Failure, output, signals::Signals};
-use ringfence_client::{Client, Error, TakenAssignment, job::describe};
+use ringfence_client::{Client, Error, TakenJob, job::describe};
 use ringfence_exec::{process::supervisor::OwnRun, workspace::Workspace};
 use ringfence_protocol::{
     ErrorCode, RunId,
@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, mem, path::PathBuf, process::ExitCode, time::Du
 /// Default time to wait while another worker holds the job.
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 
-/// Finishes the assignment if the command succeeds. Otherwise its write set is reserved for the next worker.
+/// Finishes the job if the command succeeds. Otherwise its write set is reserved for the next worker.
 pub(super) async fn run(
     id: RunId,
     job: &Job,
@@ -55,7 +55,7 @@ pub(super) async fn run(
         holder,
         credential: run.token.as_deref(),
         own_run: Some(OwnRun { id: run.id, is_shared: false }),
-        assignment: Some(&taken),
+        taken: Some(&taken),
         history: Some(&history),
     };
     let code = Box::pin(session.run(signals)).await;
@@ -81,7 +81,7 @@ pub(super) async fn run(
     code
 }
 
-async fn take(id: RunId, job: &Job, caller: &Client) -> Result<TakenAssignment, Error> {
+async fn take(id: RunId, job: &Job, caller: &Client) -> Result<TakenJob, Error> {
     let (mut terms, wait) = (job.terms.to_takeover(), job.terms.wait().unwrap_or(DEFAULT_WAIT));
     terms.queue_attempt = job.retry.attempt;
 

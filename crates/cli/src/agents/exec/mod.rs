@@ -23,7 +23,7 @@ use crate::shared::{
 use approvals::Approvals;
 use args::{Job, Sharing};
 use futures_util::FutureExt;
-use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenAssignment};
+use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenJob};
 use ringfence_exec::{
     Gateway, Proxy, ProxyOptions,
     confine::Sandbox,
@@ -59,7 +59,7 @@ struct Session<'a> {
     credential: Option<&'a str>,
     /// Set if no other command uses the run meanwhile.
     own_run: Option<OwnRun>,
-    assignment: Option<&'a TakenAssignment>,
+    taken: Option<&'a TakenJob>,
     /// The assigned job, with the history of its earlier attempts.
     history: Option<&'a AssignedJob>,
 }
@@ -79,8 +79,8 @@ struct Ready {
 pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
     let mut signals = crate::shared::signals::listen_as_job()?;
     let caller = target.client(target.available_role(&[Role::Orchestrator, Role::Worker]))?;
-    if let Some(assignment) = &job.assignment {
-        let id = assignment.id(&caller).await?;
+    if let Some(assigned) = &job.assignment {
+        let id = assigned.id(&caller).await?;
         return Box::pin(job::run(id, &job, target, &caller, signals)).await;
     }
     let run = tokio::select! {
@@ -106,7 +106,7 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
         holder,
         credential,
         own_run,
-        assignment: None,
+        taken: None,
         history: None,
     };
     let keep = async {
@@ -203,7 +203,7 @@ impl Session<'_> {
                 ControlFlow::Break(code) => return Ok(code),
             },
         };
-        let view = lease.as_deref().or(self.assignment.map(|taken| &**taken));
+        let view = lease.as_deref().or(self.taken.map(|taken| &**taken));
         let outcome = self.execute(gateway, operation, approvals.ids(), view, &mut signals).await;
         match lease {
             // Dropping the lease would release it, and another holder could start while the command is still
@@ -310,7 +310,7 @@ impl Session<'_> {
         if let Some(lease) = lease {
             variables.extend(lease_variables(lease, &workspace, &job.terms)?);
         }
-        if self.assignment.is_some() {
+        if self.taken.is_some() {
             let file = self.history.map(|job| job::write_history(job, &workspace)).transpose()?;
             variables.push(("RINGFENCE_HISTORY_FILE", file.map(Into::into)));
         }
@@ -363,7 +363,7 @@ impl Session<'_> {
                 once::report(holder, (id, lease.id()), &ended).await?;
             }
         }
-        if job.once.is_none() && self.assignment.is_none() {
+        if job.once.is_none() && self.taken.is_none() {
             return ended?.into_exit_code();
         }
         once::exit_code(ended?)
@@ -405,7 +405,7 @@ impl Session<'_> {
             ("RINGFENCE_JOIN", None),
         ];
         if !self.target.has_run_credential() {
-            variables.push(("RINGFENCE_JOB", self.assignment.map(|taken| taken.run().name.as_str().into())));
+            variables.push(("RINGFENCE_JOB", self.taken.map(|taken| taken.run().name.as_str().into())));
         }
         Ok(variables)
     }

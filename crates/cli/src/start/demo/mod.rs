@@ -62,7 +62,7 @@ enum Agent {
     /// Work on a job until the demo pauses this process.
     #[command(hide = true)]
     Worker {
-        /// ID of the assignment.
+        /// ID of the job.
         job: RunId,
         /// URL of the policy on the target.
         policy: String,

@@ -32,7 +32,7 @@ impl State {
         }
         Some(match label {
             Some(tree) => Digest::of(&(principal, tree)),
-            None => Digest::of(&self.jobs.assignment_of(run).unwrap_or(run)),
+            None => Digest::of(&self.jobs.job_id_of(run).unwrap_or(run)),
         })
     }
 

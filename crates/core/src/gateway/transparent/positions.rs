@@ -85,7 +85,7 @@ impl State {
             // A conversation has not seen the writes of another, nor a late one of an earlier attempt.
             Some(tool) => Digest::of(&(run, &tool.conversation)),
             // A program of steps knows its earlier writes, because it replays them.
-            None => Digest::of(&history.earlier_ids.first().map_or(worker.assignment, |first| first.id)),
+            None => Digest::of(&history.earlier_ids.first().map_or(worker.job_id, |first| first.id)),
         };
         Some((upstream, positions_of_job(history, upstream, self.database_of()), writer))
     }

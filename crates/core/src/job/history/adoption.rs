@@ -178,7 +178,7 @@ impl State {
             return Err(HistoryRefusal::Written(entry.label()));
         }
 
-        self.cancel_operation_of(worker.assignment, number, apply);
+        self.cancel_operation_of(worker.job_id, number, apply);
         self.jobs.change_history(worker, |history| history.adopt(number, claim));
         Ok(())
     }

@@ -109,7 +109,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let found = context.subject.run.map(|run| self.strict_worker(run)).transpose()?.flatten();
-        let Some((worker, history)) = found.filter(|(worker, _)| worker.assignment == id) else {
+        let Some((worker, history)) = found.filter(|(worker, _)| worker.job_id == id) else {
             return Err(Refusal::Job(id, JobRefusal::NotTaken));
         };
         let (event, earlier_loss) = (&request.event, history.loss);
@@ -180,9 +180,9 @@ impl State {
             self.lessor.note_progress(worker.lease, self.log_ms, &mut self.deadlines);
         }
 
-        self.settle_approval(worker.assignment, number, apply);
+        self.settle_approval(worker.job_id, number, apply);
         if end.stale.is_some() {
-            self.withdraw_approval(worker.assignment, number, apply);
+            self.withdraw_approval(worker.job_id, number, apply);
         }
     }
 
@@ -198,7 +198,7 @@ impl State {
         earlier_loss: Option<u64>,
         apply: &mut ApplyContext,
     ) {
-        let (id, history) = (worker.assignment, self.jobs.history_of(worker));
+        let (id, history) = (worker.job_id, self.jobs.history_of(worker));
         let (cause, step) = if let Some(HistoryRefusal::OtherArguments(step)) = refusal {
             (AttentionCause::OtherArguments, step.clone())
         } else if let Some(HistoryRefusal::RepeatedEarlier(step)) = refusal {
@@ -238,7 +238,7 @@ impl State {
             history.recover_from_rejection(worker, number, end.stale.as_deref(), is_unread)
         });
         if let Some(step) = recovery.stuck_at {
-            self.raise_attention(worker.assignment, AttentionCause::StaleStep, Some(step), apply);
+            self.raise_attention(worker.job_id, AttentionCause::StaleStep, Some(step), apply);
         }
         HistoryUpdate { reset: recovery.reset, blocked_by: recovery.blocked_by, ..HistoryUpdate::default() }
     }
@@ -249,15 +249,15 @@ impl Jobs {
     pub(super) fn note_activity(&mut self, worker: &Worker, features: Features, log_ms: u64) {
         if features.notes_job_activity() {
             let now_ms = log_ms;
-            self.update_history(worker.assignment, |history| history.active_ms = Some(now_ms));
+            self.update_history(worker.job_id, |history| history.active_ms = Some(now_ms));
         }
     }
 
     pub(super) fn history_of(&self, worker: &Worker) -> &History {
-        self.history(worker.assignment).expect("the job is strict")
+        self.history(worker.job_id).expect("the job is strict")
     }
 
     pub(crate) fn change_history<T>(&mut self, worker: &Worker, change: impl FnOnce(&mut History) -> T) -> T {
-        self.update_history(worker.assignment, change).expect("the job is strict")
+        self.update_history(worker.job_id, change).expect("the job is strict")
     }
 }

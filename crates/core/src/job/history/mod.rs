@@ -14,7 +14,7 @@ mod writes;
 
 use super::state::{
     Jobs,
-    assignments::Phase,
+    ids::Phase,
     records::{CallState, History},
 };
 use crate::{capacity::SharedCapacity, limits, outcome::Refusal, state::State};
@@ -26,7 +26,7 @@ use ringfence_protocol::{
 
 /// The attempt that holds a strict job.
 pub(crate) struct Worker {
-    pub(crate) assignment: RunId,
+    pub(crate) job_id: RunId,
     run: RunId,
     job: Reason,
     pub(super) lease: LeaseId,
@@ -39,15 +39,15 @@ pub(crate) struct Worker {
 
 impl Worker {
     const fn reject(&self, refusal: HistoryRefusal) -> Refusal {
-        Refusal::Job(self.assignment, JobRefusal::History(refusal))
+        Refusal::Job(self.job_id, JobRefusal::History(refusal))
     }
 }
 
 impl State {
     /// Returns the attempt of a run that was created for the worker of a strict job, and `None` for any other run.
     fn strict_worker(&self, run: RunId) -> Result<Option<(Worker, &History)>, Refusal> {
-        let is_worker = |_: &RunId| !self.jobs.is_assignment(run);
-        let Some(id) = self.jobs.assignment_of(run).filter(is_worker) else {
+        let is_worker = |_: &RunId| !self.jobs.is_job_id(run);
+        let Some(id) = self.jobs.job_id_of(run).filter(is_worker) else {
             // The job has ended and was archived.
             return if is_worker(&run) && self.is_strict_job_run(run) {
                 Err(Refusal::RunEnded(run))
@@ -60,7 +60,7 @@ impl State {
         };
 
         // A worker's run stays active for a moment after it has finished the job.
-        let phase = self.jobs.assignment(id).map(|assignment| assignment.phase);
+        let phase = self.jobs.id_record(id).map(|job_id| job_id.phase);
         let attempt = record.attempts.last().filter(|attempt| attempt.run == run);
         let (Some(Phase::Taken { lease, .. }), Some(attempt), Some(own)) =
             (phase, attempt, self.lessor.run(id))
@@ -69,7 +69,7 @@ impl State {
         };
 
         let worker = Worker {
-            assignment: id,
+            job_id: id,
             run,
             job: own.name.clone(),
             lease,

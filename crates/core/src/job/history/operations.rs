@@ -153,7 +153,7 @@ impl State {
         };
 
         // A business key leads back to the first operation, although the job has reversed its effect since.
-        if let Some(history) = self.jobs.history(worker.assignment)
+        if let Some(history) = self.jobs.history(worker.job_id)
             && let Some(owner) =
                 history.operations.get(&id).filter(|it| Some(**it) != entry).map(|it| history.entry(*it))
             && state == OperationState::Succeeded
@@ -162,12 +162,12 @@ impl State {
             return Err(worker.reject(HistoryRefusal::KeyUsed(owner.label())));
         }
         if operation.is_some_and(|operation| operation.run == Some(worker.run)) {
-            self.jobs.note_writer(worker.assignment, worker.run, self.features());
+            self.jobs.note_writer(worker.job_id, worker.run, self.features());
         }
         self.jobs.note_activity(&worker, self.features(), self.log_ms);
         let followed = operation.map(|operation| self.followed_outcome(operation));
 
-        let linked = self.jobs.update_history(worker.assignment, |history| {
+        let linked = self.jobs.update_history(worker.job_id, |history| {
             let number = entry.unwrap_or_else(|| history.push(None, &key, worker.attempt));
             history.keys.insert(Digest::of(&key), number);
 
@@ -193,7 +193,7 @@ impl State {
         });
 
         if let Some(number) = linked.flatten().filter(|_| operation.is_some() && !state.is_terminal()) {
-            self.jobs.follow(id, worker.assignment, number);
+            self.jobs.follow(id, worker.job_id, number);
         }
         Ok(())
     }
@@ -233,7 +233,7 @@ impl State {
 
         self.jobs.update_late_outcome(operation.id, followed);
         for (job, number) in followers {
-            let Some(id) = self.jobs.latest_assignment(job) else {
+            let Some(id) = self.jobs.current_id(job) else {
                 // The job is archived.
                 self.jobs.insert_late_outcome(operation.id, followed, self.log_ms);
                 continue;
@@ -313,7 +313,7 @@ impl State {
         // A business key may have led to the operation of another job.
         let is_writer = |run| self.jobs.history(id).is_some_and(|history| history.writers.contains(&run));
         let is_own = |operation: &Operation| {
-            operation.run.is_some_and(|run| self.jobs.assignment_of(run) == Some(id) || is_writer(run))
+            operation.run.is_some_and(|run| self.jobs.job_id_of(run) == Some(id) || is_writer(run))
         };
         if let Some(operation) = operation.filter(|it| it.has_not_begun() && is_own(it)).cloned() {
             self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);

@@ -7,7 +7,7 @@ use crate::{
     collections::OrdMap,
     gateway::state::bases::BasisKey,
     job::state::{
-        assignments::Phase,
+        ids::Phase,
         records::{CallState, Entry, History},
     },
     limits,
@@ -139,7 +139,7 @@ impl State {
         if let Some(done) = self.replay(context, &Owner::Run(id))? {
             return Ok(done);
         }
-        if let Some(later) = self.jobs.assignment_of(id).filter(|latest| *latest != id) {
+        if let Some(later) = self.jobs.job_id_of(id).filter(|latest| *latest != id) {
             return Err(Refusal::InvalidTransition(
                 format!("the job of {id} was assigned again; resolve the step in {later}").into(),
             ));
@@ -177,7 +177,7 @@ impl State {
         let (subject, tenant) = (&context.subject, context.subject.tenant()?);
         self.check_job_loaded(tenant, id)?;
 
-        let run = self.lessor.run(id).filter(|run| run.tenant == *tenant && self.jobs.is_assignment(id));
+        let run = self.lessor.run(id).filter(|run| run.tenant == *tenant && self.jobs.is_job_id(id));
         let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         if subject.may_inspect(Some(&run.created_by)) || self.assigned_run(subject, id).is_some() {
             return Ok(());
@@ -194,7 +194,7 @@ impl State {
         resolution: &ResolveStep,
         wall: Timestamp,
     ) -> Result<u64, HistoryRefusal> {
-        if let Some(Phase::Taken { run, .. }) = self.jobs.assignment(id).map(|record| record.phase)
+        if let Some(Phase::Taken { run, .. }) = self.jobs.id_record(id).map(|record| record.phase)
             && self.jobs.index().is_open(id)
             && let Some((worker, _)) = self.job_of(run)
         {

@@ -9,9 +9,9 @@ impl Jobs {
         self.records.followers.get(&operation).map(|followers| &followers[..])
     }
 
-    /// Makes an entry of an assignment's history follow an operation.
-    pub(crate) fn follow(&mut self, operation: OperationId, assignment: RunId, number: u64) {
-        if let Some(job) = self.job_of_run(assignment) {
+    /// Makes an entry of a job's history follow an operation.
+    pub(crate) fn follow(&mut self, operation: OperationId, job_id: RunId, number: u64) {
+        if let Some(job) = self.job_of_run(job_id) {
             self.records.followers.get_or_default(&operation).push((job, number));
         }
     }

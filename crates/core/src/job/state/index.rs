@@ -84,7 +84,7 @@ pub(crate) struct JobIndex {
 }
 
 impl JobIndex {
-    /// Returns the assignments whose runs are active.
+    /// Returns the jobs whose runs are active.
     pub(crate) fn open(&self) -> impl Iterator<Item = RunId> {
         self.open.iter().copied()
     }

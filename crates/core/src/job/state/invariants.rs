@@ -6,23 +6,23 @@ use ringfence_protocol::api::RunState;
 
 impl Jobs {
     pub(crate) fn check_invariants(&self, lessor: &Lessor) -> Result<(), String> {
-        self.assignments.check(|run| lessor.run(run).is_some())?;
+        self.ids.check(|run| lessor.run(run).is_some())?;
         if !self.records.is_consistent() {
             return Err("the byte counts or deadlines of jobs do not match their records".into());
         }
-        if let Some(id) = self.records.ids().into_iter().find(|id| self.assignment_of(*id) != Some(*id)) {
-            return Err(format!("{id} has a job's record, but is not its latest assignment"));
+        if let Some(id) = self.records.ids().into_iter().find(|id| self.job_id_of(*id) != Some(*id)) {
+            return Err(format!("{id} has a job's record, but is not its current ID"));
         }
 
         self.index.check()?;
         for id in self.index.open() {
-            if !self.is_assignment(id) || lessor.run(id).is_none_or(|run| run.state != RunState::Active) {
-                return Err(format!("{id} is listed as open, but is not an active assignment"));
+            if !self.is_job_id(id) || lessor.run(id).is_none_or(|run| run.state != RunState::Active) {
+                return Err(format!("{id} is listed as open, but is not an active job"));
             }
         }
 
         for (id, job) in &self.earlier_ids {
-            let history = self.latest_assignment(*job).and_then(|latest| self.history(latest));
+            let history = self.current_id(*job).and_then(|latest| self.history(latest));
             if history.is_none_or(|history| history.earlier_ids.iter().all(|earlier| earlier.id != *id)) {
                 return Err(format!("{id} leads to a job whose history does not list it"));
             }

@@ -1,7 +1,7 @@
 //! The lookups of a job by its IDs and its runs, and the changes that keep them consistent.
 use super::{
     Jobs,
-    assignments::{AssignmentRecord, JobWrite, Phase},
+    ids::{IdRecord, JobWrite, Phase},
     records::JobRecord,
 };
 use crate::{collections::OrdMap, stored::digest::Digest};
@@ -9,86 +9,81 @@ use alloc::vec::Vec;
 use ringfence_protocol::RunId;
 
 impl Jobs {
-    pub(crate) fn assignment(&self, id: RunId) -> Option<&AssignmentRecord> {
-        self.assignments.records.get(&id)
+    pub(crate) fn id_record(&self, id: RunId) -> Option<&IdRecord> {
+        self.ids.records.get(&id)
     }
 
-    pub(crate) fn is_assignment(&self, id: RunId) -> bool {
-        self.assignments.records.contains_key(&id)
+    pub(crate) fn is_job_id(&self, id: RunId) -> bool {
+        self.ids.records.contains_key(&id)
     }
 
-    pub(crate) const fn assignments(&self) -> &OrdMap<RunId, AssignmentRecord> {
-        &self.assignments.records
+    pub(crate) const fn id_records(&self) -> &OrdMap<RunId, IdRecord> {
+        &self.ids.records
     }
 
-    /// Returns the latest assignment of a job that is in memory.
-    pub(crate) fn latest_assignment(&self, job: Digest) -> Option<RunId> {
-        self.assignments.by_job.get(&job).copied()
+    /// Returns the current ID of a job that is in memory.
+    pub(crate) fn current_id(&self, job: Digest) -> Option<RunId> {
+        self.ids.by_job.get(&job).copied()
     }
 
-    /// Returns the job for which a run was created, as an assignment or for a worker.
+    /// Returns the job for which a run was created, as its own or for a worker.
     pub(crate) fn job_of_run(&self, run: RunId) -> Option<Digest> {
-        self.assignments.jobs.get(&run).copied()
+        self.ids.jobs.get(&run).copied()
     }
 
-    /// Returns the latest assignment of the job for which a run was created.
-    pub(crate) fn assignment_of(&self, run: RunId) -> Option<RunId> {
-        self.latest_assignment(self.job_of_run(run)?)
+    /// Returns the current ID of the job for which a run was created.
+    pub(crate) fn job_id_of(&self, run: RunId) -> Option<RunId> {
+        self.current_id(self.job_of_run(run)?)
     }
 
-    /// Adds the latest assignment of a job. It takes over the earlier one's writes, which its workers must not repeat.
-    pub(crate) fn insert_assignment(&mut self, id: RunId, mut record: AssignmentRecord) {
+    /// Adds the current ID of a job. It takes over the earlier one's writes, which its workers must not repeat.
+    pub(crate) fn insert_id(&mut self, id: RunId, mut record: IdRecord) {
         self.add_run(id, record.job);
         record.writes = self.writes_mut(id).map(core::mem::take).unwrap_or_default();
-        self.assignments.by_job.insert(record.job, id);
-        self.assignments.records.insert(id, record);
+        self.ids.by_job.insert(record.job, id);
+        self.ids.records.insert(id, record);
     }
 
-    /// Adds an assignment from the archive. Only the latest one comes with its job's record.
-    pub(crate) fn reinsert_assignment(
-        &mut self,
-        id: RunId,
-        assignment: AssignmentRecord,
-        record: Option<JobRecord>,
-    ) {
-        self.add_run(id, assignment.job);
+    /// Adds a job ID from the archive. Only the latest one comes with its job's record.
+    pub(crate) fn reinsert_id(&mut self, id: RunId, id_record: IdRecord, record: Option<JobRecord>) {
+        self.add_run(id, id_record.job);
         if let Some(record) = record {
-            self.assignments.by_job.insert(assignment.job, id);
+            self.ids.by_job.insert(id_record.job, id);
             self.records.insert(id, record);
         }
-        self.assignments.records.insert(id, assignment);
+        self.ids.records.insert(id, id_record);
     }
 
     /// Records that a run was created for a job.
     pub(crate) fn add_run(&mut self, run: RunId, job: Digest) {
-        self.assignments.jobs.insert(run, job);
+        self.ids.jobs.insert(run, job);
     }
 
     /// Returns the writes without a key of the job for which a run was created.
     pub(crate) fn writes_mut(&mut self, run: RunId) -> Option<&mut Vec<JobWrite>> {
-        let id = self.assignment_of(run)?;
-        Some(&mut self.assignments.records.get_mut(&id)?.writes)
+        let id = self.job_id_of(run)?;
+        Some(&mut self.ids.records.get_mut(&id)?.writes)
     }
 
     pub(crate) fn set_phase(&mut self, id: RunId, phase: Phase) {
-        if let Some(record) = self.assignments.records.get_mut(&id) {
+        if let Some(record) = self.ids.records.get_mut(&id) {
             record.phase = phase;
         }
     }
 
-    /// Moves an assignment to its last phase, and drops its writes.
-    pub(crate) fn end_assignment(&mut self, id: RunId, phase: Phase) {
-        if let Some(record) = self.assignments.records.get_mut(&id) {
+    /// Moves a job ID to its last phase, and drops its writes.
+    pub(crate) fn end_id(&mut self, id: RunId, phase: Phase) {
+        if let Some(record) = self.ids.records.get_mut(&id) {
             (record.phase, record.writes) = (phase, Vec::new());
         }
     }
 
-    /// Returns the job in memory that has continued an earlier assignment.
+    /// Returns the job in memory that has continued an earlier ID.
     pub(crate) fn job_of_earlier_id(&self, id: RunId) -> Option<Digest> {
         self.earlier_ids.get(&id).copied()
     }
 
-    /// Makes the earlier IDs in an assignment's history lead to its job.
+    /// Makes the earlier IDs in a job's history lead to its job.
     pub(crate) fn index_earlier_ids(&mut self, id: RunId) {
         let Some((history, job)) = self.records.history(id).zip(self.job_of_run(id)) else { return };
         for earlier in &history.earlier_ids {

@@ -1,6 +1,6 @@
 //! The state of jobs. The other files of `job/` have its transitions.
-pub(crate) mod assignments;
 pub(crate) mod followers;
+pub(crate) mod ids;
 pub(crate) mod index;
 mod indexing;
 mod invariants;
@@ -15,25 +15,25 @@ use crate::{
     stored::{digest::Digest, tables::stored_tables},
 };
 use alloc::sync::Arc;
-use assignments::Assignments;
+use ids::JobIds;
 use index::JobIndex;
 use private_scopes::PrivateScopes;
 use records::{History, JobRecord, JobRecords, JobWait};
 use ringfence_protocol::{RunId, Scope, Tenant};
 
-/// Jobs, their assignments and their histories.
+/// Jobs, their IDs and their histories.
 ///
-/// A job is identified by the digest of its tenant, principal and name. Each time it is assigned, it gets an assignment
-/// with a new ID, and its record moves to that ID.
+/// A job is identified by the digest of its tenant, principal and name. Each time it is assigned, it gets a new
+/// ID, and its record moves to that ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Jobs {
-    /// Assignments, for as long as their runs are retained.
-    assignments: Assignments,
+    /// The records of job IDs, for as long as their runs are retained.
+    ids: JobIds,
     /// The attempts and histories of their jobs.
     records: JobRecords,
     /// The jobs that are open, paused or stuck, and those on their way back from the archive.
     index: JobIndex,
-    /// The approvals for which jobs have paused, by the latest assignment. They stay here while a job is archived.
+    /// The approvals for which jobs have paused, by the current ID. They stay here while a job is archived.
     waits: OrdMap<RunId, JobWait>,
     /// The job of each earlier ID in the histories that are in memory.
     earlier_ids: OrdMap<RunId, Digest>,
@@ -43,7 +43,7 @@ pub(crate) struct Jobs {
 
 stored_tables! {
     Jobs {
-        assignments: Assignments,
+        ids: JobIds,
         records: JobRecords,
         index: JobIndex,
         waits: OrdMap<RunId, JobWait>,
@@ -54,12 +54,12 @@ stored_tables! {
 }
 
 impl Jobs {
-    /// Returns the record of a job by the ID of its latest assignment.
+    /// Returns the record of a job by its current ID.
     pub(crate) fn record(&self, id: RunId) -> Option<&JobRecord> {
         self.records.get(id)
     }
 
-    /// Returns the history of a strict job by the ID of its latest assignment.
+    /// Returns the history of a strict job by its current ID.
     pub(crate) fn history(&self, id: RunId) -> Option<&History> {
         self.records.history(id)
     }
@@ -94,9 +94,9 @@ impl Jobs {
         self.update(id, |record| record.history.as_mut().map(Arc::make_mut).map(change))?
     }
 
-    /// Evicts the assignment and the record that have a run's ID, and the link from that run to its job.
+    /// Evicts the records that have a run's ID, and the link from that run to its job.
     pub(crate) fn evict_run(&mut self, run: RunId) {
-        self.assignments.evict(run);
+        self.ids.evict(run);
         self.records.remove(run);
     }
 
@@ -104,7 +104,7 @@ impl Jobs {
         self.private_scopes.get_or_default(tenant).take(job, now_ms)
     }
 
-    /// Lets other jobs take the private scope of an assignment's job from `free_at_ms`.
+    /// Lets other jobs take the private scope of a job from `free_at_ms`.
     pub(crate) fn release_private_scope(&mut self, id: RunId, free_at_ms: u64) {
         if let Some((record, job)) = self.records.get(id).zip(self.job_of_run(id))
             && let Some(scopes) = self.private_scopes.get_mut(&record.tenant)

@@ -126,7 +126,7 @@ pub(crate) struct History {
     pub(crate) adopts: bool,
     /// The number of times that a tool call has started to run.
     pub(crate) tool_calls: u64,
-    /// The job's earlier assignments since its last redo, oldest first.
+    /// The job's earlier jobs since its last redo, oldest first.
     pub(crate) earlier_ids: Vec<EarlierId>,
     /// The runs of the attempts that have sent a write or created an operation.
     pub(crate) writers: OrdSet<RunId>,
@@ -134,7 +134,7 @@ pub(crate) struct History {
     pub(crate) budgets: OrdMap<Digest, u64>,
     /// The steps that were unfinished when an attempt used a name twice, and that have not been called since.
     pub(crate) unfinished: OrdSet<Reason>,
-    /// The options of the latest assignment, until the job is finished or canceled.
+    /// The options with which it was last assigned, until the job is finished or canceled.
     pub(crate) options: Option<Arc<JobOptions>>,
     /// The number of attempts in a row that have ended without an applied write.
     pub(crate) idle_attempts: u64,
@@ -144,13 +144,13 @@ pub(crate) struct History {
     pub(crate) positions: PositionLog,
     /// The calls that the job had not applied when it finished.
     pub(crate) unapplied: Option<Arc<crate::job::command::Unapplied>>,
-    /// The pool of the latest assignment, for as long as `options` is set.
+    /// The pool with which it was last assigned, for as long as `options` is set.
     pub(crate) pool: crate::lease::command::Pool,
     /// The log time at which a worker last recorded a step or a write.
     pub(crate) active_ms: Option<u64>,
 }
 
-/// The options with which a job continues, besides those in its assignment's record.
+/// The options with which a job continues, besides those in the record of its ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobOptions {
     pub(crate) write_set: Vec<WriteSetEntry>,
@@ -166,7 +166,7 @@ impl JobOptions {
     }
 }
 
-/// An assignment that has paused or expired, and that a later one continues.
+/// An ID under which a job has paused or expired before it was continued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EarlierId {
     pub(crate) id: RunId,
@@ -285,7 +285,7 @@ pub(crate) struct JobRecord {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobRecords {
-    /// By the latest assignment of each job.
+    /// By the current ID of each job.
     records: OrdMap<RunId, JobRecord>,
     /// The job and entry that follow each unfinished operation. A business key can give several the same one.
     pub(super) followers: OrdMap<OperationId, Vec<(Digest, u64)>>,
@@ -389,6 +389,6 @@ impl JobRecords {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobWait {
     pub(crate) approvals: Arc<[ApprovalId]>,
-    /// Whether a worker has taken the job's latest assignment since.
+    /// Whether a worker has taken the job under its current ID since.
     pub(crate) is_taken: bool,
 }

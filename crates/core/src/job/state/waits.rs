@@ -4,7 +4,7 @@ use crate::collections::OrdMap;
 use ringfence_protocol::{ApprovalId, RunId};
 
 impl Jobs {
-    /// Returns the wait of each job, by its latest assignment.
+    /// Returns the wait of each job, by its current ID.
     pub(crate) const fn waits(&self) -> &OrdMap<RunId, JobWait> {
         &self.waits
     }

@@ -166,7 +166,7 @@ impl State {
 impl Jobs {
     /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
     fn job_with_budgets(&self, run: RunId, features: Features) -> Option<RunId> {
-        let id = self.assignment_of(run)?;
-        (features.links_assignments() && self.history(id).is_some()).then_some(id)
+        let id = self.job_id_of(run)?;
+        (features.links_job_ids() && self.history(id).is_some()).then_some(id)
     }
 }

@@ -16,7 +16,7 @@ impl Job {
     fn named_takeover(&mut self) -> JobRequest {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
-        let takeover = Takeover { assignment: self.id, run, lease, reservation, terms: self.terms };
+        let takeover = Takeover { job_id: self.id, run, lease, reservation, terms: self.terms };
         JobRequest::TakeNamed(takeover, Some(3), "host:7".parse().unwrap())
     }
 }

@@ -57,9 +57,9 @@ impl Job {
         self.ask(Actor::Run(self.worker), JobRequest::PauseFor(self.id, approvals.to_vec())).unwrap();
     }
 
-    pub(super) fn continue_as(&mut self, actor: Actor, assignment: RunId) -> Result<RunId, Refusal> {
+    pub(super) fn continue_as(&mut self, actor: Actor, job_id: RunId) -> Result<RunId, Refusal> {
         let (id, reservation) = (RunId::from_bits(self.world.id()), LeaseId::from_bits(self.world.id()));
-        let request = JobRequest::Continue(Continuation { assignment, id, reservation, wait_ms: 0 });
+        let request = JobRequest::Continue(Continuation { job_id, id, reservation, wait_ms: 0 });
         let Reply::Run(run) = self.ask_loaded(actor, None, RequestKind::Job(Box::new(request)))? else {
             panic!("no run")
         };

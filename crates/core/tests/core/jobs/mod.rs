@@ -183,7 +183,7 @@ impl Job {
     fn take(&mut self, queue_attempt: Option<u64>) -> Outcome<()> {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
-        let takeover = Takeover { assignment: self.id, run, lease, reservation, terms: self.terms };
+        let takeover = Takeover { job_id: self.id, run, lease, reservation, terms: self.terms };
         self.ask(self.planner, JobRequest::TakeStrict(takeover, queue_attempt)).map(|_| self.worker = run)
     }
 

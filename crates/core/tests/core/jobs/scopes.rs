@@ -18,8 +18,7 @@ impl Job {
     fn private_scope(&mut self) -> String {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         self.worker = RunId::from_bits(self.world.id());
-        let takeover =
-            Takeover { assignment: self.id, run: self.worker, lease, reservation, terms: self.terms };
+        let takeover = Takeover { job_id: self.id, run: self.worker, lease, reservation, terms: self.terms };
         self.ask(self.planner, JobRequest::TakeStrict(takeover, None)).unwrap();
 
         let renewal =

@@ -75,7 +75,7 @@ fn a_worker_cannot_take_a_job_without_a_history() {
     let new = NewJob { job: "old".parse().unwrap(), write_set, ..job.request() };
     let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(job.world.id()));
     let run = RunId::from_bits(job.world.id());
-    let takeover = Takeover { assignment: new.id, run, lease, reservation, terms: job.terms };
+    let takeover = Takeover { job_id: new.id, run, lease, reservation, terms: job.terms };
     job.ask(job.planner, JobRequest::Create(new)).unwrap();
 
     let worker = job.world.token("default", "worker", "planner");

@@ -113,8 +113,8 @@ impl Node {
             wait_ms: 0,
             lifetime_ms: 20_000,
         };
-        let assignment = RequestKind::Job(Box::new(JobRequest::CreateStrict { new, redo }));
-        self.send(request(actor, None, assignment)).map(|done| done.reply)
+        let create = RequestKind::Job(Box::new(JobRequest::CreateStrict { new, redo }));
+        self.send(request(actor, None, create)).map(|done| done.reply)
     }
 
     fn advance(&mut self, ms: u64) {

@@ -19,7 +19,7 @@ impl Stage {
         reply.map_err(|refusal| refusal.code())
     }
 
-    fn request_assignment(&mut self, scopes: &[&str], wait_ms: u64) -> Result<Success, ErrorCode> {
+    fn request_job(&mut self, scopes: &[&str], wait_ms: u64) -> Result<Success, ErrorCode> {
         let new = NewJob {
             id: RunId::from_bits(self.world.id()),
             reservation: LeaseId::from_bits(self.world.id()),
@@ -36,14 +36,14 @@ impl Stage {
     }
 
     fn assign(&mut self) -> RunId {
-        let Reply::Run(run) = self.request_assignment(ORDERS, 0).unwrap().reply else { panic!("no run") };
+        let Reply::Run(run) = self.request_job(ORDERS, 0).unwrap().reply else { panic!("no run") };
         run.id
     }
 
-    fn take_as(&mut self, actor: Actor, key: Option<&str>, assignment: RunId) -> Result<Lease, ErrorCode> {
+    fn take_as(&mut self, actor: Actor, key: Option<&str>, job_id: RunId) -> Result<Lease, ErrorCode> {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let takeover = Takeover {
-            assignment,
+            job_id,
             run: RunId::from_bits(self.world.id()),
             lease,
             reservation,
@@ -52,12 +52,12 @@ impl Stage {
         self.send(actor, key, JobRequest::Take(takeover)).map(held)
     }
 
-    fn take(&mut self, assignment: RunId) -> Result<Lease, ErrorCode> {
-        self.take_as(self.planner, None, assignment)
+    fn take(&mut self, job_id: RunId) -> Result<Lease, ErrorCode> {
+        self.take_as(self.planner, None, job_id)
     }
 
-    fn finish(&mut self, run: RunId, assignment: RunId) -> Result<(), ErrorCode> {
-        self.send(Actor::Run(run), None, JobRequest::Finish(assignment)).map(drop)
+    fn finish(&mut self, run: RunId, job_id: RunId) -> Result<(), ErrorCode> {
+        self.send(Actor::Run(run), None, JobRequest::Finish(job_id)).map(drop)
     }
 
     fn ends(&mut self, actor: Actor, run: RunId) -> bool {
@@ -85,7 +85,7 @@ fn a_takeover_fences_out_the_earlier_worker_and_only_finishing_frees_the_write_s
     }
     assert_eq!((stage.state(waiter), stage.read(waiter).previous.len()), (LeaseState::Held, 0));
     assert_eq!(stage.take(job), Err(ErrorCode::AssignmentFinished));
-    assert_eq!(stage.request_assignment(ORDERS, 0), Err(ErrorCode::AssignmentFinished));
+    assert_eq!(stage.request_job(ORDERS, 0), Err(ErrorCode::AssignmentFinished));
 }
 
 #[test]
@@ -161,14 +161,14 @@ fn canceling_revoking_break_glass_and_the_lifetime_end_the_assignment_and_its_wo
 fn assigning_again_continues_the_first_request() {
     let mut stage = stage(1);
     let holder = stage.holds(0, ORDERS, Terms::ttl(HOUR));
-    assert_eq!(stage.request_assignment(ORDERS, 0), Err(ErrorCode::WriteSetConflict));
-    let timed_out = waiting(stage.request_assignment(ORDERS, 100).unwrap());
+    assert_eq!(stage.request_job(ORDERS, 0), Err(ErrorCode::WriteSetConflict));
+    let timed_out = waiting(stage.request_job(ORDERS, 100).unwrap());
     stage.pass(100, &[timed_out.id]);
     assert_eq!(stage.world.state.stats().active_runs, 1);
-    let [first, again] = [(); 2].map(|()| waiting(stage.request_assignment(ORDERS, 5000).unwrap()));
+    let [first, again] = [(); 2].map(|()| waiting(stage.request_job(ORDERS, 5000).unwrap()));
     assert_eq!(first.id, again.id);
     assert_eq!(stage.take(first.run), Err(ErrorCode::InvalidTransition));
-    assert_eq!(stage.request_assignment(&["svc/other"], 0), Err(ErrorCode::FingerprintConflict));
+    assert_eq!(stage.request_job(&["svc/other"], 0), Err(ErrorCode::FingerprintConflict));
     stage.release(0, holder.id);
     let lease = stage.take(first.run).unwrap();
     assert_eq!((stage.assign(), stage.state(lease.id)), (first.run, LeaseState::Held));

@@ -226,7 +226,7 @@ fn a_job_keeps_its_member_from_its_first_attempt_and_waits_for_it_as_a_fixed_sco
     let holder = stage.holds(1, &["staging/b"], Terms::ttl(HOUR));
     let next = stage.new_job("deploy", &[], &[], 0);
     let continuation =
-        Continuation { assignment: job.id, id: next.id, reservation: next.reservation, wait_ms: HOUR };
+        Continuation { job_id: job.id, id: next.id, reservation: next.reservation, wait_ms: HOUR };
     let reservation = waiting(stage.job_request(stage.planner, JobRequest::Continue(continuation)).unwrap());
     assert_eq!((reservation.write_set, reservation.pool), (exclusive(&["staging/b"]), Vec::new()));
     stage.release(1, holder.id);

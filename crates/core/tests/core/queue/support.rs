@@ -114,10 +114,10 @@ impl Stage {
         self.job_request(self.planner, JobRequest::CreateStrict { new: new.clone(), redo: false })
     }
 
-    pub(super) fn take_strict(&mut self, assignment: RunId, ttl_ms: u64) -> Lease {
+    pub(super) fn take_strict(&mut self, job_id: RunId, ttl_ms: u64) -> Lease {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
-        let takeover = Takeover { assignment, run, lease, reservation, terms: Terms::ttl(ttl_ms) };
+        let takeover = Takeover { job_id, run, lease, reservation, terms: Terms::ttl(ttl_ms) };
         held(self.job_request(self.planner, JobRequest::TakeStrict(takeover, None)).unwrap())
     }
 

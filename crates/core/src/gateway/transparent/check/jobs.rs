@@ -128,7 +128,7 @@ impl State {
             let calls = history.entry(*number).view.tool.as_ref().zip(history.reads.tool.as_ref());
             let is_other =
                 calls.is_some_and(|(earlier, running)| earlier.conversation != running.conversation);
-            change.run = if is_other { worker.assignment } else { run };
+            change.run = if is_other { worker.job_id } else { run };
         }
     }
 

@@ -1,4 +1,4 @@
-//! The records of assignments. Each has the ID of the run that holds its write set between workers.
+//! The records of job IDs. Each ID is that of the run that holds its write set between workers.
 use crate::{collections::OrdMap, stored::digest::Digest};
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{LeaseId, OperationId, ResourceId, RunId};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Phase {
     /// The run needs admission before it can ask for the write set.
     Created,
-    /// The assignment's own run holds or waits for this lease.
+    /// The job's own run holds or waits for this lease.
     Reserved(LeaseId),
     Taken {
         run: RunId,
@@ -18,7 +18,7 @@ pub(crate) enum Phase {
     Finished {
         by: RunId,
     },
-    /// The assignment's run counts as expired, unless the job was canceled since.
+    /// The job's run counts as expired, unless the job was canceled since.
     Paused {
         by: RunId,
     },
@@ -39,7 +39,7 @@ pub(crate) struct JobWrite {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AssignmentRecord {
+pub(crate) struct IdRecord {
     /// The tenant, principal and name.
     pub(crate) job: Digest,
     /// The settings that a retry must repeat.
@@ -52,24 +52,24 @@ pub(crate) struct AssignmentRecord {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Assignments {
-    pub(super) records: OrdMap<RunId, AssignmentRecord>,
-    /// The latest assignment of each job.
+pub(crate) struct JobIds {
+    pub(super) records: OrdMap<RunId, IdRecord>,
+    /// The current ID of each job.
     pub(super) by_job: OrdMap<Digest, RunId>,
-    /// The job of each run that was created for an assignment or for one of its workers.
+    /// The job of each run that was created for the job itself or for one of its workers.
     pub(super) jobs: OrdMap<RunId, Digest>,
 }
 
-impl Assignments {
+impl JobIds {
     /// Checks that both indexes match the records, and that nothing has outlived its run.
     pub(super) fn check(&self, is_retained: impl Fn(RunId) -> bool) -> Result<(), String> {
         if let Some((id, _)) = self.records.iter().find(|(id, record)| self.jobs.get(id) != Some(&record.job))
         {
-            return Err(format!("the assignment {id} does not lead to its job"));
+            return Err(format!("the ID {id} does not lead to its job"));
         }
         for (job, id) in &self.by_job {
             if self.records.get(id).is_none_or(|record| record.job != *job) {
-                return Err(format!("{id} is a job's latest assignment, but has no record of that job"));
+                return Err(format!("{id} is a job's current ID, but has no record of that job"));
             }
         }
         match self.jobs.iter().find(|(run, _)| !is_retained(**run)) {

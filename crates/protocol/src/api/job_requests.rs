@@ -1,4 +1,4 @@
-//! Request and response bodies for assignments.
+//! Request and response bodies for jobs.
 use super::WriteSetEntry;
 use crate::{ApprovalId, LeaseId, RunId, Scope, name::Reason};
 use alloc::{string::String, vec::Vec};
@@ -18,7 +18,7 @@ pub struct CreateAssignment {
     /// taken it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
-    /// Names of the worker or orchestrator tokens that may take the assignment, besides the caller's. A final `*`
+    /// Names of the worker or orchestrator tokens that may take the job, besides the caller's. A final `*`
     /// matches any rest. At most 64.
     #[serde(default, deserialize_with = "super::null_as_default")]
     #[cfg_attr(feature = "openapi", schema(nullable))]
@@ -26,7 +26,7 @@ pub struct CreateAssignment {
     /// The `allow` list of each worker's run. Default: restricted only by policy.
     #[serde(default)]
     pub allow: Option<Vec<Scope>>,
-    /// Time without a worker after which the assignment expires, in milliseconds, from 1,000 to 3,600,000. Default:
+    /// Time without a worker after which the job expires, in milliseconds, from 1,000 to 3,600,000. Default:
     /// 600,000 (10 minutes).
     #[serde(default)]
     pub expires_in_ms: Option<u64>,
