@@ -2,5 +2,5 @@ apiVersion: v2
 name: ringfence
 description: Leases and fencing tokens for AI agents, on a Raft cluster with an optional gateway.
 type: application
-version: 0.1.9
-appVersion: "0.1.9"
+version: 0.2.0
+appVersion: "0.2.0"
