@@ -83,14 +83,23 @@ pub(crate) async fn verify(call: Call, Json(body): Json<Verify>) -> Result<ApiRe
             return Err(mismatch(what));
         }
         if !is_usable || statement.base.exp <= call.received().unix_ms() / 1000 {
-            return Err(ApiError::new(
-                ErrorCode::ApprovalExpired,
-                "the statement has expired or was withdrawn; read the approval again",
-            ));
+            return Err(statement_expired());
         }
         verdict.approval_required = false;
     }
+
+    // A rule on the changed rows can need the statement, although the write's own resource and action need none.
+    if approval.is_some() && !is_usable {
+        return Err(statement_expired());
+    }
     Ok(ApiResponse::ok(verdict, index))
+}
+
+fn statement_expired() -> ApiError {
+    ApiError::new(
+        ErrorCode::ApprovalExpired,
+        "the statement has expired or was withdrawn; read the approval again",
+    )
 }
 
 /// Returns the grant's claims without its scopes, which are checked against the lease. A target sends the same grant

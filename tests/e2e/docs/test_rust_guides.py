@@ -91,6 +91,17 @@ def test_a_write_from_before_an_edit_is_rejected(assert_output):
 
 
 @pytest.mark.usefixtures("database")
+def test_the_service_does_not_start_without_a_token(binaries, env, tmp_path, cleanup):
+    del env["RINGFENCE_DIR"]
+    env |= {"RINGFENCE_URL": f"http://127.0.0.1:{reserve_port()}", "LISTEN": "127.0.0.1:0"}
+    service = Process([binaries.example("guides"), "service"], tmp_path / "service", env)
+    cleanup.callback(service.kill)
+
+    assert service.wait(60) != 0
+    assert "no target token" in service.stderr
+
+
+@pytest.mark.usefixtures("database")
 def test_a_refund_is_paid_once_despite_an_approval_a_lost_response_and_a_hung_worker(
     assert_output, env, tmp_path
 ):

@@ -21,10 +21,10 @@ pub(super) fn check_approval<R: Records<Error = E> + HighWaterMarks<Error = E>, 
     if rows.approval_consumer(&realm, claims.operation, &claims.key)?.is_some_and(|user| user != id) {
         return Ok(Err(Reason::ApprovalConsumed));
     }
-    if let Some(id) = approval.0.approval
+    if let Some(id) = approval.payload.approval
         && rows.is_withdrawn(claims.iss, id)?
     {
         return Ok(Err(Reason::ApprovalWithdrawn));
     }
-    Ok(approval::check(&approval.0, attempt, now_unix_ms).map(|()| claims.operation))
+    Ok(approval::check(&approval.payload, attempt, now_unix_ms).map(|()| claims.operation))
 }

@@ -166,8 +166,36 @@ impl SharedStore for sqlx::PgPool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{MemoryStore, effects::outbox::OutboxMessage, store::poll_once, testing::TestGrants};
+    use crate::{
+        Attempt, Command, MemoryStore, WriteResponse, clock::ManualClock, effects::outbox::OutboxMessage,
+        guard::RetentionConfig, store::poll_once, testing::TestGrants,
+    };
     use metrics_exporter_prometheus::PrometheusBuilder;
+
+    #[test]
+    fn the_background_task_evicts_a_response_only_after_the_longest_retention() {
+        const DAY_MS: u64 = 24 * 3_600_000;
+        let (grants, mut store) = (TestGrants::default(), MemoryStore::<()>::default());
+        let guard = grants.guard().with_clock(Arc::new(ManualClock::at_unix_s(1)));
+        let service =
+            guard.clone().with_retention(RetentionConfig { retention_ms: 3 * DAY_MS, ..Default::default() });
+
+        let grant = service.authenticate_cached(&grants.grant(&["note/1"])).unwrap();
+        let attempt = Attempt::new(
+            grant,
+            "the-key-0123456789".parse().unwrap(),
+            Command::new("note/1", "edit", &()).unwrap(),
+        );
+        service.write(store.begin(), &attempt, |_| Ok(WriteResponse::new(204))).unwrap();
+
+        // The default retention is one day, so it evicts every response that the task has left.
+        for (days, left) in [(2, 1), (4, 0)] {
+            let (mut store, clock) = (store.clone(), Arc::new(ManualClock::at_unix_s(days * DAY_MS / 1000)));
+            let guard = guard.clone().with_clock(clock);
+            poll_once(StoreTask { guard: guard.clone(), work: Work::Retire }.run(store.begin())).unwrap();
+            assert_eq!(poll_once(guard.retire(store.begin())).unwrap(), left, "after {days} days");
+        }
+    }
 
     #[test]
     fn a_receipt_counts_as_undelivered_until_it_is_acknowledged() {

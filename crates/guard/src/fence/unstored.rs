@@ -40,7 +40,10 @@ impl Unstored {
         if attempt.grant.0.policy < known.policy {
             return Some(Reason::OutdatedPolicy);
         }
-        known.approvals.contains(&attempt.approval.as_ref()?.0.approval?).then_some(Reason::ApprovalWithdrawn)
+        known
+            .approvals
+            .contains(&attempt.approval.as_ref()?.payload.approval?)
+            .then_some(Reason::ApprovalWithdrawn)
     }
 
     /// Takes the latest version of the policies, and the freezes, from `events`.

@@ -194,8 +194,13 @@ impl ProtectLayer {
 
     /// Returns whether a read is an agent's, whose handler must then change no protected row.
     async fn marks_read(&self, head: &Parts) -> Result<bool, Response> {
-        // A failed login is left to the handler, because the page may be public.
-        if self.is_unguarded(&head.method, head) || !matches!((self.agent)(head.clone()).await, Ok(Some(_))) {
+        if self.is_unguarded(&head.method, head) {
+            return Ok(false);
+        }
+
+        // The headers identify an agent whose login runs after this layer. A failed login is left to the handler,
+        // because the page may be public.
+        if !wants_position(head) && !matches!((self.agent)(head.clone()).await, Ok(Some(_))) {
             return Ok(false);
         }
 

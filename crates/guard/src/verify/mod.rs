@@ -85,7 +85,7 @@ impl Verifier {
     /// # Errors
     /// Returns [`Reason::ApprovalMismatch`] if the signature, cluster or tenant is wrong.
     pub async fn verify_approval(&self, token: &str) -> Result<VerifiedApproval, Refusal> {
-        self.accept_approval(self.keys.verify(APPROVAL_TYPE, token).await)
+        self.accept_approval(token, self.keys.verify(APPROVAL_TYPE, token).await)
     }
 
     /// Verifies an approval statement synchronously, using only cached keys.
@@ -93,17 +93,20 @@ impl Verifier {
     /// # Errors
     /// Returns [`Reason::ApprovalMismatch`] if the signature, cluster or tenant is wrong.
     pub fn verify_approval_cached(&self, token: &str) -> Result<VerifiedApproval, Refusal> {
-        self.accept_approval(self.keys.verify_cached(APPROVAL_TYPE, token))
+        self.accept_approval(token, self.keys.verify_cached(APPROVAL_TYPE, token))
     }
 
     fn accept_approval(
         &self,
+        token: &str,
         claims: Result<StatementPayload, JwsError>,
     ) -> Result<VerifiedApproval, Refusal> {
         let own =
             |claims: &ApprovalClaims| claims.iss == self.realm.cluster && claims.tenant == self.realm.tenant;
         match claims {
-            Ok(claims) if own(&claims.base) => Ok(VerifiedApproval(Arc::new(claims))),
+            Ok(claims) if own(&claims.base) => {
+                Ok(VerifiedApproval { payload: Arc::new(claims), encoded: token.into() })
+            }
             Ok(_) => Err(Reason::ApprovalMismatch { what: "the cluster or tenant" }.into()),
             Err(_) => Err(Reason::ApprovalMismatch { what: "the signature" }.into()),
         }
@@ -133,14 +136,25 @@ impl Verifier {
 /// An approval whose signature, cluster and tenant were checked by a [`Verifier`].
 ///
 /// Admission separately checks that it matches the write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VerifiedApproval(pub(crate) Arc<StatementPayload>);
+#[derive(Clone, PartialEq, Eq)]
+pub struct VerifiedApproval {
+    pub(crate) payload: Arc<StatementPayload>,
+    /// The statement as it was sent, for [online verification](online).
+    encoded: Arc<str>,
+}
+
+/// Omits the signed statement, which must not reach a log.
+impl std::fmt::Debug for VerifiedApproval {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("VerifiedApproval").field(&self.payload).finish()
+    }
+}
 
 impl VerifiedApproval {
     /// Returns the signed claims.
     #[must_use]
     pub fn claims(&self) -> &ApprovalClaims {
-        &self.0.base
+        &self.payload.base
     }
 }
 

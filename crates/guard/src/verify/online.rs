@@ -51,7 +51,7 @@ pub enum OutagePolicy {
 }
 
 impl Guard {
-    /// Verifies an attempt's grant with the cluster. `token` is the encoded grant.
+    /// Verifies an attempt's grant with the cluster, and its approval if it has one. `token` is the encoded grant.
     ///
     /// The result is attached to the attempt and enforced by [`Guard::admit`] or [`Guard::claim`] after the
     /// idempotency check. A retry of a completed operation therefore receives its response even if the lease
@@ -64,7 +64,16 @@ impl Guard {
         mut attempt: Attempt,
     ) -> Attempt {
         let request = attempt.command.request().clone();
-        let question = Verify::new(token.to_owned(), request.resource, request.action);
+        let mut question = Verify::new(token.to_owned(), request.resource, request.action);
+
+        // Admission compares the statement with the write. Only the cluster knows whether it has been withdrawn.
+        if let Some(approval) = &attempt.approval {
+            let claims = approval.claims();
+            (question.key, question.fingerprint) = (Some(claims.key.clone()), Some(claims.fingerprint));
+            question.expected_version.clone_from(&claims.expected_version);
+            question.statement = Some(approval.encoded.to_string());
+        }
+
         let doubt = match (cluster.ask(question).await, when_down) {
             (Ok(()), _) | (Err(VerifyError::Down(_)), OutagePolicy::GoOn) => None,
             // The client must wait for a newer grant, and not take this for the write's outcome.

@@ -10,11 +10,12 @@ use ringfence_guard::{
         ErrorCode, Mode, OperationId, Problem,
         claims::{APPROVAL_TYPE, ApprovalClaims},
     },
+    verify::online::{OutagePolicy, VerifyError},
 };
 
 use ringfence_guard::protocol::{
     ApprovalId, RunId,
-    api::{Actions, TargetEvent, Withdrawal},
+    api::{Actions, TargetEvent, Verify, Withdrawal},
     claims::{GRANT_TYPE, GrantPayload, GrantRule, StatementPayload},
 };
 
@@ -28,6 +29,7 @@ on_every_store!(
     each_step_of_an_approved_operation_executes_once,
     the_statement_of_a_compensation_approves_no_write,
     approval_expires_without_leeway,
+    online_verification_finds_a_withdrawn_approval,
     text_excluded_from_the_command_does_not_invalidate_an_approval;
     a_retry_uses_the_approval_of_its_first_attempt,
 );
@@ -79,6 +81,33 @@ impl<S: Bench> Stage<S> {
 
 fn delete(grant: &VerifiedGrant, name: &str, resource: &str, count: u64) -> Attempt {
     Attempt::new(grant.clone(), key(name), Command::new(resource, "delete", &count).unwrap())
+}
+
+fn online_verification_finds_a_withdrawn_approval<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let attempt = delete(&stage.supervised(5, "a/**"), "one", "a/b", 1);
+    let claims = stage.yes(&attempt, "one");
+    let statement = stage.cluster.signer.sign(APPROVAL_TYPE, &claims).unwrap();
+    let approved = stage.approved(attempt.clone(), &claims);
+
+    let mut write = |attempt: &Attempt, withdrawn: Option<&String>| {
+        let cluster = |question: Verify| {
+            assert_eq!(
+                question.statement.is_some(),
+                question.key.is_some() && question.fingerprint.is_some()
+            );
+            let rejection =
+                VerifyError::Refused(Box::new(Problem::new(ErrorCode::ApprovalExpired, "withdrawn")));
+            let is_withdrawn = withdrawn.is_some() && question.statement.as_ref() == withdrawn;
+            std::future::ready(if is_withdrawn { Err(rejection) } else { Ok(()) })
+        };
+        let verified = wait(stage.guard.ask(&cluster, OutagePolicy::Refuse, "grant", attempt.clone()));
+        stage.outcome(&verified)
+    };
+    assert_eq!(write(&attempt, None), Err(ErrorCode::ApprovalRequired));
+    assert_eq!(write(&approved, Some(&statement)), Err(ErrorCode::ApprovalExpired));
+    assert_eq!(write(&approved, None), Ok(Outcome::Created));
+    assert_eq!(write(&approved, Some(&statement)), Ok(Outcome::Replayed));
 }
 
 fn action_requiring_approval_is_rejected_without_one<S: Bench>() {

@@ -57,6 +57,10 @@ async fn edit(
         .await
 }
 
+async fn edit_without_writer(State(db): State<Db>) {
+    db.lock().await.execute("UPDATE notes SET value = value + 1 WHERE id = 1", &[]).await.unwrap();
+}
+
 /// Whether the caller is an agent, according to a login that runs after the guard's layer.
 #[derive(Clone, PartialEq)]
 struct Login(bool);
@@ -91,7 +95,8 @@ impl Notes {
         // A direct read makes the layer use positions, which the tests with plain routes must not get.
         let chosen = options(routes.clone());
         let by_slug = (chosen != routes).then(|| Route::named_by_response("/api/slugs/{slug}"));
-        let routes = chosen.into_iter().chain(by_slug);
+        let bare = Route::write(Method::POST, "/api/bare/{id}", "note/{id}", "touch").without_positions();
+        let routes = chosen.into_iter().chain(by_slug).chain([bare]);
         let layer =
             ProtectLayer::new(guard(Arc::clone(&db)), routes, agent).unguarded(Method::POST, "/api/login");
         let show = async |head: Parts| {
@@ -99,6 +104,7 @@ impl Notes {
         };
         let api =
             Router::new().route("/notes/{id}", get(show).put(edit).delete(())).route("/login", post(()));
+        let api = api.route("/bare/{id}", post(edit_without_writer));
         let api = api.route("/slugs/{slug}", get(async || [("ringfence-resource", "note/1")]));
         let api = api.route_layer(map_request(async |mut request: Request<Body>| {
             if let Some(is_agent) = request.headers().get("x-login").map(|name| name == AGENT.1) {
@@ -163,6 +169,20 @@ async fn people_and_agents_share_a_route() {
     }
     assert_eq!(notes.edit(&old, &notes.etag().await, "late").await, 409);
     assert_eq!(notes.writes().await, 2);
+}
+
+#[tokio::test]
+async fn a_handler_without_a_writer_never_reports_success_to_an_agent() {
+    let grants = TestGrants::default();
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    let (grant, key) = (grants.grant(&["note/1"]), "the-key-of-a-bare-write-0123456789");
+
+    let response =
+        notes.send("POST /bare/1", &[AGENT, ("ringfence-grant", &grant), ("idempotency-key", key)], "").await;
+    assert_eq!(response.status(), 500);
+    let body = axum::body::to_bytes(response.into_body(), 4096).await.unwrap();
+    assert!(String::from_utf8_lossy(&body).contains("`Writer::write`"), "{body:?}");
+    assert_eq!(notes.send("POST /bare/1", &[], "").await.status(), 200);
 }
 
 #[tokio::test]

@@ -41,6 +41,13 @@ def test_an_approved_write_is_allowed_until_its_operation_ends(tenant, run, oper
     assert outcome(verify(tenant, **write)) == (409, "approval_expired")
 
 
+def test_an_ended_approval_is_reported_for_an_action_that_needs_none_itself(tenant, run, operation, write):
+    write["action"] = "annotate"
+    assert outcome(verify(tenant, **write)) == 200
+    run.complete(operation, "failed")
+    assert outcome(verify(tenant, **write)) == (409, "approval_expired")
+
+
 @pytest.mark.parametrize(
     ("change", "expected"),
     [

@@ -108,7 +108,7 @@ fn is_fast_path_eligible(admission: &Admission<'_>) -> bool {
     let is_special = attempt.preview
         || attempt.alone
         || attempt.has_summary
-        || attempt.approval.as_ref().is_some_and(|approval| approval.0.summary.is_some())
+        || attempt.approval.as_ref().is_some_and(|approval| approval.payload.summary.is_some())
         || !attempt.command().extent.is_empty()
         || attempt.command().business_key().is_some()
         || crate::upgrade::is_compensation(attempt.key.as_str());

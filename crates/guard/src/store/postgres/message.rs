@@ -50,7 +50,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "action": command.request().action,
         "business_key": command.business_key(),
         "expected_versions": versions,
-        "approval": attempt.approval.as_ref().map(|approval| &*approval.0),
+        "approval": attempt.approval.as_ref().map(|approval| &*approval.payload),
         "deadline_ms": deadline_ms,
         "lookup": lookup,
         "leeway_ms": leeway_ms,

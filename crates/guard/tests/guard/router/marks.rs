@@ -36,6 +36,19 @@ async fn only_a_person_or_an_unguarded_route_changes_a_row_through_the_pool() {
 }
 
 #[tokio::test]
+async fn a_read_with_a_clients_header_is_marked_without_a_login() {
+    let shop = Shop::start(products().route("/raise", get(raise))).await;
+    let before = shop.price().await;
+
+    for header in ["ringfence-read", "want-ringfence-read-position"] {
+        let headers = vec![(header, "true".to_owned())];
+        assert_eq!(shop.send("GET /raise", &headers, "").await.status, 500, "{header}");
+        assert_eq!(shop.send("GET /products/1", &headers, "").await.status, 200, "{header}");
+    }
+    assert_eq!(shop.price().await, before);
+}
+
+#[tokio::test]
 async fn an_agent_cannot_open_a_websocket_that_is_not_unguarded() {
     let routes = products().route("/live", get(())).unguarded(Method::GET, "/news", ());
     let shop = Shop::start(routes).await;
