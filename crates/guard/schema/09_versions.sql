@@ -53,17 +53,22 @@ GRANT SELECT ON SEQUENCE ringfence.changes_ordinal_seq TO PUBLIC;
 
 -- Returns the version of a resource, or null if it certainly has no row. A read calls this before it loads the content, or
 -- in the same statement.
-CREATE FUNCTION ringfence.version(resource text) RETURNS bigint
+CREATE FUNCTION ringfence.version(resource text) RETURNS bigint LANGUAGE plpgsql STABLE STRICT AS $$
+BEGIN
+    RETURN (ringfence.find_version(resource)).version;
+END $$;
+
+-- Returns that version, and the resource's ID as the triggers spell it.
+CREATE FUNCTION ringfence.find_version(resource text, OUT stored_name text, OUT version bigint)
 LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
     tables record := ringfence.tables_of(resource);
-    stored_name text;
 BEGIN
     IF tables.families IS NULL THEN
         RAISE 'no protected table has the resource %; call ringfence.protect with a template that matches it', resource USING ERRCODE = 'RF500';
     END IF;
     stored_name := (ringfence.find_rows(resource, needs_count => false)).stored_name;
-    RETURN CASE WHEN stored_name IS NOT NULL THEN (ringfence.sum_changes(stored_name, tables.families)).version END;
+    version := CASE WHEN stored_name IS NOT NULL THEN (ringfence.sum_changes(stored_name, tables.families)).version END;
 END $$;
 
 -- Returns the version that a resource has if it exists, and the number of its own records.

@@ -120,11 +120,15 @@ END $$;
 
 -- Returns the header for a direct read that starts now. It has no version if the resource certainly has no row.
 -- One statement takes both values, because a version from before a failover must not get a position from after it.
+--
+-- A conflict names a row as the triggers spell it, so the header does too, even if the URL has an uppercase UUID.
 CREATE FUNCTION ringfence.direct_read(resource text) RETURNS text LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE
     read_position text := ringfence.read_position();
+    current_row record := ringfence.find_version(resource);
 BEGIN
-    RETURN concat_ws(',', resource || '=' || read_position, resource || ';' || ringfence.version(resource) || '=' || read_position);
+    resource := coalesce(current_row.stored_name, resource);
+    RETURN concat_ws(',', resource || '=' || read_position, resource || ';' || current_row.version || '=' || read_position);
 END $$;
 
 -- Returns the snapshot of a position, or null if the position is not from the past of this epoch.

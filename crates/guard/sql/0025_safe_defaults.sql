@@ -497,6 +497,23 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.version(resource text) RETURNS bigint LANGUAGE plpgsql STABLE STRICT AS $$
+BEGIN
+    RETURN (ringfence.find_version(resource)).version;
+END $$;
+
+CREATE FUNCTION ringfence.find_version(resource text, OUT stored_name text, OUT version bigint)
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    tables record := ringfence.tables_of(resource);
+BEGIN
+    IF tables.families IS NULL THEN
+        RAISE 'no protected table has the resource %; call ringfence.protect with a template that matches it', resource USING ERRCODE = 'RF500';
+    END IF;
+    stored_name := (ringfence.find_rows(resource, needs_count => false)).stored_name;
+    version := CASE WHEN stored_name IS NOT NULL THEN (ringfence.sum_changes(stored_name, tables.families)).version END;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
 LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
 BEGIN
@@ -1721,6 +1738,15 @@ END $$;
 CREATE FUNCTION ringfence.is_of_database(read_position text, database_id text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT read_position COLLATE "C" < '8' OR substr(read_position, 12, 4) = database_id
 $$;
+
+CREATE OR REPLACE FUNCTION ringfence.direct_read(resource text) RETURNS text LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+    read_position text := ringfence.read_position();
+    current_row record := ringfence.find_version(resource);
+BEGIN
+    resource := coalesce(current_row.stored_name, resource);
+    RETURN concat_ws(',', resource || '=' || read_position, resource || ';' || current_row.version || '=' || read_position);
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.snapshot_of(read_position text, epoch text) RETURNS txid_snapshot LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE

@@ -10,6 +10,7 @@ EDIT = "UPDATE products SET price = price + 1 WHERE id = 1;"
 SALE = "UPDATE products SET quantity = quantity - 1 WHERE id = 1;"
 SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1;"
 DELETE = "DELETE FROM products WHERE id = 1;"
+UUID = "0a1b2c3d-0000-4000-8000-00000000000f"
 WRITER = "writer=" + "a" * 32
 on_both_routes = pytest.mark.parametrize("resource", ["product", "product/1"])
 
@@ -203,3 +204,18 @@ def test_a_direct_read_must_name_each_table_that_can_have_rows_of_its_resource(a
     assert tables("note/3") == tables(None) == [usual]
     assert tables("note/2") == [usual | {"public.drafts": ["drafts"]}]
     assert tables("other/1") == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "spelled"),
+    [("uuid", UUID, UUID.upper()), ("integer", "7", "07"), ("text", UUID.upper(), UUID.upper())],
+)
+def test_a_read_under_another_spelling_resolves_the_conflict_of_its_row(agent, person, kind, key, spelled):
+    agent.execute(f"""CREATE TABLE items (id {kind} PRIMARY KEY, n integer);
+        INSERT INTO items VALUES ('{key}', 0); SELECT ringfence.protect('items', 'offer/item/{{id}}')""")
+    handler, resource = "UPDATE items SET n = n + 1", f"offer/item/{spelled}"
+    seen, early = position(agent), direct_read(agent, resource)
+    person.execute(handler)
+
+    assert outcome(agent, handler, seen, early, resource=resource) == STALE
+    assert outcome(agent, handler, seen, direct_read(agent, resource), resource=resource) == OK
