@@ -144,8 +144,8 @@ pub struct VerifiedApproval {
 }
 
 /// Omits the signed statement, which must not reach a log.
-impl std::fmt::Debug for VerifiedApproval {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for VerifiedApproval {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_tuple("VerifiedApproval").field(&self.payload).finish()
     }
 }
