@@ -1,7 +1,7 @@
 //! Test fixtures: names, tokens and request builders.
 use ringfence_core::{
-    Actor, ClientRequest, Command, Genesis, OperationReply, Outcome, Refusal, Reply, Request, RequestKey,
-    RequestKind, State, Terms, level,
+    Actor, ClientRequest, Command, Genesis, Outcome, Refusal, Reply, Request, RequestKey, RequestKind, State,
+    Terms, level,
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp, TokenId,

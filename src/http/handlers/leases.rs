@@ -66,25 +66,22 @@ pub(crate) async fn acquire(
     let written = call.write(operation).await;
     attachment.iter_mut().for_each(WaiterHandle::mark_responded);
     let WriteOutcome { reply, index, replayed } = written?;
-    match reply {
-        Reply::Lease(granted) => {
-            let lease = signing::with_grant(&call, GrantInput::new(*granted))?;
-            Ok(WaitResult { lease, index }.created(replayed))
-        }
-        Reply::Waiting(waiting) if call.prefers_async() || call.polls_in_batches => {
-            if call.polls_in_batches {
-                waiting::expect_batched_poll(&call, waiting.lease.id);
-            }
-            let location = format!("/v1/leases/{}", waiting.lease.id);
-            Ok(ApiResponse::ok(waiting.lease, index).pending_at(location).replayed(replayed))
-        }
-        Reply::Waiting(waiting) => {
-            Ok(Box::pin(waiting::for_grant(&call, *waiting, index, wait_ms, attachment))
-                .await?
-                .created(replayed))
-        }
-        other => Err(ApiError::unexpected(&other)),
+
+    if let Reply::Lease(granted) = reply {
+        let lease = signing::with_grant(&call, GrantInput::new(*granted))?;
+        return Ok(WaitResult { lease, index }.created(replayed));
     }
+
+    // The request is in the queue. Either the client polls for its grant, or this response waits for it.
+    let Reply::Waiting(waiting) = reply else { return Err(ApiError::unexpected(&reply)) };
+    if call.prefers_async() || call.polls_in_batches {
+        if call.polls_in_batches {
+            waiting::expect_batched_poll(&call, waiting.lease.id);
+        }
+        let location = format!("/v1/leases/{}", waiting.lease.id);
+        return Ok(ApiResponse::ok(waiting.lease, index).pending_at(location).replayed(replayed));
+    }
+    Ok(Box::pin(waiting::for_grant(&call, *waiting, index, wait_ms, attachment)).await?.created(replayed))
 }
 
 /// List the tenant's leases, oldest first.

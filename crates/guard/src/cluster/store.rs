@@ -171,6 +171,7 @@ mod tests {
         guard::RetentionConfig, store::poll_once, testing::TestGrants,
     };
     use metrics_exporter_prometheus::PrometheusBuilder;
+    use ringfence_protocol::idempotency::IdempotencyKey;
 
     #[test]
     fn the_background_task_evicts_a_response_only_after_the_longest_retention() {
@@ -183,7 +184,7 @@ mod tests {
         let grant = service.authenticate_cached(&grants.grant(&["note/1"])).unwrap();
         let attempt = Attempt::new(
             grant,
-            "the-key-0123456789".parse().unwrap(),
+            IdempotencyKey::from_text("the-key-0123456789").unwrap(),
             Command::new("note/1", "edit", &()).unwrap(),
         );
         service.write(store.begin(), &attempt, |_| Ok(WriteResponse::new(204))).unwrap();
