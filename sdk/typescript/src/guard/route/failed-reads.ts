@@ -9,7 +9,7 @@ const METHODS = ["writeHead", "write", "end"] as const;
 type Output = Record<(typeof METHODS)[number], (...parameters: unknown[]) => unknown>;
 
 /**
- * Replaces a 500 with the cause, because an agent would retry it in vain. The application still gets the error and
+ * Replaces a 500 with the cause, because an agent would keep retrying it. The application still gets the error and
  * logs it. If it recovers from the error, its response stays.
  */
 export function explainFailure(res: ServerResponse, { method, url = "" }: RequestHead): void {
