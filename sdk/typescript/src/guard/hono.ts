@@ -208,7 +208,7 @@ class HonoRoutes<E extends Env> {
       }
 
       // The application may be mounted at another path than the one that was declared. Braces hold a pattern.
-      checkParameterNames((await matchedPath(c)).replace(/\{.*?\}(?=\??(\/|$))/g, ""));
+      checkParameterNames(matchedPath(c).replace(/\{.*?\}(?=\??(\/|$))/g, ""));
       return respond(c, await endpoint(describe(c, options, wildcard), context));
     };
     const pattern = wildcard ? path.replace(/\*(\w+)$/, ":$1{.+}") : path;
@@ -217,12 +217,20 @@ class HonoRoutes<E extends Env> {
   }
 }
 
-let routeHelpers: Promise<typeof import("hono/route")> | undefined;
+type MatchResult = [matches: [[handler: unknown, route: { path: string }]][]];
 
-/** Hono 5 has only the helper. Hono 4 has a separate CommonJS build, whose helper cannot read an ES module's request. */
-async function matchedPath(c: Context): Promise<string> {
-  const { routePath } = c.req as { routePath?: string };
-  return routePath ?? (await (routeHelpers ??= import("hono/route"))).routePath(c);
+/**
+ * Hono 5 has no `routePath`, but keeps the match under a symbol. Its helper in `hono/route` knows only the symbol of
+ * its own copy of Hono, and a loader such as tsx gives the application another copy than this package.
+ */
+function matchedPath({ req }: Context): string {
+  const { routePath } = req as { routePath?: string };
+  if (routePath !== undefined) return routePath;
+
+  const [key] = Object.getOwnPropertySymbols(Object.getPrototypeOf(req));
+  const path = key && (Reflect.get(req, key) as MatchResult)[0][req.routeIndex]?.[0][1].path;
+  if (path === undefined) throw new Error("the guard cannot read the matched route; use Hono 4 or 5");
+  return path;
 }
 
 function describe(c: Context, options: BodyOptions, wildcard: string | undefined): GuardRequest {

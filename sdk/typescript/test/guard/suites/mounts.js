@@ -1,6 +1,10 @@
 // The parameters of the path at which a router is mounted are inputs too.
 import assert from "node:assert/strict";
+import { cpSync, mkdtempDisposableSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
+import { pathToFileURL } from "node:url";
 import express5 from "express";
 import express4 from "express4";
 import { Hono as Hono5 } from "hono";
@@ -19,6 +23,15 @@ async function mounted(t, mount, { route, ...options }) {
 }
 
 const withParams = (params, body = {}) => ({ body, params });
+
+/** A loader such as tsx gives the application and the SDK each their own copy of a module. */
+async function copyOfHono() {
+  using directory = mkdtempDisposableSync(join(tmpdir(), "hono-"));
+  const filter = (path) => !path.endsWith(".d.ts");
+  cpSync(new URL(".", import.meta.resolve("hono")), directory.path, { recursive: true, filter });
+  writeFileSync(join(directory.path, "package.json"), '{"type": "module"}');
+  return (await import(pathToFileURL(join(directory.path, "index.js")))).Hono;
+}
 
 export default function mounts() {
   for (const [name, express] of Object.entries({ "Express 5": express5, "Express 4": express4 })) {
@@ -80,8 +93,13 @@ export default function mounts() {
     });
   }
 
-  for (const [name, Hono] of Object.entries({ "Hono 5": Hono5, "Hono 4": Hono4 })) {
+  for (const [name, load] of Object.entries({
+    "Hono 5": () => Hono5,
+    "Hono 4": () => Hono4,
+    "Another copy of Hono 5": copyOfHono,
+  })) {
     test(`${name} fingerprints the parameters of a mount path, and fails if it hides one`, async (t) => {
+      const Hono = await load();
       const at = (path) => {
         const child = new Hono();
         return mounted(t, (routes, app, add) => (add(routes.under("", child)), app.route(path, child)), {
