@@ -177,8 +177,9 @@ async fn a_handler_without_a_writer_never_reports_success_to_an_agent() {
     let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
     let (grant, key) = (grants.grant(&["note/1"]), "the-key-of-a-bare-write-0123456789");
 
-    let response =
-        notes.send("POST /bare/1", &[AGENT, ("ringfence-grant", &grant), ("idempotency-key", key)], "").await;
+    let etag = notes.etag().await;
+    let headers = [AGENT, ("ringfence-grant", &grant), ("idempotency-key", key), ("if-match", &etag)];
+    let response = notes.send("POST /bare/1", &headers, "").await;
     assert_eq!(response.status(), 500);
     let body = axum::body::to_bytes(response.into_body(), 4096).await.unwrap();
     assert!(String::from_utf8_lossy(&body).contains("`Writer::write`"), "{body:?}");

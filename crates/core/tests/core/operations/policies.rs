@@ -240,7 +240,7 @@ fn required_approvals_reach_a_follower_in_the_released_encoding() {
     // The leading numbers are the variants.
     let cases = [
         (postcard::to_vec(&(2_u8, claims)).unwrap(), &plain),
-        (postcard::to_vec(&(8_u8, 4_u8, claims, [["deploy"].as_slice()].as_slice())).unwrap(), &held),
+        (postcard::to_vec(&(8_u8, 4_u8, claims, vec![vec!["deploy"]; 4])).unwrap(), &held),
     ];
     for (bytes, granted) in cases {
         let reply = Reply::Lease(Box::new(granted.clone()));
