@@ -8,7 +8,7 @@ use crate::{
     state::{ApplyContext, State},
     stored::digest::KeyId,
     time::{Deadlines, Timer},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{

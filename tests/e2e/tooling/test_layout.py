@@ -96,9 +96,29 @@ def test_imports_are_acyclic(crate, layers, module, imported):
 CORE = REPOSITORY / "crates/core/src"
 
 
+def module_of(file):
+    return tuple(part for part in file.relative_to(CORE).with_suffix("").parts if part not in ("mod", "lib"))
+
+
+def test_the_files_of_a_folder_of_the_core_are_acyclic():
+    modules = {module_of(file): file for file in CORE.rglob("*.rs") if "tests" not in module_of(file)}
+    graph = defaultdict(set)
+    for module, file in modules.items():
+        for path in paths(TEST_ITEM.sub("", re.sub(r"pub\(in [^)]*\)", "", code(file)))):
+            start = () if path[0] == "crate" else module[: len(module) - path.count("super")]
+            named = start + tuple(part for part in path if part not in ("crate", "super"))
+            while named not in modules:
+                named = named[:-1]
+            if named != module and modules[named].parent == file.parent:
+                graph[module].add(named)
+
+    assert ("lease", "lessor") in graph["lease", "lessor", "queue"]
+    TopologicalSorter(graph).prepare()
+
+
 def test_the_lessor_imports_no_feature_that_is_built_on_leases():
     # Without `state`, it also cannot call a method that another module has added to `State`.
-    shared = {"collections", "limits", "outcome", "stored", "time"}
+    shared = {"capacity", "collections", "limits", "outcome", "stored", "time"}
     assert imports(CORE, LAYERS)["lease/lessor"].keys() == {*shared, "lease/command"}
 
 

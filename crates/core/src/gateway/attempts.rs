@@ -10,7 +10,7 @@ use crate::{
     operation::{approval::reason, lifecycle::set_cause, state::Operations},
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{ApplyContext, State},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::format;
 use ringfence_protocol::{

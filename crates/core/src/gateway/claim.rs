@@ -6,7 +6,7 @@ use crate::{
     operation::{claim::Claim, policy::requirements::Requirements, state::Operations},
     outcome::{Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State, digest::KeyId},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use ringfence_protocol::{
     ApprovalId, Fingerprint, OperationId, OperationState, RunId, Tenant,

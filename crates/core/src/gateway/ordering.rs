@@ -11,7 +11,7 @@ use crate::{
     outcome::{Refusal, operation::OperationRefusal},
     state::State,
     stored::digest::Sha256,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{format, string::String, sync::Arc};
 use core::ops::Bound;

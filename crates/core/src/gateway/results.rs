@@ -3,7 +3,7 @@ use crate::{
     access::done,
     outcome::{Reply, Success},
     state::State,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::boxed::Box;
 use ringfence_protocol::{

@@ -19,7 +19,7 @@ use crate::{
         archive_entry::{ArchiveEntry, JobPart, JobSummary},
         lookup_key::LookupKey,
     },
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::ops::Range;

@@ -12,7 +12,7 @@ use crate::{
         archive_entry::{ArchiveEntry, JobRenewal},
         lookup_key::LookupKey,
     },
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{RunId, Tenant, refusal::JobRefusal};

@@ -18,7 +18,7 @@ use crate::{
     outcome::{Refusal, Success},
     state::{ApplyContext, State},
     stored::text,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
 use ringfence_protocol::{

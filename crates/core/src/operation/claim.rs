@@ -19,7 +19,7 @@ use crate::{
         operation::{OperationRefusal, OperationReply},
     },
     state::{ApplyContext, State, digest::KeyId},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{boxed::Box, string::String, sync::Arc};
 use ringfence_protocol::{

@@ -17,7 +17,7 @@ use crate::{
     permission::Caller,
     state::{ApplyContext, State},
     stored::text,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{

@@ -10,7 +10,7 @@ use crate::{
         permanent_key::PermanentKey,
     },
     time::Timer,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{OperationId, Tenant, api::Operation};

@@ -3,7 +3,7 @@
 //! A new worker of such a job starts from the beginning, so no response to an earlier worker has reached it.
 //! The writes that would do harm twice therefore count as undelivered for its run, and identical ones are replayed in
 //! their order.
-use super::Features;
+use super::features::Features;
 use crate::{
     gateway::state::run_history::Undelivered,
     job::state::{Jobs, ids::JobWrite},

@@ -1,5 +1,5 @@
 //! Finished operations and jobs that stay in memory, at the levels before their archives.
-use super::Features;
+use super::features::Features;
 use crate::{capacity::SharedCapacity, operation::state::Operations, state::State};
 use ringfence_protocol::Tenant;
 

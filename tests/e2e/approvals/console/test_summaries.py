@@ -1,5 +1,6 @@
 """An approver sees what a guarded service's write will change, whether a job sends it or the gateway does."""
 
+import re
 from contextlib import contextmanager
 
 import pytest
@@ -73,7 +74,8 @@ def test_a_price_shows_the_product_and_what_it_costs_now(review, way):
         )
         expect(page.locator("#content .notice")).to_have_count(0)
         assert_contains(shown, "shop/product/1", "cents", '"100"', "margin", "not shown")
-        assert "4711" not in shown + page.content()
+        # The digits can also occur inside a random ID.
+        assert not re.search(r"\b4711\b", shown + page.content())
         check_appearance(page, f"price-{way}")
 
 

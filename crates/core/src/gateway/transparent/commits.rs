@@ -6,7 +6,7 @@ use crate::{
     gateway::state::Gateway,
     operation::{policy::discards, state::Operations},
     state::{State, digest::Digest},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{

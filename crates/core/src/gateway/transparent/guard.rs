@@ -12,7 +12,7 @@ use crate::{
     gateway::state::{Gateway, calls::GuardRecord},
     operation::state::{Operations, tables::ApprovalRecord},
     state::{ApplyContext, State},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::iter::once;

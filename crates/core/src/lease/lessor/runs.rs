@@ -119,7 +119,7 @@ impl Lessor {
         }
     }
 
-    /// Restores the time that a job has spent waiting for its admission.
+    /// Gives a run its whole lifetime from now, so that the time it has waited for its admission does not count.
     pub(crate) fn restart_run_lifetime(
         &mut self,
         id: RunId,

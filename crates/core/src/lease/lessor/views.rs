@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     outcome::{Reply, WaitEnd, WaitingLease},
-    state::Now,
+    time::Now,
 };
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{

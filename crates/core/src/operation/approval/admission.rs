@@ -11,7 +11,7 @@ use crate::{
     outcome::{Refusal, operation::OperationRefusal},
     state::{ApplyContext, State},
     stored::{digest::Sha256, text},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{

@@ -6,7 +6,7 @@ use crate::{
     gateway::state::calls::CallRecord,
     job::state::Jobs,
     state::{State, digest::Digest},
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{

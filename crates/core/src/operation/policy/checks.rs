@@ -1,5 +1,5 @@
 //! The checks of a policy that depend on the feature level.
-use crate::upgrade::Features;
+use crate::upgrade::features::Features;
 
 /// Each field follows the predicate of `Features` that [`State::policy_checks`] assigns to it.
 #[derive(Debug, Clone, Copy)]

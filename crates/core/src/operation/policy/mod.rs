@@ -33,7 +33,7 @@ use crate::{
     },
     state::{ApplyContext, State},
     stored::text,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use alloc::{boxed::Box, format, string::String, sync::Arc, vec::Vec};
 use checks::{Checks, policy_checks};

@@ -10,7 +10,7 @@ use super::{
     input::{Part, PolicyInput, parts_of_operation},
     matching::{CREATE, DELETE, EDIT},
 };
-use crate::{operation::state::Operations, state::State, upgrade::Features};
+use crate::{operation::state::Operations, state::State, upgrade::features::Features};
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     Action, Tenant,

@@ -7,7 +7,7 @@ use crate::{
     gateway::state::{bases::Basis, object_state::StoredState},
     operation::state::Operations,
     state::State,
-    upgrade::Features,
+    upgrade::features::Features,
 };
 use ringfence_protocol::{
     OperationState, ResourceId, Tenant,

@@ -164,7 +164,7 @@ class Screening:
 
 
 def explain_failed_read(mark: RequestMark | None, method: str, path: str) -> Response | None:
-    """Return the response to send instead of a 500, which an agent would retry in vain.
+    """Return the response to send instead of a 500, which an agent would keep retrying.
 
     The application still gets the database's error, and logs it. A write keeps its 500, because an agent
     takes the rejection of a write as proof that nothing has happened.
