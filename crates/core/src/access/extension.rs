@@ -42,8 +42,10 @@ impl State {
             return Err(invalid("by_ms", detail));
         }
 
+        // An automatic lease must last until its write releases it.
+        let longest_write_ms = limits::GATEWAY_ATTEMPT_MS.end() + limits::SETTLE_MS.end();
         for run in [run].into_iter().chain(worker) {
-            self.lessor.postpone_run_end(run, by_ms, self.log_ms, &mut self.deadlines);
+            self.lessor.postpone_run_end(run, by_ms, longest_write_ms, self.log_ms, &mut self.deadlines);
         }
         self.record_key(context, &owner, RecordedResult::Run(run));
         Ok(self.run_reply(run).map(done).expect("the run was just looked up"))

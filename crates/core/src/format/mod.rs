@@ -5,6 +5,7 @@
 //! is used. `docs/reference/formats.md` explains how to add a field or a command.
 mod chunks;
 mod commands;
+mod error;
 mod replies;
 mod state;
 #[cfg(test)]
@@ -12,9 +13,11 @@ mod tests;
 mod v0_1_1;
 mod variants;
 
+pub use error::DecodeError;
+
 use crate::{State, command::Command, level};
 use alloc::vec::Vec;
-use core::fmt;
+use chunks::encode_large;
 use ringfence_protocol::{
     format::record::TaggedFields,
     planted::{self, Bug},
@@ -35,83 +38,11 @@ const FINISHED_KEYS_STATE_VERSION: u8 = 17;
 /// `cluster backup` takes the state for corrupt, and discards a good backup.
 const LEVEL_FIRST_STATE_VERSION: u8 = 18;
 
-type PostcardError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
-
-/// An error decoding a command or state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DecodeError {
-    /// The input is empty.
-    Empty,
-    /// The format version is not supported.
-    UnknownVersion {
-        /// The version that was found.
-        found: u8,
-        /// The version that this build supports.
-        known: u8,
-    },
-    /// The version is supported, but the data is malformed.
-    Malformed(PostcardError),
-    /// The state has a feature level that this build does not support.
-    UnknownLevel {
-        /// The state's feature level.
-        found: u32,
-        /// The highest supported level.
-        known: u32,
-    },
-    /// The input has this many trailing bytes.
-    Trailing(usize),
-    /// The state has a table with this tag, which this build does not know.
-    UnknownField(u32),
-}
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => f.write_str("the data is empty"),
-            Self::UnknownVersion { found, known } => {
-                write!(
-                    f,
-                    "the data has format {found}, but this build supports format {known}; run the \
-                     version that wrote it"
-                )
-            }
-            Self::UnknownLevel { found, known } => {
-                write!(
-                    f,
-                    "the state has feature level {found}, but this build supports up to {known}; \
-                     upgrade ringfence"
-                )
-            }
-            Self::Malformed(PostcardError::Decode(postcard::DecodeError::Pop(_))) => {
-                f.write_str("malformed data: it is truncated")
-            }
-            Self::Malformed(error) => write!(f, "malformed data: {error}"),
-            Self::UnknownField(tag) => {
-                write!(f, "state field {tag} is unknown to this build; upgrade ringfence")
-            }
-            Self::Trailing(bytes) => write!(f, "the data has {bytes} trailing bytes"),
-        }
-    }
-}
-
-impl core::error::Error for DecodeError {}
-
 /// Stack buffer size in bytes, large enough for most commands.
 const STACK_BUFFER_BYTES: usize = 512;
 
 fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     postcard::serialize_with_flavor(value, Vec::from([version])).expect("encoding to memory cannot fail")
-}
-
-/// Encodes a value after `prefix`, into a buffer that has room for `spare_bytes` more.
-///
-/// It measures the value first. A growing buffer leaves its earlier copies with the allocator for a while, which would
-/// triple the memory that a snapshot needs.
-fn encode_large<T: Serialize>(prefix: &[u8], value: &T, spare_bytes: usize) -> Vec<u8> {
-    let size = postcard::serialized_size(value);
-    let mut bytes = Vec::with_capacity(prefix.len() + size.expect("counting cannot fail") + spare_bytes);
-    bytes.extend_from_slice(prefix);
-    postcard::serialize_with_flavor(value, bytes).expect("encoding to memory cannot fail")
 }
 
 fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, DecodeError> {

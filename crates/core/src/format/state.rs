@@ -1,5 +1,5 @@
 //! The layout of the state: the tables of 0.1.0 in their order, and then the tagged tables.
-use super::{DecodeError, v0_1_1};
+use super::{chunks::encode_large, error::DecodeError, v0_1_1};
 use crate::{
     State,
     gateway::state::{
@@ -234,11 +234,11 @@ macro_rules! tagged_tables {
         pub(super) fn tagged_tables(state: &State) -> TaggedFields {
             let mut fields = TaggedFields::default();
             $(if is_set(table!(state.$($path).+)) {
-                fields.put_encoded($tag, super::encode_large(&[], table!(state.$($path).+), 0));
+                fields.put_encoded($tag, encode_large(&[], table!(state.$($path).+), 0));
             })*
             let writes = (state.lessor.tables().automatic, state.gateway.tables().writes);
             if is_set(writes.0) || is_set(writes.1) {
-                fields.put_encoded(WRITES_TAG, super::encode_large(&[], &writes, 0));
+                fields.put_encoded(WRITES_TAG, encode_large(&[], &writes, 0));
             }
             v0_1_1::write_side_tables(state, &mut fields);
             fields

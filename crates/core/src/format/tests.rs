@@ -4,6 +4,7 @@ use crate::{
     operation::state::tables::PolicyRecord,
 };
 use alloc::{boxed::Box, sync::Arc, vec};
+use core::fmt;
 use ringfence_protocol::{
     ApprovalId, Name, Role, Tenant, TokenId,
     api::{Policies, TokenRole},

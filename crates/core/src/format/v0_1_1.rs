@@ -2,7 +2,7 @@
 //!
 //! That release had no tagged fields. It added a field to a command as a second variant, and a field to a record as a
 //! side table. This module converts between those forms and the fields. Nothing is to be added to it.
-use super::PostcardError;
+use super::error::PostcardError;
 use super::variants::{self, Variants, write};
 use crate::{
     State,

@@ -95,11 +95,13 @@ impl Lessor {
         self.runs.insert(run, record);
     }
 
-    /// Moves the end of an active run, and of the leases that it has cut short.
+    /// Moves the end of an active run, and of the leases that it has cut short. Each gets its TTL again, or
+    /// `automatic_ms` if the cluster releases it.
     pub(crate) fn postpone_run_end(
         &mut self,
         run: RunId,
         by_ms: u64,
+        automatic_ms: u64,
         log_ms: u64,
         deadlines: &mut Deadlines,
     ) {
@@ -112,9 +114,7 @@ impl Lessor {
         self.set_run_deadline(run, record.deadline_ms.saturating_add(by_ms), deadlines);
 
         for (lease, ttl_ms) in cut_short {
-            // An automatic lease must last until its write releases it.
-            let longest_write_ms = limits::GATEWAY_ATTEMPT_MS.end() + limits::SETTLE_MS.end();
-            let ms = if self.is_automatic(lease) { longest_write_ms } else { ttl_ms };
+            let ms = if self.is_automatic(lease) { automatic_ms } else { ttl_ms };
             self.extend_lease(lease, ms, log_ms, deadlines);
         }
     }
