@@ -163,9 +163,10 @@ async fn perform(
         wait_for_level(&scenario, PREVIOUS_LEVEL).await?;
     }
     let agents = workload::spawn_agents(&stage, &ids);
+    let mut prober = Agent::new(Arc::clone(&scenario.stage), "probe", 999);
     let played = match config.upgrade_from {
-        Some(_) => upgrade(config, &mut scenario).await,
-        None => faults(config, &mut scenario).await,
+        Some(_) => upgrade(config, &mut scenario, &mut prober).await,
+        None => faults(config, &mut scenario, &mut prober).await,
     };
     over.cancel();
     join_agents(agents).await?;
@@ -178,13 +179,14 @@ async fn perform(
 
 /// Follows the upgrade guide: replaces the nodes while the level is held, and restarts them without the hold. Then runs
 /// the faults, and checks that the level did not fall.
-async fn upgrade(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
+async fn upgrade(config: &RunConfig, scenario: &mut Scenario, prober: &mut Agent) -> Result<()> {
     /// Long enough for the previous release to write snapshots.
     const WARM_UP: Duration = Duration::from_secs(8);
     tokio::time::sleep(WARM_UP).await;
 
     scenario.testbed.hold_level(Some(PREVIOUS_LEVEL));
     ensure!(scenario.run_fault(Fault::RollingRestart).await?, "the rolling upgrade did not complete");
+    ensure!(probe(prober).await, "no lease was granted after the rolling upgrade");
     let held = wait_for_level(scenario, PREVIOUS_LEVEL).await?;
     ensure!(held == PREVIOUS_LEVEL, "the feature level rose to {held} while it was held at {PREVIOUS_LEVEL}");
 
@@ -193,9 +195,10 @@ async fn upgrade(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
         scenario.run_fault(Fault::RollingRestart).await?,
         "the restart without the hold did not complete"
     );
+    ensure!(probe(prober).await, "no lease was granted after the restart without the hold");
     let raised = wait_for_level(scenario, PREVIOUS_LEVEL + 1).await?;
 
-    faults(config, scenario).await?;
+    faults(config, scenario, prober).await?;
     wait_for_level(scenario, raised).await.map(drop)
 }
 
@@ -216,9 +219,8 @@ async fn wait_for_level(scenario: &Scenario, level: u64) -> Result<u64> {
 }
 
 /// Injects faults one at a time until the time limit, an unexpected node exit or a failed recovery.
-async fn faults(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
+async fn faults(config: &RunConfig, scenario: &mut Scenario, prober: &mut Agent) -> Result<()> {
     let started = Instant::now();
-    let mut last = Agent::new(Arc::clone(&scenario.stage), "probe", 999);
     let mut order = Vec::new();
     loop {
         let calm = Duration::from_millis(scenario.random.random_range(QUIET_PERIOD_MS));
@@ -233,7 +235,7 @@ async fn faults(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
         let Some(fault) = order.pop() else { continue };
         scenario.run_fault(fault).await?;
         scenario.stage.ensure_credential().await?;
-        if !probe(&mut last).await || !scenario.is_healthy().await? {
+        if !probe(prober).await || !scenario.is_healthy().await? {
             return Ok(());
         }
     }
