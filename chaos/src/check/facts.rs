@@ -106,6 +106,8 @@ pub struct HistoryIndex<'a> {
     pub lost: Vec<(u64, &'a str)>,
     /// The time, agent, job and action of each row in the target of the jobs.
     pub job_rows: Vec<(u64, u32, (u32, &'a str))>,
+    /// The agent and the number of each job that was in progress during a restore.
+    pub jobs_across_restore: Vec<(u64, u32)>,
     /// Gaps in the watch stream.
     pub gaps: Vec<(u64, &'a str)>,
     /// Violations observed by the fault injectors.
@@ -200,6 +202,7 @@ impl<'a> HistoryIndex<'a> {
             Event::Shown { lease, fence } => drop(self.shown.insert(*lease, *fence)),
             Event::Kept(intent) => drop(self.kept.insert(intent.id, intent)),
             Event::JobRow { agent, job, action } => self.job_rows.push((at_us, *agent, (*job, action))),
+            Event::JobAcrossRestore { agent, job } => self.jobs_across_restore.push((*agent, *job)),
             Event::Lost { what } => self.lost.push((at_us, what)),
             Event::Gap { why } => self.gaps.push((at_us, why)),
             Event::Wrote(written) => self.ledger.push(written),

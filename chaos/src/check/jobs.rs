@@ -1,6 +1,6 @@
 //! Checks jobs by the rows of their target alone.
 use super::{Findings, HistoryIndex};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of a job, and one of its actions.
 type Row<'a> = (u32, &'a str);
@@ -16,11 +16,25 @@ fn may_follow(previous: Option<Row<'_>>, row: Row<'_>) -> bool {
     }
 }
 
+/// A restore loses the end of a job's history. Its worker can then back out after it has shipped, or take a released
+/// reservation for a current one. The idempotency keys must still keep it from paying or shipping twice.
 pub(super) fn whole(facts: &HistoryIndex<'_>) -> Findings {
-    let (mut findings, mut latest) = (Findings::default(), BTreeMap::new());
+    let (mut findings, mut latest, mut seen) = (Findings::default(), BTreeMap::new(), BTreeSet::new());
     for &(at_us, agent, row) in &facts.job_rows {
-        let previous = latest.insert(agent, row);
-        findings.expect(may_follow(previous, row), at_us, || {
+        let is_across_restore = |job| facts.jobs_across_restore.contains(&(agent.into(), job));
+        let (previous, is_new) = (latest.insert(agent, row), seen.insert((agent, row)));
+
+        let is_allowed = match previous {
+            Some((job, _)) if is_across_restore(job) && row.0 == job => {
+                is_new || matches!(row.1, "reserve" | "release")
+            }
+            Some((job, _)) if is_across_restore(job) => {
+                row == (job + 1, "reserve")
+                    && ["pay", "ship"].iter().all(|it| seen.contains(&(agent, (job, it))))
+            }
+            Some(_) | None => may_follow(previous, row),
+        };
+        findings.expect(is_allowed, at_us, || {
             format!("the target has {row:?} after {previous:?} for the jobs of agent {agent}")
         });
     }
@@ -37,5 +51,19 @@ mod tests {
         assert!(rows.windows(2).all(|pair| may_follow(Some(pair[0]), pair[1])));
         assert!(rows.windows(3).all(|three| !may_follow(Some(three[0]), three[2])));
         assert!(rows.iter().all(|row| !may_follow(Some(*row), *row)));
+    }
+
+    #[test]
+    fn a_job_that_a_restore_has_interrupted_may_back_out_but_pays_once() {
+        let violations = |restored: &[(u64, u32)], further: &'static str| {
+            let rows = [(0, "reserve"), (0, "pay"), (0, "ship"), (0, further), (1, "reserve")];
+            let mut facts = HistoryIndex::default();
+            facts.job_rows = rows.into_iter().map(|row| (0, 7, row)).collect();
+            facts.jobs_across_restore = restored.to_vec();
+            whole(&facts).violations.len()
+        };
+        assert_eq!(violations(&[(7, 0)], "release"), 0);
+        assert_eq!(violations(&[(7, 0)], "pay"), 1);
+        assert_eq!(violations(&[(7, 1), (8, 0)], "release"), 2);
     }
 }

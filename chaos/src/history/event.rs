@@ -64,6 +64,13 @@ pub enum Event {
     },
     /// A ringfence operation in the final state.
     Kept(Intent),
+    /// A job that was in progress when the cluster was restored, so its history may lack writes.
+    JobAcrossRestore {
+        /// The agent that assigned the job.
+        agent: u64,
+        /// The job's number among those of the agent.
+        job: u32,
+    },
     /// A row in the target of the jobs, recorded in the order of insertion.
     JobRow {
         /// The agent that assigned the job.

@@ -53,14 +53,20 @@ pub(super) async fn work(mut agent: Agent) {
     let faults = Mutex::new((SmallRng::from_rng(&mut agent.random), None));
     let (link, mut job) = (Arc::new(Link { target: stage.job_target.clone(), faults }), 0);
 
-    let mut attempts = 0;
-    while let Some(result) =
-        stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link, &mut attempts))).await
-    {
+    let (mut attempts, mut incarnation) = (0, stage.access.incarnation());
+    loop {
+        let result =
+            stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link, &mut attempts))).await;
+        let current = stage.access.incarnation();
+        if std::mem::replace(&mut incarnation, current) != current {
+            stage.recorder.record(Event::JobAcrossRestore { agent: agent.number(), job });
+        }
+
+        let Some(result) = result else { return };
         match result {
             Ok(()) => (job, attempts) = (job + 1, 0),
             // A restore can lose a job's history, which then does need a person.
-            Err(error) if attempts >= MAX_ATTEMPTS && stage.access.incarnation() == 1 => {
+            Err(error) if attempts >= MAX_ATTEMPTS && incarnation == 1 => {
                 let what = format!(
                     "job {job} of agent {} does not finish without a person: {error}",
                     agent.number()
