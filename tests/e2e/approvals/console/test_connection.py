@@ -126,7 +126,9 @@ def test_an_open_page_sends_about_one_and_a_half_requests_a_second(open_console,
     pending(tenant)
     page = open_console("/ui", "approver")
     expect(page.get_by_role("article")).to_contain_text("deployer")
-    requests, heartbeats = [], 15
+    # The page's first requests are sent only once.
+    page.wait_for_event("request", lambda request: request.url.endswith("/v1/summary"))
+    requests, heartbeats = [], 16
     page.on("request", lambda request: requests.append(request.url))
     for _ in range(heartbeats):
         page.wait_for_event("request", lambda request: request.url.endswith("/v1/summary"))
