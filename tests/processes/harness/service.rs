@@ -19,12 +19,13 @@ cd "$(dirname "$0")"
 echo $! >pid
 "#;
 
-/// Kills the service and waits for it to exit, so that its address is free.
+/// Kills the service and waits for all its threads to exit, so that its address is free. The main thread can be a zombie
+/// while another, such as one that waits for the disk, still keeps the socket open.
 const KILL: &str = r#"#!/bin/sh
 cd "$(dirname "$0")"
 pid=$(cat pid)
 kill -9 "$pid"
-while grep -qs ') [^Z]' "/proc/$pid/stat"; do sleep 0.01; done
+while grep -qs ') [^Z]' /proc/"$pid"/task/*/stat; do sleep 0.01; done
 "#;
 
 pub(crate) struct Service {
