@@ -223,4 +223,10 @@ predicates! {
         /// An audit record about a job's run names the job.
         fn audits_job_names;
     }
+    SAFEGUARDS {
+        /// A command that finds its agent's run busy gets a further one, which shares the reads and the budgets.
+        fn shares_parallel_commands;
+        /// A read of a shared object counts only after a rejection.
+        fn doubts_shared_reads;
+    }
 }

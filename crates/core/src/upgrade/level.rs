@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = HANDOFF;
+const MAX_SUPPORTED: u32 = SAFEGUARDS;
 
 /// The lowest level at which a node serves requests. Below it, a node replays its log and takes part in Raft.
 pub const MIN_SERVED: u32 = QUEUE;
@@ -74,5 +74,10 @@ pub const POSITIONS: u32 = 15;
 /// that starts with its reservation. The level of release 0.1.9.
 pub const QUEUE: u32 = 16;
 
-/// A limit on the work of each entry, the collection of grants from the queue, and exact deadlocks of pools.
+/// A limit on the work of each entry, the collection of grants from the queue, and exact deadlocks of pools. The
+/// level of release 0.2.0.
 pub const HANDOFF: u32 = 17;
+
+/// Freezes that name their principal and time, parallel commands that share their reads and budgets, the repeated reads
+/// of MCP tools, and the read that a write needs after a listing.
+pub const SAFEGUARDS: u32 = 18;
