@@ -8,10 +8,11 @@ INSERT INTO ringfence.schema_version VALUES (5);
 
 -- The migrations that were applied after that version. Older guards can still use the schema after these.
 CREATE TABLE ringfence.migrations (step integer PRIMARY KEY);
-INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19), (20), (21), (22), (23), (24), (25);
+INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19), (20), (21), (22), (23), (24), (25),
+    (26);
 
 -- Returns the number of the last migration, from which `sql/0000_after_schema_dump.sql` refills that table. Each migration replaces it.
-CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 25 $$;
+CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 26 $$;
 
 -- Runs scripts that lock tables which people use. `task` completes the words "cannot …" in the error.
 --

@@ -121,7 +121,7 @@ def test_pooled_connection_keeps_no_grant(connect, dsn):
 
 
 def test_upgrade_outdates_only_the_reads_of_a_changed_layout(empty):
-    released = migrations().removesuffix(migrations("0025*"))
+    released = migrations("00[01]*") + migrations("002[0-4]*")
     empty.execute(TABLES + released)
     empty.execute(PROTECT + "CREATE TABLE events (id integer) PARTITION BY LIST (id)")
     empty.execute("CREATE TABLE early PARTITION OF events DEFAULT; INSERT INTO events VALUES (1)")
@@ -129,7 +129,7 @@ def test_upgrade_outdates_only_the_reads_of_a_changed_layout(empty):
     note, event = version(empty), version(empty, "event/1")
     empty.execute("CREATE TABLE late PARTITION OF events FOR VALUES IN (2)")
 
-    empty.execute(migrations("0025*"))
+    empty.execute(migrations("002[5-9]*"))
     assert write(empty, request(note))["outcome"] == OK
     assert write(empty, request(event, "event/1"), "DELETE FROM events")["outcome"] == "stale_version"
 

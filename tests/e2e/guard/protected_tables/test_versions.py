@@ -246,5 +246,5 @@ def test_a_stored_compensation_is_replayed_after_the_upgrade(empty):
     compensation = request(version(empty), key=f"{step}.undo")
     assert write(empty, compensation)["outcome"] == OK
 
-    empty.execute(migrations("0025*"))
+    empty.execute(migrations("002[5-9]*"))
     assert value(empty, "SELECT ringfence.judge(%s)", compensation)["outcome"] == "replayed"

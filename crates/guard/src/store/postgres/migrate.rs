@@ -7,7 +7,7 @@ use crate::error::GuardError;
 use serde_json::Value as Json;
 
 /// The migrations, in order. A released migration is never modified.
-pub const STEPS: [&str; 25] = [
+pub const STEPS: [&str; 26] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
     include_str!("../../../sql/0003_operations.sql"),
@@ -36,6 +36,7 @@ pub const STEPS: [&str; 25] = [
     include_str!("../../../sql/0023_summaries.sql"),
     include_str!("../../../sql/0024_approved_values.sql"),
     include_str!("../../../sql/0025_safe_defaults.sql"),
+    include_str!("../../../sql/0026_unchecked_writes.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
