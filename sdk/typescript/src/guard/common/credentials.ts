@@ -1,31 +1,55 @@
 /** Recognizes credentials by their names. All guards share the lists in sdk/vectors/credentials.json. */
 
-// Unlike these, a name such as `next_page_token` or `idempotency_key` is not that of a secret.
-export const NAMES = ["token"];
 export const ENDINGS = [
   "accesskey",
-  "accesstoken",
   "apikey",
-  "apitoken",
-  "authtoken",
-  "bearertoken",
-  "invitetoken",
+  "apikeyhash",
   "passphrase",
   "passwd",
+  "passwdhash",
   "password",
   "password1",
   "password2",
   "passwordagain",
   "passwordconfirm",
   "passwordconfirmation",
+  "passworddigest",
+  "passwordhash",
   "passwordrepeat",
+  "passwordsalt",
   "privatekey",
-  "refreshtoken",
-  "resettoken",
+  "pwdhash",
+  "pwhash",
   "secret",
+  "secrethash",
   "secretkey",
   "sessionkey",
-  "sessiontoken",
+  "token",
+  "tokendigest",
+  "tokenhash",
+];
+/** The exceptions: tokens that mark a position in a list or identify a request, and give no access. */
+export const PUBLIC_ENDINGS = [
+  "backwardtoken",
+  "clientrequesttoken",
+  "continuationtoken",
+  "continuetoken",
+  "cursortoken",
+  "deltatoken",
+  "fencingtoken",
+  "forwardtoken",
+  "idempotencytoken",
+  "nexttoken",
+  "pagetoken",
+  "paginationtoken",
+  "pagingtoken",
+  "previoustoken",
+  "prevtoken",
+  "resumetoken",
+  "skiptoken",
+  "startingtoken",
+  "starttoken",
+  "synctoken",
 ];
 export const HEADER_WORDS = ["auth", "authorization", "cookie", "key", "password", "secret", "signature", "token"];
 
@@ -35,14 +59,14 @@ export class Secret {
 }
 
 /** Replaces each `Secret`, and each member with the name of a credential, by the result of `hide`. */
-export function conceal(value: unknown, hide: (secret: unknown) => unknown): unknown {
+export function conceal(value: unknown, hide: (secret: unknown) => unknown, isListed = isCredentialName): unknown {
   if (value instanceof Secret) return hide(value.value);
-  if (Array.isArray(value)) return value.map((item) => conceal(item, hide));
+  if (Array.isArray(value)) return value.map((item) => conceal(item, hide, isListed));
   if (typeof value !== "object" || value === null) return value;
   return Object.fromEntries(
     Object.entries(value).map(([name, item]) => [
       name,
-      item instanceof Secret || !isCredential(name, item) ? conceal(item, hide) : hide(item),
+      item instanceof Secret || !isCredential(name, item, isListed) ? conceal(item, hide, isListed) : hide(item),
     ]),
   );
 }
@@ -61,14 +85,19 @@ export function hasCredential(body: Uint8Array): boolean {
   return isFound;
 }
 
-function isCredential(name: string, value: unknown): boolean {
+function isCredential(name: string, value: unknown, isListed = isCredentialName): boolean {
   // A member such as `"has_password": true` reveals nothing.
-  return !(value == null || typeof value === "boolean" || value === "") && isCredentialName(name);
+  return !(value == null || typeof value === "boolean" || value === "") && isListed(name);
+}
+
+export function fold(name: string): string {
+  return name.replace(/[^A-Za-z0-9]/g, "").toLowerCase();
 }
 
 function isCredentialName(name: string): boolean {
-  const folded = name.replace(/[^A-Za-z0-9]/g, "").toLowerCase();
-  return NAMES.includes(folded) || ENDINGS.some((ending) => folded.endsWith(ending));
+  const folded = fold(name);
+  const isEnding = (ending: string) => folded.endsWith(ending);
+  return ENDINGS.some(isEnding) && !PUBLIC_ENDINGS.some(isEnding);
 }
 
 export function isCredentialHeader(name: string): boolean {

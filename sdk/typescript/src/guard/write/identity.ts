@@ -3,6 +3,7 @@ import { createHmac, randomBytes } from "node:crypto";
 import { fingerprint } from "../../common/fingerprint.js";
 import { Secret, conceal } from "../common/credentials.js";
 import { Rejection } from "../common/rejection.js";
+import { wasCredentialName } from "../upgrade/credential-names.js";
 import type { Attempt } from "./attempt.js";
 
 /** A command, together with the inputs that it does not account for. */
@@ -54,17 +55,18 @@ export function storedFingerprints(attempt: Attempt): string[] {
 /** A client that computes the command has its credentials in plain text. */
 function fingerprintsOf(attempt: Attempt, route?: string): string[] {
   const current = attempt.identity.current(route);
-  const forms = [concealed(attempt, current), revealed(current), ...(route ? [] : attempt.identity.earlier())];
+  const forms = [concealed(attempt, current), concealed(attempt, current, wasCredentialName), revealed(current), ...(route ? [] : attempt.identity.earlier())];
   return forms.map((command) => fingerprintOf(attempt, command));
 }
 
-function concealed(attempt: Attempt, command: unknown): unknown {
-  return conceal(command, (secret) => {
+function concealed(attempt: Attempt, command: unknown, isListed?: (name: string) => boolean): unknown {
+  const hide = (secret: unknown) => {
     attempt.lacksKey = !attempt.commandKey;
     // With the principal, no other caller can use the guard to test guesses.
     const message = fingerprintOf(attempt, [attempt.grant.principal, revealed(secret)]);
     return { hmac: createHmac("sha256", attempt.commandKey ?? randomBytes(32)).update(message).digest("hex") };
-  });
+  };
+  return conceal(command, hide, isListed);
 }
 
 function revealed(command: unknown): unknown {

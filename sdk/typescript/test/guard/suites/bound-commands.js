@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { fingerprint } from "../../../dist/common/fingerprint.js";
 import { HEADER_WORDS, isCredentialHeader } from "../../../dist/guard/common/credentials.js";
 import { KINDS, NAMES, PREFIXES, PURPOSES, mayVary } from "../../../dist/guard/route/header-reads.js";
-import { identify } from "../../../dist/guard/write/identity.js";
+import { identify, storedFingerprints } from "../../../dist/guard/write/identity.js";
 import { isUnusual } from "../../../dist/guard/write/spellings.js";
 import { fitHeaders, shorten } from "../../../dist/request/header-budget.js";
 import { EXPRESS, FASTIFY, HONO } from "../support/frameworks.js";
@@ -19,10 +19,12 @@ const login = (password) => ({ value: "a", user: { password } });
 export default function boundCommands() {
   test("concealed commands, headers and spellings match the shared vectors", () => {
     const { key, tenant, principal, resource, action, cases } = load("concealed-commands");
-    for (const { command, concealed } of cases) {
-      const attempt = { grant: { tenant, principal }, resource, action, identity: { current: () => command } };
+    for (const { command, concealed, earlier = concealed } of cases) {
+      const identity = { current: () => command, earlier: () => [] };
+      const attempt = { grant: { tenant, principal }, resource, action, identity };
       identify(attempt, Buffer.from(key, "hex"));
       assert.deepEqual(attempt.command, concealed);
+      assert.ok(storedFingerprints(attempt).includes(fingerprint({ tenant, resource, action, command: earlier })));
     }
 
     const { cases: headers, ...lists } = load("headers");

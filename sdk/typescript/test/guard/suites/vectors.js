@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { canonicalJson, fingerprint } from "../../../dist/common/fingerprint.js";
 import { stableKey } from "../../../dist/guard/write/claim.js";
 import { CODES } from "../../../dist/guard/common/codes.js";
-import { ENDINGS, NAMES } from "../../../dist/guard/common/credentials.js";
+import { ENDINGS, PUBLIC_ENDINGS } from "../../../dist/guard/common/credentials.js";
 import { parseJson } from "../../../dist/guard/route/json.js";
 import { STORED_HEADERS, routeId } from "../../../dist/guard/common/replays.js";
 import { resourceId, scopeFromName } from "../../../dist/common/names.js";
@@ -92,8 +92,8 @@ export default function vectors() {
     });
 
     test(`${framework.name}: a response with a credential is sent once and not stored`, async (t) => {
-      const { names, endings, cases } = load("credentials");
-      assert.deepEqual([NAMES, ENDINGS], [names, endings]);
+      const { endings, public_endings, cases } = load("credentials");
+      assert.deepEqual([ENDINGS, PUBLIC_ENDINGS], [endings, public_endings]);
       const handler = (_, { status, body, cache_control = "private" }) => ({
         status,
         body: Buffer.from(body),

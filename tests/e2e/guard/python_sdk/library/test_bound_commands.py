@@ -65,6 +65,19 @@ def test_the_record_of_a_plain_password_from_0_1_9_is_replayed(guard, db, name):
     assert outcome(write(guard, db, name, headers, LOGIN)) == "replayed"
 
 
+def test_the_approval_and_record_of_0_2_0_fit_although_more_names_are_concealed(guard, db, name):
+    body = LOGIN | {"github_token": "t"}
+    command = json.loads(write(guard, db, name, unapproved(approved(name, None)), body).body)["command"]
+    assert command["body"]["github_token"] == CONCEALED
+
+    # The record gets the fingerprint of the approval.
+    command["body"]["github_token"] = "t"
+    headers = approved(name, command)
+    assert outcome(write(guard, db, name, headers, body)) == "created"
+    retries = [write(guard, db, name, unapproved(headers), body | {"github_token": it}) for it in "tu"]
+    assert [*map(outcome, retries)] == ["replayed", "fingerprint_conflict"]
+
+
 def test_without_an_adapter_an_approval_fits_the_route_that_asked_or_a_computed_command(guard, db, name):
     held = write(guard, db, name, unapproved(approved(name, None)), path="/enable")
     command = json.loads(held.body)["command"]

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 from ringfence.guard import ExternalEffect, Response, Route, version_headers
-from ringfence.guard._common.credentials import ENDINGS, NAMES
+from ringfence.guard._common.credentials import ENDINGS, PUBLIC_ENDINGS
 
 from .support import outcome, request_for, vectors
 
@@ -31,7 +31,7 @@ def test_replayed_headers_match_the_vectors(guard, db, name):
 
 def test_a_response_with_a_credential_is_sent_once_and_not_stored(guard, db, name):
     file = vectors("credentials")
-    assert (file["names"], file["endings"]) == (list(NAMES), list(ENDINGS))
+    assert (file["endings"], file["public_endings"]) == (list(ENDINGS), list(PUBLIC_ENDINGS))
     for case in file["cases"]:
         request, body = request_for(name, {}), case["body"].encode()
         response = Response(case["status"], {"cache-control": case.get("cache_control", "private")}, body)

@@ -2,38 +2,74 @@
 
 import json
 import re
+from collections.abc import Callable
 
-# Unlike these, a name such as `next_page_token` or `idempotency_key` is not that of a secret.
-NAMES = ("token",)
 ENDINGS = (
     "accesskey",
-    "accesstoken",
     "apikey",
-    "apitoken",
-    "authtoken",
-    "bearertoken",
-    "invitetoken",
+    "apikeyhash",
     "passphrase",
     "passwd",
+    "passwdhash",
     "password",
     "password1",
     "password2",
     "passwordagain",
     "passwordconfirm",
     "passwordconfirmation",
+    "passworddigest",
+    "passwordhash",
     "passwordrepeat",
+    "passwordsalt",
     "privatekey",
-    "refreshtoken",
-    "resettoken",
+    "pwdhash",
+    "pwhash",
     "secret",
+    "secrethash",
     "secretkey",
     "sessionkey",
-    "sessiontoken",
+    "token",
+    "tokendigest",
+    "tokenhash",
+)
+# The exceptions: tokens that mark a position in a list or identify a request, and give no access.
+PUBLIC_ENDINGS = (
+    "backwardtoken",
+    "clientrequesttoken",
+    "continuationtoken",
+    "continuetoken",
+    "cursortoken",
+    "deltatoken",
+    "fencingtoken",
+    "forwardtoken",
+    "idempotencytoken",
+    "nexttoken",
+    "pagetoken",
+    "paginationtoken",
+    "pagingtoken",
+    "previoustoken",
+    "prevtoken",
+    "resumetoken",
+    "skiptoken",
+    "startingtoken",
+    "starttoken",
+    "synctoken",
 )
 HEADER_WORDS = ("auth", "authorization", "cookie", "key", "password", "secret", "signature", "token")
 
+NameTest = Callable[[str], bool]
 
-def has_credential(body: bytes) -> bool:
+
+def fold(name: str) -> str:
+    return re.sub("[^A-Za-z0-9]", "", name).lower()
+
+
+def is_credential_name(name: str) -> bool:
+    folded = fold(name)
+    return folded.endswith(ENDINGS) and not folded.endswith(PUBLIC_ENDINGS)
+
+
+def has_credential(body: bytes, is_listed: NameTest = is_credential_name) -> bool:
     """Return whether a JSON body has a credential at any depth."""
     members: list[tuple[str, object]] = []
 
@@ -45,17 +81,12 @@ def has_credential(body: bytes) -> bool:
         json.loads(body, object_pairs_hook=collect)
     except (ValueError, RecursionError):
         return False
-    return any(is_credential(name, value) for name, value in members)
+    return any(is_credential(name, value, is_listed) for name, value in members)
 
 
-def is_credential(name: str, value: object) -> bool:
+def is_credential(name: str, value: object, is_listed: NameTest) -> bool:
     # A member such as `"has_password": true` reveals nothing.
-    return not (value is None or isinstance(value, bool) or value == "") and is_credential_name(name)
-
-
-def is_credential_name(name: str) -> bool:
-    folded = re.sub("[^A-Za-z0-9]", "", name).lower()
-    return folded in NAMES or folded.endswith(ENDINGS)
+    return not (value is None or isinstance(value, bool) or value == "") and is_listed(name)
 
 
 def is_credential_header(name: str) -> bool:

@@ -10,7 +10,13 @@ from typing import Any
 
 from ..._common.log import guard_log as log
 from ...names import is_resource_id, resource_id
-from .._common.credentials import has_credential, is_credential, is_credential_header
+from .._common.credentials import (
+    NameTest,
+    has_credential,
+    is_credential,
+    is_credential_header,
+    is_credential_name,
+)
 from .._common.messages import POSITION_HEADER, Request, is_form, parse_form
 from .._common.rejection import Json, Rejection
 from .._common.spellings import is_unusual
@@ -41,15 +47,15 @@ def digest(data: bytes) -> Json:
     return {"sha256": hashlib.sha256(data).hexdigest()}
 
 
-def conceal(value: Any, hide: Hide) -> Any:
+def conceal(value: Any, hide: Hide, is_listed: NameTest) -> Any:
     """Replace each secret, and each member with the name of a credential."""
     if isinstance(value, dict):
         return {
-            name: hide(item) if is_credential(str(name), item) else conceal(item, hide)
+            name: hide(item) if is_credential(str(name), item, is_listed) else conceal(item, hide, is_listed)
             for name, item in value.items()
         }
     if isinstance(value, list | tuple):
-        return [conceal(item, hide) for item in value]
+        return [conceal(item, hide, is_listed) for item in value]
     return hide(value) if isinstance(value, Secret) else value
 
 
@@ -117,16 +123,17 @@ class Command:
         self.inputs = self._without_caller()
         self.full = self.with_inputs(self.inputs)
 
-    def concealed(self, inputs: Json, hide: Hide) -> Any:
+    def concealed(self, inputs: Json, hide: Hide, is_listed: NameTest = is_credential_name) -> Any:
         """Return the form that an approver sees."""
         headers = {
             name: Secret(value) if value and is_credential_header(name) else value
             for name, value in inputs["headers"].items()
         }
         content = inputs["content"]
-        if isinstance(content, dict) and self._request.form is None and has_credential(self._request.body):
+        is_digest = isinstance(content, dict) and self._request.form is None
+        if is_digest and has_credential(self._request.body, is_listed):
             content = content | {"sha256": Secret(content["sha256"])}
-        return conceal(self.with_inputs(inputs | {"headers": headers, "content": content}), hide)
+        return conceal(self.with_inputs(inputs | {"headers": headers, "content": content}), hide, is_listed)
 
     def accounted_headers(self) -> set[str]:
         """Return the names of the headers that the command has, or that are declared to have no effect."""

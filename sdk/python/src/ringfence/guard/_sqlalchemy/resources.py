@@ -11,8 +11,8 @@ from sqlalchemy import Column, DateTime, ForeignKeyConstraint, MetaData, String,
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from ...names import is_resource_id
-from .._common.credentials import is_credential_name
 from .._protection.naming import Naming, cannot_protect, listed, naming_from
+from .._write.upgrade import was_credential_name
 
 # SQLAlchemy has no standard models for credentials, so only a name or a default can reveal one.
 _SESSION_TABLE = re.compile(r"((auth|login|user|web)_?)?sessions?", re.IGNORECASE)
@@ -190,7 +190,8 @@ def _is_secret(key: Column[Any]) -> bool:
         return False
     is_random = getattr(getattr(key.default, "arg", None), "__module__", None) == "secrets"
     singular = key.table.name.lower().removesuffix("s")
-    is_named = any(map(is_credential_name, (key.name, singular, singular + key.name)))
+    # Only the database knows whether a table is already protected, so it checks for the other names.
+    is_named = any(map(was_credential_name, (key.name, singular, singular + key.name)))
     return bool(is_random or is_named or _SESSION_TABLE.fullmatch(key.table.name))
 
 

@@ -26,7 +26,7 @@ from .._route.further import Further, further_of
 from .._route.headers import forbidding_reads
 from .._route.route import Route, placeholders, position_check
 from .replays import route_digest, route_name
-from .upgrade import EarlierForms
+from .upgrade import EarlierForms, was_credential_name
 
 _RECORD = """
     SELECT coalesce((SELECT jsonb_build_array(fingerprint, headers) FROM ringfence.operations
@@ -166,14 +166,15 @@ class Attempt:
     def _forms(self, route: str | None) -> list[Any]:
         """A client that computes the command has its secrets in plain text.
 
-        An approver who saw `null` in the body has also approved sending it, so the last three lack `nulls`.
+        An approver who saw `null` in the body has also approved sending it, so the last four lack `nulls`.
         """
         command, forms = self._command, []
         with_route: Json = self._inputs | {"route": route}
         without_nulls: Json = with_route | {"nulls": []}
         for inputs in (with_route, without_nulls):
             full = command.with_inputs(inputs)
-            forms += [command.concealed(inputs, self._hide), reveal(full), full]
+            earlier = command.concealed(inputs, self._hide, was_credential_name)
+            forms += [command.concealed(inputs, self._hide), earlier, reveal(full), full]
         return forms
 
     def _accepts_unnamed_route(self) -> bool:
@@ -214,7 +215,7 @@ class Attempt:
             return False
 
         # A route may have been added or removed since. The stored response names its own route.
-        forms = self._forms(None)[:3] + self._forms(route_name(self.request))[:3]
+        forms = self._forms(None)[:4] + self._forms(route_name(self.request))[:4]
         if not self._is_among(stored, forms + self._earlier.in_record(headers, bool(self.route_digest))):
             return False
         if self.request.declared.is_shared:

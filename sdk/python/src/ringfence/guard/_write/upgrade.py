@@ -7,6 +7,7 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
+from .._common.credentials import fold
 from .._common.messages import Request
 from .._common.rejection import Json
 from .._route.command import Command, Secret, combine, digest, map_text, reveal
@@ -15,6 +16,15 @@ from .replays import PAIRED_HEADER, READS_HEADER, ROUTE_HEADER
 
 # Before 0.2.0, FastAPI's declared headers with these names were secrets.
 _DIGESTED_HEADERS = re.compile(r"auth|cookie|key|password|secret|signature|token")
+_EARLIER_CREDENTIALS = re.compile(
+    "^token$|(password([12]|again|confirm|confirmation|repeat)?|passwd|passphrase|secret"
+    "|(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$"
+)
+
+
+def was_credential_name(name: str) -> bool:
+    """Whether 0.2.0 has concealed a name. It has left others, such as `github_token`, as they are."""
+    return bool(_EARLIER_CREDENTIALS.search(fold(name)))
 
 
 def _forms_of(command: Any) -> list[Any]:
