@@ -154,13 +154,26 @@ BEGIN
         'uncovered', uncovered, 'version_floor', ringfence.skip_versions());
 END $$;
 
--- Returns `ORIGIN@START`. The origin changes with a promotion or a point-in-time recovery, and usually when a dump recreates the tables.
--- The start time changes with every start of the server, which may be one from a disk snapshot. The result is null on a standby, so
--- that a write fails there with the usual error for a read-only transaction.
+-- Returns what tells this database from its copies, except for physical ones. A copy from a template keeps the object IDs of its tables,
+-- and a new server gives the same ones to each restore of a dump. A managed server may not reveal its system identifier.
+--
+-- The result cannot change during a connection, and with `IMMUTABLE`, `timeline` computes it only once for each.
+CREATE FUNCTION ringfence.database_identity() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    database_oid text := (SELECT oid FROM pg_database WHERE datname = current_database());
+BEGIN
+    RETURN concat(database_oid, '/', (pg_control_system()).system_identifier);
+EXCEPTION WHEN OTHERS THEN
+    RETURN database_oid;
+END $$;
+
+-- Returns `ORIGIN@START`. The origin changes with a promotion, a point-in-time recovery, and a restore from a dump or a template. The
+-- start time changes with every start of the server, which may be one from a disk snapshot. The result is null on a standby, so that a
+-- write fails there with the usual error for a read-only transaction.
 CREATE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
-        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '@',
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '/', ringfence.database_identity(), '@',
             (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
 END $$;
 
