@@ -5,6 +5,9 @@
 --
 -- PostgreSQL counts the rows that a connection updates and deletes in each table. Those counters can include earlier transactions, so
 -- `resume` stores their values as `counters` in `ringfence.write`.
+--
+-- `TRUNCATE`, `DROP` and `ALTER` replace rows without being counted. They change the catalog, so the guard compares that with its state
+-- before the handler. Few handlers need this, so `resume` only opens a cursor, whose snapshot keeps that state, and stores its name as `shapes`.
 
 -- The tables in which an agent's write may change rows unchecked. A renamed table must be excluded again.
 CREATE TABLE ringfence.excluded_tables (table_name text COLLATE "C" PRIMARY KEY);
@@ -30,14 +33,74 @@ BEGIN
         WHERE oid >= 16384 AND CASE WHEN relkind = 'r' THEN ringfence.replaced_rows(oid) > 0 END);
 END $$;
 
--- Returns whether this transaction has truncated a table, which resets its counter. Only that leaves a new, empty file behind an old ID.
-CREATE FUNCTION ringfence.is_truncated(class pg_class) RETURNS boolean LANGUAGE plpgsql AS $$
+-- Describes the permanent tables that this transaction may have altered, by their object IDs. If `shape` loses or changes a member, rows
+-- or values have gone. `tree` has the table's name, and for a partition those of its ancestors.
+--
+-- This reads the catalog only through queries, which have the caller's snapshot. A cast to `regclass` would see the latest state.
+CREATE FUNCTION ringfence.table_shapes() RETURNS jsonb LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 BEGIN
-    IF class.relfilenode = class.oid OR class.relpages > 0 THEN
-        RETURN false;
+    RETURN (
+        WITH RECURSIVE tree (id, member, depth) AS (
+            SELECT oid, oid, 0 FROM pg_class
+            WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' AND relnamespace <> 'ringfence'::regnamespace
+                -- Renaming a schema locks none of its tables.
+                AND (ringfence.replaced_rows('pg_namespace'::regclass) > 0 OR oid = ANY (ARRAY(SELECT relation FROM pg_locks
+                    WHERE locktype = 'relation' AND pid = pg_backend_pid() AND mode = 'AccessExclusiveLock')))
+            UNION ALL
+            SELECT id, inhparent, depth + 1 FROM tree JOIN pg_inherits ON inhrelid = member JOIN pg_class ON oid = member WHERE relispartition),
+        named AS (
+            SELECT id, array_agg(format('%I.%I', nspname, relname) ORDER BY depth) AS names,
+                bool_or(EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e')) AS is_of_extension
+            FROM tree JOIN pg_class ON pg_class.oid = member JOIN pg_namespace ON pg_namespace.oid = relnamespace GROUP BY id)
+        SELECT jsonb_object_agg(id, jsonb_build_object('tree', names,
+            'is_protected', EXISTS (SELECT FROM pg_trigger WHERE tgrelid = id AND ringfence.is_row_trigger(tgname, tgtype)),
+            'shape', jsonb_build_object('name', names[1], 'file', relfilenode, 'parents', ARRAY(SELECT inhparent FROM pg_inherits WHERE inhrelid = id),
+                'columns', (SELECT jsonb_object_agg(attname, attnum) FROM pg_attribute WHERE attrelid = id AND NOT attisdropped))))
+        FROM named JOIN pg_class ON oid = id WHERE NOT is_of_extension);
+END $$;
+
+-- Returns a cursor for `table_shapes` as of now. PostgreSQL runs its query only if it is fetched, and closes it with the transaction.
+CREATE FUNCTION ringfence.remember_shapes() RETURNS refcursor LANGUAGE plpgsql AS $$
+DECLARE
+    shapes refcursor;
+BEGIN
+    OPEN shapes SCROLL FOR SELECT ringfence.table_shapes();
+    RETURN shapes;
+END $$;
+
+-- Raises a rejection if the current write has truncated, rewritten, dropped, renamed or detached a table that is not excluded, or has
+-- dropped or renamed one of its columns. A table that the write has created has no edit to lose.
+CREATE FUNCTION ringfence.check_shapes(state jsonb) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    shapes refcursor := state->>'shapes';
+    earlier jsonb;
+    present jsonb;
+    replaced jsonb;
+BEGIN
+    -- Each of those changes a row in one of these catalogs.
+    IF shapes IS NULL OR (current_setting('track_counts')::boolean
+        AND ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
+            + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) = 0)
+    THEN
+        RETURN;
     END IF;
-    RETURN EXISTS (SELECT FROM pg_class WHERE oid = class.oid AND age(xmin) <= 0) AND EXISTS (SELECT FROM pg_locks
-        WHERE locktype = 'relation' AND relation = class.oid AND pid = pg_backend_pid() AND mode = 'AccessExclusiveLock');
+
+    FETCH FIRST FROM shapes INTO earlier;
+    IF earlier IS NULL THEN
+        RETURN;
+    END IF;
+    present := ringfence.table_shapes();
+    SELECT value INTO replaced FROM jsonb_each(earlier)
+    WHERE (present->key->'shape' @> (value->'shape')) IS NOT TRUE
+        AND (value->'is_protected' = 'true' OR NOT EXISTS (SELECT FROM ringfence.excluded_tables WHERE value->'tree' ? table_name));
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+        'the write truncates, drops or alters %s, so it could overwrite an edit; the service''s owner must do that outside a guarded route'
+        || CASE WHEN replaced->'is_protected' = 'true' THEN '' ELSE ', or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked' END,
+        replaced->'tree'->>-1))));
 END $$;
 
 -- Raises a rejection if the current write has updated or deleted a row in a table that is neither protected nor excluded. A rollback to a
@@ -47,15 +110,16 @@ DECLARE
     counts_rows boolean := current_setting('track_counts');
     written pg_class;
     name text;
+    ignored boolean;
 BEGIN
     IF NOT state ? 'counters' THEN
         RETURN;
     END IF;
+    ignored := ringfence.check_shapes(state) IS NULL;
 
     FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
-        CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0)
-            AND NOT ringfence.is_truncated(written);
+        CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0);
         CONTINUE WHEN EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
             WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables)
                 OR EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));

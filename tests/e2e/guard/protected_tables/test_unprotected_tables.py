@@ -3,7 +3,9 @@
 import psycopg
 import pytest
 
-from .support import OK, edit, guarded, request, version, write
+from guard.sql.support import value
+
+from .support import OK, admit, edit, guarded, request, transaction, version, write
 
 TABLES = """
     CREATE TABLE stock (id integer PRIMARY KEY, n integer, note integer REFERENCES notes ON DELETE CASCADE);
@@ -26,7 +28,6 @@ def test_an_update_or_a_deletion_is_rejected_until_the_owner_excludes_its_table(
         (UPDATE, "stock"),
         ("DELETE FROM notes WHERE id = 1", "stock"),
         ("INSERT INTO stock VALUES (1, 5) ON CONFLICT (id) DO UPDATE SET n = 5", "stock"),
-        ("TRUNCATE stock", "stock"),
         (f"SAVEPOINT s; {UPDATE}", "stock"),
         ("DELETE FROM logs", "logs"),
         ("UPDATE logs_1 SET n = 2", "logs"),
@@ -39,6 +40,64 @@ def test_an_update_or_a_deletion_is_rejected_until_the_owner_excludes_its_table(
             assert run(handler)["outcome"] == OK, handler
 
 
+RELOAD = "TRUNCATE stock; INSERT INTO stock VALUES (1, 7)"
+STAGE = "CREATE TABLE staged AS SELECT 1 AS id, 7 AS n"
+REPLACEMENTS = {
+    "analyze": (f"{RELOAD}; ANALYZE stock", "stock"),
+    "truncate": ("TRUNCATE stock", "stock"),
+    "index": (f"{RELOAD}; CREATE INDEX ON stock (n)", "stock"),
+    "savepoint": (f"SAVEPOINT s; {UPDATE}; {RELOAD}; ANALYZE stock; RELEASE s", "stock"),
+    "rewrite": ("ALTER TABLE stock ALTER n TYPE bigint USING 7", "stock"),
+    "new-column": ("ALTER TABLE stock DROP n, ADD n integer DEFAULT 7", "stock"),
+    "swapped-column": ("ALTER TABLE stock RENAME n TO old; ALTER TABLE stock ADD n integer", "stock"),
+    "drop": ("DROP TABLE stock; CREATE TABLE stock AS SELECT 1 AS id, 7 AS n", "stock"),
+    "swap": (f"{STAGE}; ALTER TABLE stock RENAME TO old; ALTER TABLE staged RENAME TO stock", "stock"),
+    "move": ("CREATE SCHEMA attic; ALTER TABLE stock SET SCHEMA attic", "stock"),
+    "truncated-partition": ("TRUNCATE logs; INSERT INTO logs VALUES (1, 7); ANALYZE logs", "logs"),
+    "dropped-partition": ("DROP TABLE logs_1", "logs"),
+    "swapped-partition": (
+        f"{STAGE}; ALTER TABLE logs DETACH PARTITION logs_1;ALTER TABLE logs ATTACH PARTITION staged DEFAULT",
+        "logs",
+    ),
+}
+
+
+@pytest.mark.parametrize(
+    "case", [pytest.param(name, marks=[pytest.mark.matrix] * (name != "analyze")) for name in REPLACEMENTS]
+)
+def test_replacing_the_rows_is_rejected_until_the_owner_excludes_their_table(run, agent, case):
+    handler, table = REPLACEMENTS[case]
+    result = run(handler)
+    assert result["outcome"] == "action_not_permitted"
+    assert f"ringfence.exclude('public.{table}')" in result["detail"]
+    with agent.transaction(force_rollback=True):
+        agent.execute("SELECT ringfence.exclude(%s)", [table])
+        assert run(handler)["outcome"] == OK
+
+
+@pytest.mark.matrix
+def test_a_protected_table_or_a_schema_cannot_be_replaced_either(run, agent):
+    with agent.transaction(force_rollback=True):
+        agent.execute("CREATE SCHEMA live; CREATE TABLE live.prices (); SELECT ringfence.exclude('comments')")
+        for handler in ["ALTER TABLE comments DROP body", "ALTER SCHEMA live RENAME TO old"]:
+            assert run(handler)["outcome"] == "action_not_permitted", handler
+
+
+@pytest.mark.matrix
+def test_a_table_cannot_be_dropped_after_the_handlers_commit(run, agent):
+    agent.execute("CREATE TABLE prices ()")
+    attempt = request(version(agent), check_tables=True)
+    with agent.transaction():
+        admit(agent, attempt)
+        agent.execute(edit(1))
+        earlier = value(agent, "SELECT ringfence.prepare_commit(%s)", attempt)
+    with transaction(agent) as result:
+        value(agent, "SELECT ringfence.continue_write(%s)", earlier)
+        agent.execute("DROP TABLE prices")
+        value(agent, "SELECT ringfence.settle(%s)", attempt)
+    assert result["outcome"] == "action_not_permitted"
+
+
 def test_other_work_on_such_tables_finishes(run, agent):
     for handler in [
         "INSERT INTO stock VALUES (2, 2); INSERT INTO logs VALUES (2, 2)",
@@ -47,12 +106,17 @@ def test_other_work_on_such_tables_finishes(run, agent):
         f"SAVEPOINT s; {UPDATE}; ROLLBACK TO s",
         "CREATE TEMPORARY TABLE scratch ON COMMIT DROP AS TABLE stock; DELETE FROM scratch",
         "CREATE TABLE logs_2 PARTITION OF logs FOR VALUES FROM (10) TO (20)",
+        "ANALYZE stock; CREATE INDEX ON stock (n); LOCK stock; ALTER TABLE stock ADD size integer DEFAULT 1",
+        f"SAVEPOINT s; {RELOAD}; DROP TABLE logs; ROLLBACK TO s",
+        f"{STAGE}; TRUNCATE staged; ALTER TABLE staged RENAME TO spent; DROP TABLE spent",
+        "CREATE TEMPORARY TABLE kept AS TABLE stock; CREATE MATERIALIZED VIEW totals AS TABLE logs",
+        "TRUNCATE kept; DROP TABLE kept; REFRESH MATERIALIZED VIEW totals",
     ]:
         assert run(edit(1) + handler)["outcome"] == OK, handler
 
     # Middleware has updated the table before the admission.
     with agent.transaction():
-        agent.execute(UPDATE)
+        agent.execute(f"{RELOAD}; {UPDATE}")
         assert run("INSERT INTO stock VALUES (3, 3)")["outcome"] == OK
     # A route with its own version column.
     assert run(UPDATE, check_tables=None)["outcome"] == OK
