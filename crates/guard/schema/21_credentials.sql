@@ -14,12 +14,27 @@ BEGIN
     RETURN encode(ringfence.hmac(key, 'ringfence/command/1'), 'hex');
 END $$;
 
--- Returns whether a column or a JSON member has the name of a credential, such as `password`, `apiKey` or `session_token`.
+-- Returns whether a column or a JSON member has the name of a credential, such as `password`, `apiKey` or `github_token`, unlike `page_token`.
 -- Every guard has this list, and sdk/vectors/credentials.json keeps them equal.
 CREATE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT folded ~ ('(password([12]|again|confirm|confirmation|digest|repeat|salt)?|passwd|passphrase|secret|token(digest)?|'
+            '(access|api|private|secret|session)key|(apikey|passwd|password|pwd?|secret|token)hash)$')
+        AND folded !~ ('(backward|clientrequest|continuation|continue|cursor|delta|fencing|forward|idempotency|next|page|pagination|paging|'
+            'prev|previous|resume|skip|start|starting|sync)token$')
+    FROM ringfence.folded_name(of_name) AS folded
+$$;
+
+CREATE FUNCTION ringfence.folded_name(of_name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
-        ~ ('^token$|(password([12]|again|confirm|confirmation|repeat)?|passwd|passphrase|secret|'
-            '(access|api|private|secret|session)key|(access|api|auth|bearer|invite|refresh|reset|session)token)$')
+$$;
+
+-- Returns whether a name rules out `columns` as a table's key. 0.2.0 knew no hashes and only a few tokens. A table that it has protected
+-- keeps its key, because leases and rules name those resources.
+CREATE FUNCTION ringfence.is_secret_key(of_relation regclass, of_columns text[], of_name text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN NOT ringfence.is_credential_name(of_name) THEN false
+        WHEN folded !~ '(token|hash|digest|salt)$' OR folded ~ '(^|access|api|auth|bearer|invite|refresh|reset|session)token$' THEN true
+        ELSE NOT EXISTS (SELECT FROM ringfence.installed_recorders() WHERE relation = of_relation AND columns @> of_columns) END
+    FROM ringfence.folded_name(of_name) AS folded
 $$;
 
 -- Fails if a column of a template is named as a credential, alone or together with its table, as `api_keys.key` is.
@@ -30,8 +45,8 @@ DECLARE
         SELECT min(attname::text) FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
         -- These categories have text and UUIDs.
         WHERE attrelid = relation AND attname = ANY (columns) AND typcategory IN ('S', 'U')
-            AND (ringfence.is_credential_name(attname) OR ringfence.is_credential_name(singular || attname)
-                OR (attname = 'key' AND ringfence.is_credential_name(singular))));
+            AND (ringfence.is_secret_key(relation, columns, attname) OR ringfence.is_secret_key(relation, columns, singular || attname)
+                OR (attname = 'key' AND ringfence.is_secret_key(relation, columns, singular))));
 BEGIN
     IF secret IS NOT NULL THEN
         RAISE 'cannot protect %: the column % has the name of a credential, which rejections would reveal to agents; '
@@ -45,7 +60,8 @@ CREATE FUNCTION ringfence.reject_table_of_secrets(relation regclass, columns tex
 DECLARE
     singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
 BEGIN
-    IF (singular ~ '^((auth|login|user|web)_?)?session$' OR ringfence.is_credential_name(singular)) AND ringfence.is_parent(relation, columns)
+    IF (singular ~ '^((auth|login|user|web)_?)?session$' OR ringfence.is_secret_key(relation, columns, singular))
+        AND ringfence.is_parent(relation, columns)
         AND EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
             WHERE attrelid = relation AND attname = ANY (columns) AND typcategory = 'S')
     THEN

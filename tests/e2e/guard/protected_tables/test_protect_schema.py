@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from guard.sql.grants import await_block
-from guard.sql.support import value
+from guard.sql.support import migrations, value
 from harness import REPOSITORY
 
 from .support import OK, request, version, warnings_of, write
@@ -251,9 +251,23 @@ def test_a_key_that_may_be_a_credential_is_rejected(shop, table, key, is_named_s
 
 def test_the_names_of_credentials_are_those_of_every_guard(shop):
     listed = json.loads((REPOSITORY / "sdk/vectors/credentials.json").read_text())
-    names = [*listed["names"], *(f"user_{ending}" for ending in listed["endings"])]
+    names = [f"user_{ending}" for ending in listed["endings"]]
     query = "SELECT array_agg(name) FROM unnest(%s::text[]) AS name WHERE ringfence.is_credential_name(name)"
-    assert shop.execute(query, [[*names, "next_page_token", "api_key_id"]]).fetchone() == (names,)
+    assert shop.execute(query, [[*names, *listed["public_endings"], "api_key_id"]]).fetchone() == (names,)
+
+
+def test_a_table_keeps_the_key_with_which_0_2_0_has_protected_it(empty):
+    released = migrations("00[01]*") + migrations("002[0-5]*")
+    empty.execute(released + "CREATE TABLE shares (share_token text PRIMARY KEY)")
+    empty.execute("CREATE TABLE device_tokens (id text PRIMARY KEY)")
+    empty.execute("SELECT ringfence.protect_schema('shop')")
+    empty.execute(migrations().removeprefix(released))
+    empty.execute("SELECT ringfence.protect_schema('shop', show => '{device_tokens.id}')")
+    empty.execute("SELECT ringfence.protect('shares', 'shop/shares/{share_token}')")
+
+    empty.execute("CREATE TABLE links (share_token text PRIMARY KEY)")
+    with pytest.raises(psycopg.DatabaseError, match=r"links: the column share_token .* credential"):
+        empty.execute("SELECT ringfence.protect_schema('shop')")
 
 
 def test_other_keys_are_no_credentials(shop):
