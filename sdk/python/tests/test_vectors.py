@@ -34,6 +34,10 @@ def test_names():
         else:
             assert resource_id(case["name"]) == case["id"]
     assert scope("docs/a b/**") == "docs/a~20b/**"
+    assert scope("src/[id].rs") == "src/~5bid~5d.rs"
+    for pattern in ("src/*.rs", "./src/**/app.rs", "src/./*/**"):
+        with pytest.raises(ValueError, match=r"use 'src/\*\*'"):
+            scope(pattern)
 
 
 def test_lookup_routes():

@@ -1,6 +1,7 @@
 """Conversion of arbitrary names to resource IDs. See docs/reference/resource-ids.md."""
 
 import hashlib
+import posixpath
 import re
 import unicodedata
 
@@ -29,8 +30,17 @@ def resource_id(name: str) -> str:
 
 
 def scope(name: str) -> str:
-    """Like `resource_id`, but keep a final `/**`."""
-    return f"{resource_id(name[:-3])}/**" if name.endswith("/**") else resource_id(name)
+    """Like `resource_id`, but keep a final `/**`.
+
+    Raises `ValueError` for any other `*`, because a pattern such as `src/*.rs` would cover none of its files.
+    """
+    stem = name.removesuffix("/**")
+    if "*" in stem:
+        raise ValueError(
+            f"{name!r} is a pattern, but only a final `/**` is a wildcard; {_subtree_advice(name)}, "
+            "or `resource_id` if the `*` is part of the name"
+        )
+    return resource_id(stem) + name[len(stem) :]
 
 
 def is_resource_id(text: str) -> bool:
@@ -38,6 +48,14 @@ def is_resource_id(text: str) -> bool:
     segments = text.split("/")
     fits = len(text) <= _MAX_BYTES and len(segments) <= _MAX_SEGMENTS
     return fits and all(map(_SEGMENT.fullmatch, segments))
+
+
+def _subtree_advice(pattern: str) -> str:
+    parent = pattern.partition("*")[0].rpartition("/")[0]
+    parent = parent if "://" in parent else posixpath.normpath(parent).strip("/")
+    if parent in ("", "."):
+        return "use the prefix of your resources, as in 'shop/**'"
+    return f"use {f'{parent}/**'!r}, which covers it"
 
 
 def _escape(segment: str) -> str:

@@ -1,5 +1,6 @@
 /** Conversion of names, such as file paths, to resource IDs. */
 import { createHash } from "node:crypto";
+import { posix } from "node:path";
 
 const MAX_ID_BYTES = 512;
 const MAX_SEGMENTS = 16;
@@ -39,9 +40,26 @@ export function resourceId(name: string): string {
   return id;
 }
 
-/** Like {@link resourceId}, but keeps a final `/**`. */
+/**
+ * Like {@link resourceId}, but keeps a final `/**`. Throws a `RangeError` for any other `*`, because a pattern would
+ * cover none of the files that it matches.
+ */
 export function scopeFromName(name: string): string {
-  return name.endsWith("/**") ? `${resourceId(name.slice(0, -3))}/**` : resourceId(name);
+  const stem = name.replace(/\/\*\*$/, "");
+  if (stem.includes("*")) {
+    throw new RangeError(
+      `${JSON.stringify(name)} is a pattern, but only a final \`/**\` is a wildcard; ${subtreeAdvice(name)}, ` +
+        "or `resourceId` if the `*` is part of the name",
+    );
+  }
+  return resourceId(stem) + name.slice(stem.length);
+}
+
+function subtreeAdvice(pattern: string): string {
+  const written = pattern.slice(0, Math.max(0, pattern.lastIndexOf("/", pattern.indexOf("*"))));
+  const parent = written.includes("://") ? written : posix.normalize(written).replace(/^\/|\/$/g, "");
+  if (parent === "" || parent === ".") return 'use the prefix of your resources, as in "shop/**"';
+  return `use ${JSON.stringify(`${parent}/**`)}, which covers it`;
 }
 
 function escapeSegment(segment: string): string {

@@ -51,6 +51,9 @@ export default function vectors() {
       else assert.equal(resourceId(name), id);
     }
     assert.equal(scopeFromName("docs/a b/**"), "docs/a~20b/**");
+    assert.equal(scopeFromName("src/[id].rs"), "src/~5bid~5d.rs");
+    for (const pattern of ["src/*.rs", "./src/**/app.rs", "src/./*/**"])
+      assert.throws(() => scopeFromName(pattern), /^RangeError: .*use "src\/\*\*"/);
   });
 
   test("grant verdicts match the shared vectors", async (t) => {
