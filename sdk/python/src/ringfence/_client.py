@@ -304,10 +304,11 @@ class Client(BaseClient[Run, TakenLease], BlockingApi):
     When a process stops, its leases end as follows:
 
     - After Ctrl-C, an exception or task cancellation, the `with` block releases the lease, or the request
-      leaves the queue.
+      leaves the queue. Stop your child processes before the block ends.
     - On SIGTERM, the client spends at most 5 s revoking its leases and leaving queues, and the signal then
       ends the process. The next holder finds the lease in `previous`. Runs stay active until their lifetime
       ends. A lease with a `lock_delay`, or in a run that the client has joined, is left to expire.
+      So is every lease while a child process is alive, because that could still write.
     - At a normal exit, the same happens to a lease whose `with` block is still open, as in a daemon thread.
     - After SIGKILL or a crash, the leases expire.
 

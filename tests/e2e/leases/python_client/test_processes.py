@@ -74,6 +74,38 @@ def test_sigterm_ends_the_lease_uncleanly_and_keeps_the_exit_status(client, run,
         assert [(each["lease"], each["ended"]) for each in lease.previous] == [(held["lease"], "revoked")]
 
 
+CHILDREN = {
+    "subprocess": "subprocess.Popen(['cat'], stdin=pipe)",
+    "worker": "multiprocessing.get_context('forkserver').Pool(1)",
+    "zombie": "os.waitid(os.P_PID, os.spawnlp(os.P_NOWAIT, 'true', 'true'), os.WEXITED | os.WNOWAIT)",
+    "helpers": "multiprocessing.forkserver.ensure_running()",
+}
+
+
+@pytest.mark.matrix_except("SIGTERM-subprocess", "SIGTERM-helpers")
+@pytest.mark.parametrize("child", CHILDREN)
+@pytest.mark.parametrize("end", ["SIGTERM", "exit"])
+def test_lease_is_left_to_expire_while_a_child_can_continue_the_work(client, run, script, child, end):
+    if (end, child) == ("exit", "worker"):
+        pytest.skip("multiprocessing ends its pool at exit")
+    with run.lease("item/busy"):
+        process = script(f"""{IN_A_THREAD}
+        import multiprocessing.forkserver, os, signal, subprocess
+        held.wait()
+        busy = client.run().start().lease("item/busy", wait=600)
+        threading.Thread(target=busy.__enter__, daemon=True).start()
+        while not list(client.leases(state="waiting")):
+            time.sleep(0.01)
+        pipe, _ = os.pipe()
+        child = {CHILDREN[child]}
+        if {end == "SIGTERM"}:
+            signal.raise_signal(signal.SIGTERM)
+        """)
+        assert process.wait() == (-signal.SIGTERM if end == "SIGTERM" else 0), process.stderr
+        assert list(client.leases(state="waiting")) == []
+    assert bool(client.get_resource(SCOPE)["holders"]) == (child in ("subprocess", "worker"))
+
+
 def test_sigterm_leaves_the_lease_of_a_joined_run_to_expire(client, run, script):
     process = script(HOLDERS["sync"], RINGFENCE_TOKEN=run.token)
     printed(process, "held")

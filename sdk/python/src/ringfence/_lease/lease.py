@@ -133,7 +133,9 @@ class LeaseState:
         # This call leaves the queue or releases the lease, whichever applies when it arrives.
         cancel = Call("POST", "/v1/leases/cancel", {"key": key})
         try:
-            process_exit.track(self.hold, process_exit.Release(session, cancel, self.release_at_exit))
+            process_exit.track(
+                self.hold, process_exit.Release(session, cancel, self.release_at_exit, is_waiting=True)
+            )
             reply = await session.send(Call("POST", "/v1/leases", body, key, headers))
             self._keep(await wait.for_grant(reply))
             process_exit.track(

@@ -18,6 +18,7 @@ from .._common.dual import block
 from .._common.green import native
 from .._common.time import now
 from .._transport.session import ATTEMPT_TIMEOUT_S, Call, Nodes, Session
+from .children import may_have_live_children
 from .hold import Hold
 
 
@@ -27,6 +28,8 @@ class Release:
     call: Call | None
     """`None` lets the lease expire."""
     at_exit: bool
+    is_waiting: bool = False
+    """Whether the program has not got the lease yet, so that no work has begun under it."""
 
 
 _releases: weakref.WeakKeyDictionary[Hold, Release] = weakref.WeakKeyDictionary()
@@ -75,15 +78,19 @@ def _terminate(number: int, _: object) -> None:
 
 def _abandon(is_normal_exit: bool) -> list[tuple[Session, Call]]:
     """Make the leases unusable, and return the calls that end them."""
-    calls = []
+    abandoned = []
     for reference in _releases.keyrefs():
         hold = reference()
         if not hold or not (release := _releases.get(hold)):
             continue
         is_handed_on = not release.at_exit and (is_normal_exit or release.session.nodes.closed)
-        if not is_handed_on and hold.abandon() and release.call:
-            calls.append((release.session, release.call))
-    return calls
+        if not is_handed_on and hold.abandon():
+            abandoned.append(release)
+
+    # A child survives this process, and would write beside the next holder.
+    if abandoned and may_have_live_children():
+        abandoned = [release for release in abandoned if release.is_waiting]
+    return [(release.session, release.call) for release in abandoned if release.call]
 
 
 def _send(calls: list[tuple[Session, Call]], on_done: Callable[[], None] = lambda: None) -> None:
