@@ -192,6 +192,9 @@ def test_bad_slot_command_or_store_runs_nothing(define, effect):
     for slot, ticket in [("{ticket[id]}", {"id": None}), ("{ticket}", object()), ("{ticket}", {"a", "b"})]:
         with pytest.raises(ringfence.InvalidRequest, match="failed to fill in"):
             define(slot=slot, command=lambda **_: {})(ticket)
+    for option in ("slot", "business_key"):
+        with pytest.raises(ringfence.InvalidRequest, match="a value is empty"):
+            define(**{option: "event-{ticket}"})("")
     for use in (lambda: define(store="intents"), lambda: define(store=""), lambda: ringfence.IntentStore):
         with pytest.raises(ringfence.ConfigurationError, match="ringfence op import DIR"):
             use()

@@ -59,8 +59,9 @@ class RunsOnce(ABC):
         Later calls return the first call's result, as the type that the function is annotated to return.
         The function can be `async`, and keeps its signature. A template is a format string over the
         arguments, or a function that receives all of them by name. Fill it with strings, integers, UUIDs,
-        dates or enums, whose text is the same in every process. `Client.once` creates a run for each
-        execution, while `Run.once` and `Lease.once` use the run or lease that you already have.
+        dates or enums, whose text is the same in every process. A format string rejects a field that is
+        `None` or empty. `Client.once` creates a run for each execution, while `Run.once` and `Lease.once` use
+        the run or lease that you already have.
 
         Arguments and results can be JSON values, dataclasses, pydantic models, `Decimal`, dates and times,
         `UUID`, `Enum`, bytes, paths, and containers of these. In the command, a pydantic secret appears only
@@ -224,7 +225,11 @@ class _Formatter(string.Formatter):
         self._check = check
 
     def convert_field(self, value: Any, conversion: str | None) -> Any:
-        return super().convert_field(self._check(value), conversion)
+        value = self._check(value)
+        # Unrelated calls that lack an ID would share one name.
+        if f"{value}" == "" or (isinstance(value, bytes) and not value):
+            raise ValueError("a value is empty; if that is intended, compose the text in a function")
+        return super().convert_field(value, conversion)
 
 
 def _stable(value: Any) -> Any:
