@@ -242,11 +242,13 @@ export class TakenLease extends Lease {
    * accepts. The cluster stores the result, so it must be at most 32 KiB and contain no secret.
    *
    * An interrupted step runs again under the same key. If its first request took effect and the new one differs, that
-   * `fetch` throws `AlreadyWritten` with the first response. If `work` returns although its write was not confirmed,
-   * the step throws `WriteRejected` or `OutcomeUnknown`. After any error, the step can be called again.
+   * `fetch` throws `AlreadyWritten` with the first response. After a success at a route without a guard, any write
+   * throws it, without a response. If `work` returns although its write was not confirmed, the step throws
+   * `WriteRejected` or `OutcomeUnknown`, and can be called again.
    *
    * Throws `StepError` for another input, a name that this attempt has finished, a nested step, a second write, or a
    * job that has called `resume`. Also if `work` neither reads nor writes through this package, unless it is `rerunnable`.
+   * The step is then unknown, until a person resolves it or it is declared `rerunnable`.
    *
    * @example
    * for (const user of users) await lease.step(`notify-${user}`, user, notify);

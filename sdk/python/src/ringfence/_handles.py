@@ -123,6 +123,7 @@ class TakenLease(BaseTakenLease, Lease):
 
         After an exception or a crash, the step runs again under the same idempotency key. If its first
         request took effect and the new one differs, the request raises `AlreadyWritten` with the first
+        response. After a success at a route without a guard, any request to write raises it, without a
         response. An httpx event hook that raises for a status hides the response from the step, so call
         `raise_for_status` in the function instead.
 
@@ -144,7 +145,8 @@ class TakenLease(BaseTakenLease, Lease):
         Raises:
             StepError: The job has resumed, this attempt has already finished the step, the
                 arguments have changed, the function makes a second write, or its result cannot be stored.
-                Also if it neither reads nor writes through the SDK, unless it is `rerunnable`.
+                Also if it neither reads nor writes through the SDK, unless it is `rerunnable`. The step is
+                then unknown, until a person resolves it or it is declared `rerunnable`.
             WriteRejected: The function returned, but its write had no effect.
             OutcomeUnknown: The write may have taken effect, or that of the step that undoes it or that it
                 undoes. Let the job fail, so that the next attempt determines the outcome.

@@ -95,8 +95,8 @@ export class AlreadyWritten extends RingfenceError {
   constructor(step: string, response?: Response, details?: { key?: string }) {
     const remedy = response
       ? "continue with its `response`"
-      : "continue without its response (a guard with `agent` returns it only if the lookup authenticates " +
-        "as the same account, and a lookup skips the route's own middleware)";
+      : "continue without its response (a route without a guard stores none. A guard with `agent` returns it only if " +
+        "the lookup authenticates as the same account, and a lookup skips the route's own middleware)";
     super(
       "already_written",
       `an earlier request of the step "${step}" has taken effect; catch this error inside the step, and ${remedy}`,

@@ -92,10 +92,14 @@ export function findingOf(
   return { number, sends, kind, status, guard: guardOf(response) };
 }
 
-export function warnIfUnguarded({ url }: Prepared, { ok, headers }: Response): void {
-  if (!ok || headers.has("Ringfence-Outcome")) return;
+export function isUnguardedSuccess({ ok, headers }: Response): boolean {
+  return ok && !headers.has("Ringfence-Outcome");
+}
+
+export function warnIfUnguarded({ url }: Prepared, response: Response): void {
+  if (!isUnguardedSuccess(response)) return;
   warnOnce(
-    `a route of ${parseUrl(url).origin} is not guarded, so a retry can repeat a write to it`,
+    `a route of ${parseUrl(url).origin} is not guarded, so a retry can repeat a write whose response is lost`,
     "guard the route, call it through the gateway, or make the write in a run-once function",
   );
 }

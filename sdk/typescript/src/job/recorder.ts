@@ -12,7 +12,7 @@ import { now, sleep } from "../common/time.js";
 import type { AssignedJob, HistoryEntry } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
 import { isRunOver } from "../lease/keeper.js";
-import type { Route } from "../request/route.js";
+import { hasMark, type Route, UNGUARDED } from "../request/route.js";
 import { addAdvice, type JobRecord, resolveCommand } from "./advice.js";
 import { DeferredBegins } from "./deferral.js";
 import type { Begin, Finding, HistoryEvent, HistoryUpdate } from "./events.js";
@@ -183,6 +183,20 @@ export class Recorder {
     }
   }
 
+  /** Records at once a success of which the service keeps no record, so that no retry sends it again. */
+  async recordUnguarded(entry: HistoryEntry, finding: Finding): Promise<void> {
+    const { headers = [], query = [], withheld = [] } = entry.route ?? {};
+    const route: Route = { headers, query, withheld: [...withheld, [UNGUARDED, ""]] };
+    const target = this.moves.targetToRecord(entry.target!, entry);
+    try {
+      await this.record({ send: { step: entry.name!, target, route } });
+      await this.record({ report: [finding] });
+    } catch (error) {
+      // A failure here must not look like a failed write. The step's end then reports the finding.
+      if (!(error instanceof RingfenceError)) throw error;
+    }
+  }
+
   async alreadyWritten(entry: HistoryEntry): Promise<Error> {
     if (entry.outcome === "failed") return this.unknown(entry);
     const { name, key, number } = entry;
@@ -277,13 +291,13 @@ export class Recorder {
 }
 
 function differenceOf(
-  { key, outcome, guard }: HistoryEntry,
+  { key, outcome, guard, route }: HistoryEntry,
   { records, fenced }: LookupResult,
 ): Finding["kind"] | undefined {
   const state = records.get(key)?.state;
   if (state === "succeeded") return outcome === "done" ? undefined : "done";
-  // An unguarded route keeps no records, so a missing one proves nothing there.
-  if (outcome === "done") return guard || fenced ? "lost" : undefined;
+  // An unguarded route keeps no records, so a missing one shows no loss, even if it has a guard by now.
+  if (outcome === "done") return guard || (fenced && !hasMark(route, UNGUARDED)) ? "lost" : undefined;
   if (outcome !== "unknown") return undefined;
   if (state === "failed") return "spent";
   return !state && fenced ? "absent" : undefined;

@@ -4,6 +4,7 @@ import { now, sleep } from "../common/time.js";
 import type { HistoryEntry, Operation } from "../common/types.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
+import { hasMark, UNGUARDED } from "../request/route.js";
 import type { Adapter } from "../request/send.js";
 import { findByKey } from "../transport/operations.js";
 import { addAdvice } from "./advice.js";
@@ -16,8 +17,16 @@ import {
   STATEMENT,
   summarizedRequest,
 } from "./approval.js";
-import { type Finding, findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
+import {
+  type Finding,
+  findingOf,
+  isUnguardedSuccess,
+  targetOf,
+  warnIfUnguarded,
+  type Write,
+} from "./events.js";
 import type { Access } from "./lookup.js";
+import { mayBeWritten } from "./moves.js";
 import type { Resend } from "./observer.js";
 import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
@@ -151,6 +160,7 @@ export class StepWrite {
   }
 
   async #sendToGuard(adapter: Adapter, request: Prepared, mayResend = true): Promise<Response> {
+    await this.#checkNotUnguarded();
     const access = this.recorder.routing.accessOfWrite(adapter.fetch, request);
     await this.#announceRequest(targetOf(request), access).catch(async (error) => {
       // An earlier call of the step has written to another URL.
@@ -170,11 +180,29 @@ export class StepWrite {
     this.#isUnanswered = !this.finding;
     warnIfUnguarded(request, response);
     if (this.finding) this.entry = await this.recorder.correctRoute(this.entry!, this.finding);
+    if (this.finding && isUnguardedSuccess(response))
+      await this.recorder.recordUnguarded(this.entry!, this.finding);
 
     if (isSuccess(response)) return response;
     if (evidence === "done" || this.entry!.outcome === "done")
       throw await this.recorder.alreadyWritten(this.entry!);
     return evidence === "spent" && mayResend ? this.#sendToGuard(adapter, request, false) : response;
+  }
+
+  /** Throws if an earlier call has succeeded at a route without a guard, where the key protects nothing. */
+  async #checkNotUnguarded(): Promise<void> {
+    const { entry } = this;
+    if (!(entry && mayBeWritten(entry) && hasMark(entry.route, UNGUARDED))) return;
+    // The worker may have stopped between the mark and the finding.
+    this.finding = findingOf(entry, "done");
+    throw await this.recorder.alreadyWritten(entry);
+  }
+
+  /** Gives up the key of an earlier call's rejected write, so that the step's next call gets a new entry. */
+  abandonKey(): void {
+    if (!this.entry?.target) return;
+    const { number, sends, status, guard } = this.entry;
+    this.finding = { number, sends, kind: "spent", status, guard: guard ?? undefined };
   }
 
   /** The cluster records a gateway's write itself, so that needs an event only to get a key. */

@@ -17,7 +17,7 @@ import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { StepReads } from "../request/reads.js";
 import type { Adapter } from "../request/send.js";
 import type { Run } from "../run.js";
-import { addAdvice, staleAdvice } from "./advice.js";
+import { addAdvice, resolveCommand, staleAdvice } from "./advice.js";
 import { type Begin, type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
 import { observers } from "./observer.js";
 import type { Recorder } from "./recorder.js";
@@ -91,6 +91,8 @@ export class StepCall {
   runInner?: (begin: Begin, work: () => unknown, rules: StepRules) => Promise<string>;
   /** Whether the target has replayed the write from its record. */
   isReplayed = false;
+  /** Whether the function has returned without a request, so that this package has not seen its effect. */
+  isEmpty = false;
   readonly #write: StepWrite;
   /** The request that has taken effect although its response was lost. */
   #lost?: Prepared;
@@ -331,11 +333,16 @@ export class StepCall {
   /** A request of a plain `fetch` is invisible here, and its step would finish even after a 401. */
   #checkNotEmpty(): void {
     if (this.hasMadeRequest || this.#isUnconfirmed || this.#write.entry?.outcome === "done") return;
+
+    this.isEmpty = true;
+    // Only an entry without a write can become unknown.
+    this.#write.abandonKey();
+    const command = resolveCommand(this.recorder.lease.job, this.name, "--done|--again");
     throw new StepError(
       "invalid_step",
-      `the step "${this.name}" is not finished, because it has neither read nor written through the SDK; send its ` +
-        "request with `guardFetch(job)` or `gatewayFetch(job)`, and wrap any other effect in `job.once`. If it has no " +
-        "effect, pass `rerunnable: true`",
+      `the outcome of the step "${this.name}" is unknown, because it has neither read nor written through the SDK; if ` +
+        "it has no effect, pass `rerunnable: true`. Otherwise send its request with `guardFetch(job)` or " +
+        `\`gatewayFetch(job)\`, or wrap its effect in \`job.once\`. Then check what it has done, and run ${command}`,
     );
   }
 

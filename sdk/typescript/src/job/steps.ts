@@ -90,9 +90,21 @@ export class Steps {
     try {
       return await call.run(this.#refusals.workOf(step, work), rules, positionsOf);
     } finally {
+      if (call.isEmpty && call.ending) await this.#recordUnknown(begin);
       this.running.delete(call);
       if (call.ending?.entry) this.#reads.noteEnd(call.ending.entry);
       for (const name of call.ending?.reset ?? []) this.#returned.delete(name);
+    }
+  }
+
+  /** The cluster counts an unguarded call without a result as unknown, and lets no retry run it. */
+  async #recordUnknown(begin: Begin): Promise<void> {
+    try {
+      await this.recorder.begin({ ...begin, unguarded: true });
+      await this.recorder.record({ end: { step: begin.step } });
+    } catch {
+      // The cluster may count the step as running, and would take another call for a mistake in the job.
+      this.recorder.lease.interrupt();
     }
   }
 }

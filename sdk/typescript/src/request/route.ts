@@ -18,6 +18,8 @@ export const GUARD = "ringfence-guard";
 export const SELECTS = "ringfence-selects";
 /** The write's database, which has answered more than once to the same credential. */
 export const DATABASE = "ringfence-database";
+/** The mark of a step's write that has succeeded at a route without a guard, which would execute it again. */
+export const UNGUARDED = "ringfence-unguarded";
 /** Stands for the values that a write's own `fetch` or dispatcher adds. */
 export const OWN_FETCH: Part = ["(fetch)", "(hidden)"];
 
@@ -112,7 +114,8 @@ export function hasMark(route: HistoryEntry["route"], mark: string): boolean {
 
 /** Returns the digests of all parts of a route. */
 export function digestsOf(job: string, route: HistoryEntry["route"]): string[] {
-  const secrets = (route?.withheld ?? []).filter(([name]) => ![GUARD, SELECTS, DATABASE].includes(name));
+  const marks = [GUARD, SELECTS, DATABASE, UNGUARDED];
+  const secrets = (route?.withheld ?? []).filter(([name]) => !marks.includes(name));
   return [...storedParts(route).map((part) => digested(job, part)), ...secrets].map(String);
 }
 

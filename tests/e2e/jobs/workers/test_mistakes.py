@@ -7,7 +7,6 @@ from itertools import product
 import pytest
 from ringfence import AlreadyWritten, LeaseLost, NoEffect, OutcomeUnknown, StepError, WriteRejected
 
-from harness.api import HTTP
 from harness.gateway import DROP, Reply
 
 from .driver import Crash
@@ -103,15 +102,74 @@ def test_run_once_function_without_effect_does_not_run_again_after_its_fallback(
         lease.step("card", pytest.fail)
 
 
+def crash():
+    raise Crash
+
+
+@guard_only
+@pytest.mark.matrix_except("*---done-*")
+@pytest.mark.parametrize("remedy", ["--done", "--again", "rerunnable"])
+def test_step_without_a_request_is_unknown_until_it_is_resolved_or_rerunnable(order, remedy):
+    mails = []
+    for error in (StepError, OutcomeUnknown):
+        with pytest.raises(error, match="job resolve"), order.take() as lease:
+            lease.step("mail", lambda: mails.append("sent"))
+    assert len(mails) == 1 and order.job["attention"]["cause"] == "unknown_write"
+
+    if remedy != "rerunnable":
+        order.resolve("mail", remedy)
+    with order.take() as lease:
+        function = (
+            (lambda: order.write(lease, "mail")) if remedy == "--again" else lambda: mails.append("sent")
+        )
+        lease.step("mail", function, rerunnable=remedy == "rerunnable")
+    assert (len(mails), order.job["state"]) == (2 if remedy == "rerunnable" else 1, "finished")
+
+
+@guard_only
+@pytest.mark.matrix
+def test_step_without_a_request_is_unknown_even_after_a_rejected_write(order, lease):
+    with pytest.raises(WriteRejected):
+        pay_by_card(order, lease, INVALID)
+    with pytest.raises(StepError, match="neither read nor written"):
+        lease.step("card", lambda: None)
+    with pytest.raises(OutcomeUnknown):
+        lease.step("card", pytest.fail)
+
+
+@guard_only
+def test_success_at_a_route_without_a_guard_is_recorded_at_once_and_not_sent_again(order, upstream):
+    def send():
+        return lease.send("guard", "POST", upstream.url).status_code
+
+    def interrupted():
+        assert (send(), order.outcomes) == (201, ["done"])
+        raise Crash
+
+    def retried():
+        with pytest.raises(AlreadyWritten):
+            send()
+
+    upstream.script(Reply(201))
+    with suppress(Crash), order.take() as lease:
+        lease.step("log", interrupted)
+    # The route has got a guard since, which has no record of the write.
+    upstream.script(Reply(200, {"records": {}, "fenced": True}, {"Ringfence-Outcome": "lookup"}))
+    with order.take() as lease:
+        lease.step("log", retried)
+    assert len(upstream.writes) == 1 and order.job["state"] == "finished"
+
+
 @guard_in_ci
-def test_step_that_neither_reads_nor_writes_through_the_sdk_fails(has, shop, order):
+def test_step_that_reads_or_writes_through_the_sdk_or_is_rerunnable_finishes(has, shop, order):
     def interrupted():
         order.write(lease, "reserve")
         raise Crash
 
     with order.take() as lease:
-        with pytest.raises(StepError, match="neither read nor written"):
-            lease.step("pay", lambda: HTTP.post(f"{order.url}/pay", json={"text": INVALID}).status_code)
+        # A step can fail before its write, as when its model is down.
+        with suppress(Crash):
+            lease.step("pay", crash)
         order.step(lease, "pay")
 
         with suppress(Crash):

@@ -11,7 +11,7 @@ from .._lease.step_context import CURRENT_STEP, RUNNING_STEPS, current_step
 from .._transport.session import Session
 from .._transport.uninterrupted import uninterrupted
 from ..errors import Error, InvalidRequest, OutcomeUnknown, StepError
-from .advice import add_advice, stale_advice
+from .advice import add_advice, resolve_command, stale_advice
 from .job import StrictJob, needs_settling
 from .observer import OBSERVER
 from .records import Begin, End, Entry
@@ -83,6 +83,8 @@ class _StepCall:
     _may_be_open: bool = False
     _has_started: bool = False
     _had_no_effect: bool = False
+    _is_empty: bool = False
+    """Whether the function has returned without a request, so that the SDK has not seen its effect."""
     _step: Step | None = None
     _result: StepResult | None = None
     _advice: str | None = None
@@ -221,10 +223,16 @@ class _StepCall:
         is_exempt = self._call.tool or self._call.rerunnable or self._job.is_adopting
         if is_exempt or step.has_made_request or step.is_unconfirmed or step.entry.outcome == "done":
             return
+
+        self._is_empty, entry = True, step.entry
+        # Only an entry without a write can become unknown, so a rejected write gives up its key.
+        if entry.target:
+            step.finding = entry.finding("spent", entry.status, entry.guard)
         raise StepError(
-            f"the step {self._name!r} is not finished, because it has neither read nor written through the "
-            "SDK; send its request with `auth=GuardAuth(job)` or `auth=GatewayAuth(job)`, and wrap any other "
-            "effect in `job.once`. If it has no effect, pass `rerunnable=True`"
+            f"the outcome of the step {self._name!r} is unknown, because it has neither read nor written "
+            "through the SDK; if it has no effect, pass `rerunnable=True`. Otherwise send its request with "
+            "`auth=GuardAuth(job)` or `auth=GatewayAuth(job)`, or wrap its effect in `job.once`. Then check "
+            f"what it has done, and run {resolve_command(self._job.lease.job, self._name, '--done|--again')}"
         )
 
     async def _call_function(self, step: Step, function: Callable[[], Any]) -> Any:
@@ -262,6 +270,10 @@ class _StepCall:
     async def _interrupt(self, session: Session) -> None:
         try:
             await self._end(session)
+            if self._is_empty:
+                # The cluster counts an unguarded call without a result as unknown, and lets no retry run it.
+                await self._job.begin(session, replace(self._call, unguarded=True))
+                await self._job.end(session, End(self._name))
         except Error as error:
             # The cluster has rejected the deferred `begin`, as when the history is full.
             if self._job.begins.pending.pop(self._name, None) and error.problem.get("field") in (

@@ -3,6 +3,7 @@
 import hashlib
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, NoReturn
 
 import httpx
@@ -30,6 +31,7 @@ from .._request.responses import (
 )
 from .._transport.operations import find
 from .._transport.session import key_header, new_key
+from .._transport.uninterrupted import uninterrupted
 from ..errors import (
     AlreadyWritten,
     ApprovalDenied,
@@ -212,10 +214,11 @@ class _RecordedExchange(JobExchange):
 
     def _finding_in(self, response: Any, kind: FindingKind) -> Finding:
         has_succeeded = is_success(response)
-        if has_succeeded and "Ringfence-Outcome" not in response.headers:
+        if _is_unguarded_success(response):
             warn_once(
-                f"a write to {origin_of(str(self._request.url))} was not guarded, so a retry can repeat it; "
-                "guard its route, or write through the gateway or in a run-once function"
+                f"a write to {origin_of(str(self._request.url))} was not guarded, so a retry can repeat it "
+                "if its response is lost; guard its route, or write through the gateway or in a run-once "
+                "function"
             )
         # A conflict can show that the key is done, but it has the status of another request.
         status = response.status_code if has_succeeded or kind != "done" else None
@@ -224,9 +227,12 @@ class _RecordedExchange(JobExchange):
         return self._entry.finding(kind, status, guard)
 
     async def _already_written(self, entry: Entry) -> AlreadyWritten:
+        remedy = "with its `response`"
+        if entry.is_unguarded:
+            remedy = "without its response, which a route without a guard does not store"
         error = AlreadyWritten(
             f"an earlier request for {entry.name or entry.key!r} has taken effect in place of "
-            f"{self._target}; catch AlreadyWritten around the request, and continue with its `response`"
+            f"{self._target}; catch AlreadyWritten around the request, and continue {remedy}"
         )
         error.response = (await self._job.responses(self._session, [entry])).get(entry.number)
         error.key = entry.key
@@ -379,6 +385,7 @@ class StepExchange(_RecordedExchange):
         self._send = step.admit(self._target, self._identity)
         try:
             if not self._is_gateway:
+                await self._check_not_unguarded()
                 await step.report(self._session)
                 await step.announce(
                     self._session, target=self._target, route=await self._checked_route(step.entry)
@@ -391,6 +398,14 @@ class StepExchange(_RecordedExchange):
                 raise
             await self._raise_earlier_write(await self._current_entry())
         self._entry, self._is_announced = step.entry, True
+
+    async def _check_not_unguarded(self) -> None:
+        """Raise if the write has succeeded at a route without a guard, where the key protects nothing."""
+        entry = self._step.entry
+        if entry.is_unguarded:
+            # The worker may have stopped between the mark and the finding.
+            self._step.finding = entry.finding("done")
+            raise await self._already_written(entry)
 
     def _stop(self) -> None:
         if self._send:
@@ -430,7 +445,11 @@ class StepExchange(_RecordedExchange):
             step.sends.pop(self._identity, None)
             return bool(self._resend and self._resend(request, response))
 
-        # A truncated body counts as a lost response, so that the caller can send the request again.
+        if not self._is_gateway and _is_unguarded_success(response):
+            record = partial(step.record_unguarded, finding=self._finding_in(response, "done"))
+            await uninterrupted(self._session, record)
+
+        # Otherwise a truncated body counts as a lost response, so that the caller can send the request again.
         await self._read(response)
         if self._is_gateway and await self._outlast_freeze(request, response):
             return True
@@ -545,6 +564,10 @@ class StepExchange(_RecordedExchange):
         error = await super()._already_written(entry)
         self._step.has_written = True
         return error
+
+
+def _is_unguarded_success(response: Any) -> bool:
+    return is_success(response) and "Ringfence-Outcome" not in response.headers
 
 
 def _digest(text: str) -> str:

@@ -288,8 +288,9 @@ def _kind_of(found: Found) -> FindingKind | None:
     if state == "succeeded":
         return None if outcome == "done" else "done"
     if outcome == "done":
-        # An unguarded route keeps no records, so a missing one does not show a loss there.
-        return "lost" if found.entry.guard or found.result.is_fenced else None
+        # An unguarded route keeps no records, so a missing one shows no loss, even if it has a guard by now.
+        had_guard = found.entry.guard or (found.result.is_fenced and not found.entry.is_unguarded)
+        return "lost" if had_guard else None
     if outcome == "unknown" and state == "failed":
         return "spent"
     return "absent" if outcome == "unknown" and not state and found.result.is_fenced else None

@@ -4,7 +4,7 @@ from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, Literal, TypeVar
 
 from .._common.types import Json
-from .._keys.route import SELECTS, Route
+from .._keys.route import SELECTS, UNGUARDED, Route
 
 T = TypeVar("T")
 Outcome = Literal["done", "not_done", "unknown", "failed", "lost"]
@@ -114,6 +114,11 @@ class Entry:
     @property
     def is_unwritten(self) -> bool:
         return self.outcome in ("not_done", "lost")
+
+    @property
+    def is_unguarded(self) -> bool:
+        """Whether the write has succeeded at a route without a guard."""
+        return not self.is_unwritten and bool(self.route and self.route.has(UNGUARDED))
 
     @property
     def is_missing(self) -> bool:

@@ -3,11 +3,11 @@
 import hashlib
 import threading
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from .._keys.route import Route
+from .._keys.route import UNGUARDED, Part, Route
 from .._lease.step_context import unnamed
 from .._request.changes import describe_changes
 from .._request.reads import StepReads
@@ -126,6 +126,17 @@ class Step:
         await self.report(session)
         target = self.entry.target_to_record(target)
         self.entry = await self.job.announce(session, Write(self.name, key, target=target, route=route))
+
+    async def record_unguarded(self, session: Session, finding: Finding) -> None:
+        """Record at once a success of which the service keeps no record, so that no retry sends it again."""
+        entry, self.finding = self.entry, finding
+        route = (entry.route or Route()).with_withheld(Part(UNGUARDED, ""))
+        write = Write(self.name, target=entry.target_to_record(entry.target), route=route)
+        # A failure here must not look like a failed write. The step's end then reports the finding.
+        with suppress(Error):
+            # The cluster accepts another route only until it has the finding.
+            self.entry = await self.job.announce(session, write)
+            await self.job.report(session, [finding])
 
     @contextmanager
     def run_once_call(self, slot: str) -> Iterator[None]:

@@ -25,6 +25,8 @@ SELECTS = "ringfence-selects"
 """Every part of the route selects the database, whatever its name."""
 DATABASE = "ringfence-database"
 """The write's database, which has answered more than once to the same credential."""
+UNGUARDED = "ringfence-unguarded"
+"""The mark of a step's write that has succeeded at a route without a guard, which would execute it again."""
 
 # These describe the write itself, so a lookup does not repeat them.
 _IGNORED_HEADER = re.compile(
@@ -107,7 +109,7 @@ class Route:
 
     @property
     def secrets(self) -> Parts:
-        return tuple(part for part in self.withheld if part.name not in (GUARD, SELECTS, DATABASE))
+        return tuple(part for part in self.withheld if part.name not in (GUARD, SELECTS, DATABASE, UNGUARDED))
 
     def has(self, mark: str) -> bool:
         return any(part.name == mark for part in self.withheld)
