@@ -235,6 +235,8 @@ class _RecordedExchange(JobExchange):
             f"{self._target}; catch AlreadyWritten around the request, and continue {remedy}"
         )
         error.response = (await self._job.responses(self._session, [entry])).get(entry.number)
+        if self.reads and error.response:
+            self.reads.note_changes(error.response)
         error.key = entry.key
         return error
 
