@@ -12,6 +12,7 @@ from ._common.types import PooledWriteSet, grant_field, present, write_set_field
 from ._job.call import run_step
 from ._job.history import History
 from ._job.takeover import Takeover
+from ._lease.freeze import acquire_unfrozen, wait_until_usable
 from ._lease.hold import AsyncLostEvent
 from ._lease.lease import LeaseState
 from ._lease.run import RunState
@@ -42,19 +43,23 @@ class Lease(BaseLease):
         return self._state.hold.lost
 
     def acquire(self) -> Self:
-        """Wait for the lease. Raises `Conflict` if it is still taken after `wait`.
+        """Wait for the lease, and for the end of any freeze. Raises `Conflict` if it is taken after `wait`.
 
         Unlike a `with` block, this lets the lease outlive a normal exit of the process until its TTL ends.
         """
         self._state.release_at_exit = False
         return self.__enter__()
 
+    def wait_while_frozen(self) -> None:
+        """Wait until no freeze stops the lease, which stays held. Raises `LeaseLost` after a loss."""
+        block(wait_until_usable(self._state, blocking=True))
+
     def release(self) -> None:
         """Release the lease. If no node responds, it expires instead."""
         block(self._state.release())
 
     def __enter__(self) -> Self:
-        block(self._state.acquire(self._wait_s))
+        block(acquire_unfrozen(self._state, self._wait_s))
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -74,12 +79,16 @@ class AsyncLease(BaseLease):
         self._state.release_at_exit = False
         return await self.__aenter__()
 
+    async def wait_while_frozen(self) -> None:
+        """Wait until no freeze stops the lease, like `Lease.wait_while_frozen`."""
+        await wait_until_usable(self._state, blocking=False)
+
     async def release(self) -> None:
         """Release the lease, even if this call is cancelled."""
         await self._state.release()
 
     async def __aenter__(self) -> Self:
-        await self._state.acquire(self._wait_s)
+        await acquire_unfrozen(self._state, self._wait_s)
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:

@@ -23,6 +23,7 @@ __all__ = [
     "Failed",
     "Forbidden",
     "ForeignAssignment",
+    "Frozen",
     "Gone",
     "InvalidRequest",
     "LeaseLost",
@@ -121,6 +122,17 @@ class LeaseLost(Gone):
     @property
     def reason(self) -> str | None:
         """The cause of the loss, such as `expired` or `revoked`."""
+        return self.problem.get("reason")
+
+
+class Frozen(Busy):
+    """A freeze stops the lease, which is still held. `Lease.wait_while_frozen` waits for its end."""
+
+    code = "frozen"
+
+    @property
+    def reason(self) -> str | None:
+        """The reason that was given for the freeze."""
         return self.problem.get("reason")
 
 

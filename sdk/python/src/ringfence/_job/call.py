@@ -7,6 +7,7 @@ from typing import Any
 
 from .._common.log import log
 from .._common.types import Json
+from .._lease.freeze import wait_until_usable
 from .._lease.step_context import CURRENT_STEP, RUNNING_STEPS, current_step
 from .._transport.session import Session
 from .._transport.uninterrupted import uninterrupted
@@ -139,7 +140,8 @@ class _StepCall:
 
     async def _open(self) -> None:
         job = self._job
-        job.lease.grant()
+        # The function can have an effect that no guard sees.
+        await wait_until_usable(job.lease, self._session.blocking)
         job.reads.load_stale_steps()
         job.refusals.note_call(str(self._name))
         was_called = self._has_other_call()

@@ -27,6 +27,8 @@ class Hold:
     def __init__(self, reports_progress: bool, has_grant: bool) -> None:
         self.id = self.grant = ""
         self.has_grant = has_grant
+        self.frozen: str | None = None
+        """The reason for a freeze, as the latest response states it beside any grant."""
         self.progress = 0 if reports_progress else None
         self.deadline = self.renew_at = self.interval_s = math.inf
         self.listeners: set[Callable[[], None]] = set()
@@ -57,6 +59,7 @@ class Hold:
                 return
             self.sent, self.deadline = sent, usable_until(lease, sent)
             self.grant = lease["grant"] if self.has_grant else ""
+            self.frozen = lease.get("frozen")
             self.interval_s = max(lease["expires_in_ms"] / 3000, MIN_INTERVAL_S)
             self.renew_at = sent + self.interval_s
 

@@ -2,6 +2,7 @@
 
 from .._common.time import now
 from .._common.types import Json
+from .freeze import check_unfrozen
 from .lease import LeaseState
 
 
@@ -54,8 +55,8 @@ class LeaseView:
         return max(hold.deadline - now(), 0) if hold.id and not hold.reason else 0
 
     def check(self) -> None:
-        """Raise `LeaseLost` unless the lease is held."""
-        self._state.grant()
+        """Raise `LeaseLost` unless the lease is held, and `Frozen` once a renewal has shown a freeze."""
+        check_unfrozen(self._state)
 
     def headers(self, key: str | None = None) -> dict[str, str]:
         """Return the headers for one write to a guarded target.
