@@ -57,6 +57,14 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
     });
   }
 
+  it("hide a password, which still identifies the call", async () => {
+    const options = slotOn();
+    const call = client.once(options, ({ password }) => password.length);
+    assert.deepEqual([await call({ password: "hunter2" }), await call({ password: "hunter2" })], [7, 7]);
+    await assert.rejects(call({ password: "hunter3" }), { code: "fingerprint_conflict" });
+    assert.deepEqual((await operationOf(options)).command, { password: "(hidden)" });
+  });
+
   it("are rejected before the claim if different inputs would look alike", async () => {
     const [options, circular] = [slotOn(), {}];
     circular.self = circular;

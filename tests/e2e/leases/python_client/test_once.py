@@ -52,6 +52,17 @@ def test_slot_runs_once_and_rejects_other_arguments(client, define, effect):
     assert effect.call_count == 2 and states(client) == ["succeeded"] * 2
 
 
+def test_a_password_is_hidden_and_still_identifies_the_call(client):
+    @client.once(SCOPE, "invite", slot="{user}")
+    def invite(user, password):
+        return len(password)
+
+    assert invite("ann", "hunter2") == invite("ann", "hunter2") == 7
+    with pytest.raises(ringfence.Conflict, match="fingerprint_conflict"):
+        invite("ann", "hunter3")
+    assert [each["command"] for each in client.operations()] == [{"user": "ann", "password": "(hidden)"}]
+
+
 @pytest.mark.parametrize("owner", ["client", "run", "lease"])
 def test_concurrent_calls_run_once(client, run, define, effect, pool, owner):
     add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire())
