@@ -64,11 +64,14 @@ def test_a_write_has_the_positions_of_its_run(case):
         if "read" in event:
             reads.note_read(origin, event["path"], header(event["read"]))
             reader.actions.note_read(url_of(origin, event["path"]))
+            reader.actions.note_shown(url_of(origin, event["path"]), header(event["read"]).direct)
             for each in reader.renew(direct_reads(header(event["read"]))).values():
                 renewed |= each
         elif "save" in event:
             saved = {name: named(each) for name, each in reads.save(reader, renewed).items()}
             assert saved == {name: expand(each) for name, each in event["save"].items()}
+        elif "replay" in event:
+            reader.actions.replay(event["replay"])
         elif "restore" in event:
             saved = event["restore"]
             reads.restore(reader, saved and {name: expand(each) for name, each in saved.items()})
@@ -82,3 +85,7 @@ def test_a_write_has_the_positions_of_its_run(case):
                 assert bool({*write.unseen} & {*send.get("resources", [])}) == ("is_old_body" in send)
                 if "error" not in send:
                     reads.note_success(write, header(send.get("received", "")), "is_replay" in send)
+                    changes = send.get("resource", ""), send.get("changed")
+                    is_save = method == "PUT" and "is_replay" not in send
+                    events = reader.actions.note_changes(write.url, *changes, is_save)
+                    assert events == send.get("stored", events)

@@ -161,7 +161,7 @@ export function guardFetch(
       for (const header of Object.entries(headersOf(attempt ?? source))) request.init.headers.set(...header);
       return withKey(keys, adapter, request, () => adapter.send(request));
     });
-    positions?.end(await sending.catch(() => undefined));
+    positions?.end(await sending.catch((error: unknown) => positions.noteFailure(error)));
     return sending;
   };
 }

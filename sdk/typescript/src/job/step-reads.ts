@@ -1,5 +1,6 @@
 /** Stores read positions with a step's result, so that its replay does not pass for a fresh read. */
 import type { HistoryEntry } from "../common/types.js";
+import type { ChangeEvent } from "../request/actions.js";
 import { type CopyEvent, StepCopies } from "../request/copies.js";
 import { readsOf, type RunReads, type StepReads } from "../request/reads.js";
 import { type DirectReads, type Reader, type Saved, urlOf } from "../request/remembered.js";
@@ -20,6 +21,7 @@ interface Stored {
   /** The URLs that the step has read after a write below them. */
   read_urls?: string[];
   copies?: CopyEvent[];
+  changes?: ChangeEvent[];
 }
 
 /** `reads` is missing if the result's worker has stored no positions that this one knows. */
@@ -69,6 +71,7 @@ export class JobReads {
       renewed: new Map(),
       copies: new StepCopies(),
       readUrls: [],
+      changes: [],
     };
   }
 
@@ -81,24 +84,27 @@ export class JobReads {
   stored(result: string, step: StepReads | undefined): string | undefined {
     if (!step) return undefined;
     const copies = orNothing(step.copies.events.slice(-MAX_EVENTS));
+    const changes = orNothing(step.changes);
+    const lists = orNothing(step.changes.filter(([kind]) => kind === "write"));
     const choices: Stored[] = [];
     if (EMPTY_RESULTS.includes(result)) {
       // The step leaves no copy, but its write has outdated those of other steps.
       const writes = orNothing(copies?.filter(([kind]) => kind !== "read") ?? []);
-      if (writes) choices.push({ copies: writes });
+      if (writes ?? changes) choices.push({ copies: writes, changes }, { copies: writes, changes: lists });
     } else {
       const { remembered, actions } = this.#run;
       const steps = step.renewed.size > 0 ? [...this.#stale.keys()] : undefined;
       const read_urls = orNothing(step.readUrls.filter((url) => !actions.isOutdated(url)));
       const reads = remembered.save(step.reader, new Map() as DirectReads);
-      const whole = { reads: remembered.save(step.reader, step.renewed), steps, read_urls };
-      choices.push({ ...whole, copies }, whole, { reads });
+      const whole = { reads: remembered.save(step.reader, step.renewed), steps, read_urls, changes };
+      choices.push({ ...whole, copies }, whole, { reads, changes: lists }, { reads });
     }
     return choices.map((each) => JSON.stringify(each)).find((text) => Buffer.byteLength(text) <= MAX_BYTES);
   }
 
-  /** A replayed write outdates the copies at and above its URL, as it did when it was sent. */
-  #replayRequests({ target, outcome }: HistoryEntry, { read_urls = [], copies = [] }: Stored): void {
+  /** A replayed write outdates the copies that it has changed, as it did when it was sent. */
+  #replayRequests({ target, outcome }: HistoryEntry, stored: Stored): void {
+    const { read_urls = [], copies = [], changes = [] } = stored;
     const [[method, address = ""], { actions }] = [target?.split(" ") ?? [], this.#run];
     if (outcome === "done" && URL.canParse(address)) {
       const { origin, pathname } = new URL(address);
@@ -106,6 +112,7 @@ export class JobReads {
       if (method === "PUT") actions.noteSave(urlOf(origin, pathname), "");
     }
     for (const url of read_urls) actions.noteRead(url);
+    actions.replay(changes);
     for (const event of copies) this.#run.copies.replay(event);
   }
 

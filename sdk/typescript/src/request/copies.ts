@@ -8,7 +8,8 @@
  * The order cannot tell a task's second save of one copy from that of the task which has read since. The reads in a
  * write's async context can, so a resource is also shared once a write's read precedes a write from another copy.
  */
-import { type CopyFacts, type DirectRead, put, urlsAbove } from "./remembered.js";
+import { put, urlsAbove } from "./actions.js";
+import type { CopyFacts, DirectRead } from "./remembered.js";
 
 /** The copies of one resource, or of the unknown resource at one URL. */
 class Copies {

@@ -16,6 +16,7 @@ const MAX_JOINED_BYTES = 8160;
 const MAX_EPOCHS = 2;
 /** A database whose positions are dropped finds a conflict on every row without a direct read. */
 const MAX_GENERAL = 16;
+const MAX_OUTDATED_BYTES = 2048;
 /** A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write. */
 export const FOREIGN = `${"0".repeat(20)}.${"0".repeat(13)}`;
 
@@ -71,6 +72,8 @@ export class PositionHeader {
     readonly writer = "",
     /** The versions that those direct reads have seen. A resource that still has one does not conflict. */
     readonly versions: ReadonlyMap<string, string> = new Map(),
+    /** The resources of which the writer has no current copy, because of its own changes, oldest first. */
+    readonly outdated: readonly string[] = [],
   ) {}
 
   static parse(text: string): PositionHeader {
@@ -101,7 +104,11 @@ export class PositionHeader {
   }
 
   withWriter(writer: string): PositionHeader {
-    return new PositionHeader(this.general, this.direct, writer, this.versions);
+    return new PositionHeader(this.general, this.direct, writer, this.versions, this.outdated);
+  }
+
+  withOutdated(outdated: readonly string[]): PositionHeader {
+    return new PositionHeader(this.general, this.direct, this.writer, this.versions, outdated);
   }
 
   /** Returns a header that is no newer than either for any resource. An empty one stays empty. */
@@ -129,10 +136,14 @@ export class PositionHeader {
       if (epochs.length < MAX_EPOCHS && general.length < MAX_GENERAL) general.push(position);
     }
 
+    // No resource has the version 0.
+    const outdated = this.outdated.slice(-MAX_DIRECT_READS).map((name) => `${name};0=${FOREIGN}`);
+    while (outdated.join(",").length > MAX_OUTDATED_BYTES) outdated.shift();
+
     const direct = [...this.direct].slice(-MAX_DIRECT_READS);
     const writer = this.writer ? [`writer=${this.writer}`] : [];
     const text = (versions: string[]) =>
-      [...general, ...versions, ...direct.map((pair) => pair.join("=")), ...writer].join(",");
+      [...general, ...versions, ...outdated, ...direct.map((pair) => pair.join("=")), ...writer].join(",");
 
     // A resource whose read is dropped gets the general positions, which are older.
     while (text([]).length > MAX_BYTES) direct.shift();

@@ -4,7 +4,8 @@
  * A read renews a resource only for its own line of work: a step, a `guardFetch` with `rereads`, or else the code that
  * follows it in its async context.
  */
-import { InvalidRequest } from "../common/errors.js";
+import { AlreadyWritten, InvalidRequest } from "../common/errors.js";
+import { Actions, type ChangeEvent, changesIn } from "./actions.js";
 import { type Copy, type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
 import { isSuccess, markUnsent, problemOf, resourcesToRead } from "./evidence.js";
 import { fitHeaders } from "./header-budget.js";
@@ -12,7 +13,6 @@ import { copiesOfLine, type MarkedRead, markRead, markWrite } from "./lines.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
 import { isWrite, type Prepared } from "./prepare.js";
 import {
-  Actions,
   type DirectRead,
   type DirectReads,
   directReads,
@@ -46,6 +46,8 @@ export interface StepReads {
   readonly copies: StepCopies;
   /** The URLs that it has read after a write below them. */
   readonly readUrls: string[];
+  /** The resources that its writes have changed, and its reads of changed ones. */
+  readonly changes: ChangeEvent[];
 }
 
 /** The line of work to which a request belongs. */
@@ -77,6 +79,15 @@ export class RunReads {
     return new Reader(this.writers.writer, this.actions);
   }
 
+  /** Takes note of the resources that a write has changed, from its response or a stored copy. */
+  noteChanges(address: string, response: Response, { rereader, step }: Caller, isSave = false): void {
+    const [{ origin, pathname }, changes] = [parseUrl(address), changesIn(response)];
+    const url = urlOf(origin, pathname);
+    const events = this.actions.noteChanges(url, changes, isSave && !rereader);
+    rereader?.actions.noteChanges(url, changes, isSave);
+    step?.changes.push(...events);
+  }
+
   /** Call this before the read's first `await`. */
   beginRead(caller: Caller): Caller {
     return caller.rereader || caller.step ? caller : { mark: markRead(this) };
@@ -99,6 +110,8 @@ export class RunReads {
     else if (direct.size === 0) noteCopy("");
     else for (const each of direct) noteCopy(...each);
     if ((rereader ?? this).actions.noteRead(url) && !rereader) step?.readUrls.push(url);
+    const events = (rereader ?? this).actions.noteShown(url, [...direct.keys()]);
+    if (!rereader) step?.changes.push(...events);
 
     const unrenewed = [...direct.keys()].filter((name) => !step?.renewed.has(name));
     for (const reader of step?.redoneFor ?? []) reader.expect(unrenewed);
@@ -116,6 +129,7 @@ export class WriteReads {
   #write?: PendingWrite;
   #copy?: CopyWrite;
   #began = 0;
+  #address?: string;
   #reservedUrl?: string;
   #hasRunWriter = false;
 
@@ -136,7 +150,7 @@ export class WriteReads {
     const isChecked = !OWN_CONDITIONS.some((name) => headers.has(name));
     if (rereader && isChecked && remembered.mayReplace(url, method))
       this.#reserve(rereader, url, `${method} ${pathname}`);
-    this.#began = copies.tick();
+    [this.#began, this.#address] = [copies.tick(), address];
     if (isWrite(address, init))
       this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies, this.#inContext);
     for (const each of [actions, this.#reader.actions]) each.noteWrite(url);
@@ -163,6 +177,12 @@ export class WriteReads {
     writing.add((this.#reservedUrl = url));
   }
 
+  /** An earlier request can have taken effect in place of this one. */
+  noteFailure(error: unknown): undefined {
+    if (this.#address && error instanceof AlreadyWritten && error.response)
+      this.reads.noteChanges(this.#address, error.response, this.caller);
+  }
+
   /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
   end(response?: Response): void {
     if (this.#reservedUrl) this.caller.rereader?.writing.delete(this.#reservedUrl);
@@ -182,6 +202,7 @@ export class WriteReads {
       const isReplay = response.headers.get("Idempotency-Replayed") === "true";
       if (this.#write) remembered.noteSuccess(this.#write, received, isReplay);
       else remembered.noteWritten(parseUrl(url).origin, this.#reader, positionsIn(init), received, isReplay);
+      this.reads.noteChanges(url, response, this.caller, init.method === "PUT" && !isReplay);
     } else if (this.#write && (await this.#noteRejection(this.#write, response))) {
       init.headers.set(READ_POSITION, String(this.#write.sent));
       fitHeaders(init.headers);

@@ -8,6 +8,7 @@
  * `sdk/vectors/remembered-reads.json` has the rule's cases.
  */
 import { randomBytes } from "node:crypto";
+import { Actions, put, urlsAbove } from "./actions.js";
 import {
   epochOf,
   FOREIGN,
@@ -18,28 +19,12 @@ import {
   PositionHeader,
 } from "./position-header.js";
 
-/** A read that is evicted must be made again. */
-const MAX_SHOWN = 10_000;
 const MAX_RETRIES = 1_000;
-
-export function put<T>(entries: Map<string, T>, name: string, value: T, limit = MAX_SHOWN): void {
-  entries.delete(name);
-  entries.set(name, value);
-  if (entries.size > limit) entries.delete(entries.keys().next().value!);
-}
 
 export function urlOf(origin: string, path: string): string {
   let end = path.length;
   while (path[end - 1] === "/") end--;
   return origin + path.slice(0, end);
-}
-
-/** Returns the URLs above this one, nearest first. */
-export function urlsAbove(url: string): string[] {
-  const urls = [];
-  for (let end = url.length - 1, first = url.indexOf("//") + 2; end >= first; end--)
-    if (url[end] === "/") urls.push(url.slice(0, end));
-  return urls;
 }
 
 export interface DirectRead {
@@ -56,40 +41,6 @@ export function directReads({ direct, versions }: PositionHeader): DirectReads {
 
 /** The resources that a 412 has named, each with the next direct read of it. */
 type Named = Map<string, DirectRead | undefined>;
-
-/**
- * The writes of a task that can have changed the resource at a URL above their own.
- *
- * A task's own changes do not conflict. So after `POST /orders/1/ship`, a PUT of its earlier copy of `/orders/1` would
- * undo the shipment. That PUT must count as another writer.
- */
-export class Actions {
-  readonly #outdated = new Map<string, true>();
-  /** The IDs of such PUTs that have succeeded. The task keeps each for that URL and those below it. */
-  readonly #writers = new Map<string, string>();
-
-  noteWrite(url: string): void {
-    for (const each of urlsAbove(url)) put(this.#outdated, each, true);
-  }
-
-  /** Returns whether the task's copy was outdated. */
-  noteRead(url: string): boolean {
-    return this.#outdated.delete(url);
-  }
-
-  noteSave(url: string, writer: string): void {
-    this.#outdated.delete(url);
-    if (writer) put(this.#writers, url, writer);
-  }
-
-  isOutdated(url: string): boolean {
-    return this.#outdated.has(url);
-  }
-
-  writerAt(url: string): string | undefined {
-    return [url, ...urlsAbove(url)].map((each) => this.#writers.get(each)).find(Boolean);
-  }
-}
 
 /** One line of work. What resolves its conflicts must not resolve those of another. */
 export class Reader {
@@ -180,6 +131,8 @@ export interface PendingWrite {
   seen: DirectReads;
   /** The resources whose renewal does not count, because the body is older. */
   readonly unseen: string[];
+  /** The resources that the task has changed since the read behind that body. */
+  readonly outdated: string[];
   isNewWriter: boolean;
 }
 
@@ -197,8 +150,8 @@ export class RememberedReads {
   readonly #services = new Map<string, Service>();
   /** The resource that a direct read of each URL has shown. */
   readonly #resources = new Map<string, string>();
-  /** The PUTs that have got 412, each with the reads from before its first send, and its writer ID. */
-  readonly #staleBodies = new Map<string, { seen: DirectReads; writer: string }>();
+  /** The PUTs that have got 412, each with the reads from before its first send, and its header. */
+  readonly #staleBodies = new Map<string, { seen: DirectReads; sent: PositionHeader }>();
   readonly #restoredWriters = new Set<string>();
   #hasUnknownReads = false;
 
@@ -242,6 +195,7 @@ export class RememberedReads {
       body: isPut && service ? `${url} ${digest}` : undefined,
       seen: new Map(),
       unseen: [],
+      outdated: isPut && service ? reader.actions.outdatedResources(url, this.#resources.get(url)) : [],
       isNewWriter: copy.isShared === true || (isPut && reader.actions.isOutdated(url)),
     };
     reader.actions.noteWrite(url);
@@ -260,7 +214,7 @@ export class RememberedReads {
   /** Returns the renewals of a PUT. A generic retry reads again, and then sends its old body. */
   #readsBehindBody(write: PendingWrite, renewed: DirectReads, copy: CopyFacts): DirectReads {
     const own = this.#resources.get(write.url);
-    const { seen, writer } = this.#staleBodies.get(write.body!) ?? {};
+    const { seen, sent } = this.#staleBodies.get(write.body!) ?? {};
     write.seen = seen ?? new Map(renewed);
     if (!seen) {
       const latest = own && (write.reader.latest.get(own) ?? copy.read);
@@ -269,7 +223,8 @@ export class RememberedReads {
     }
 
     // Another ID could excuse the very change for which the body was rejected.
-    write.isNewWriter ||= writer !== write.reader.writerAt(write.url);
+    write.isNewWriter ||= sent!.writer !== write.reader.writerAt(write.url);
+    write.outdated.push(...sent!.outdated.filter((each) => !write.outdated.includes(each)));
 
     const counted: DirectReads = new Map();
     for (const [name, renewal] of renewed) {
@@ -294,7 +249,7 @@ export class RememberedReads {
       const [oldest] = ofSameDatabase(shown.get(name)!, sent.general);
       if (oldest) put(direct, name, direct.get(name) ?? oldest);
     }
-    write.sent = new PositionHeader(sent.general, direct, "", sent.versions);
+    write.sent = new PositionHeader(sent.general, direct, "", sent.versions, write.outdated);
 
     // A guard gives a write without an ID a new one. An ID from here would keep the cluster from seeing that every
     // attempt is rejected alike.
@@ -307,7 +262,7 @@ export class RememberedReads {
   noteRejection(write: PendingWrite, error: string | undefined, resources: readonly string[]): boolean {
     if (error === "stale_version") {
       write.reader.expect(resources, write.target);
-      if (write.body) put(this.#staleBodies, write.body, { seen: write.seen, writer: write.sent.writer });
+      if (write.body) put(this.#staleBodies, write.body, { seen: write.seen, sent: write.sent });
     }
     if (error !== "precondition_required" || write.sent.isEmpty) return false;
 

@@ -40,9 +40,12 @@ function checkEvents({ events }) {
     if (event.read) {
       reads.noteRead(origin, event.path, header(event.read));
       reader.actions.noteRead(urlOf(origin, event.path));
+      reader.actions.noteShown(urlOf(origin, event.path), [...header(event.read).direct.keys()]);
       for (const renewal of reader.renew(directReads(header(event.read)))) renewed.set(...renewal);
     } else if (event.save) {
       assert.deepEqual(mapValues(reads.save(reader, renewed), named), mapValues(event.save, expand));
+    } else if (event.replay) {
+      reader.actions.replay(event.replay);
     } else if ("restore" in event) {
       reads.restore(reader, event.restore ? mapValues(event.restore, expand) : undefined);
     } else {
@@ -63,7 +66,12 @@ function checkEvents({ events }) {
           write.unseen.some((name) => send.resources?.includes(name)),
           "is_old_body" in send,
         );
-        if (!send.error) reads.noteSuccess(write, header(send.received), send.is_replay);
+        if (send.error) continue;
+
+        reads.noteSuccess(write, header(send.received), send.is_replay);
+        const changes = { subject: send.resource ?? "", changed: send.changed };
+        const stored = reader.actions.noteChanges(write.url, changes, !!write.body && !send.is_replay);
+        assert.deepEqual(stored, send.stored ?? stored);
       }
     }
   }

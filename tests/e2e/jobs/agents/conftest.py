@@ -9,7 +9,7 @@ from ringfence._common.log import warn_once
 from harness import REPOSITORY, Binaries, Cluster, Postgres, Process, wait_until
 from harness.api import HTTP
 
-from .catalog import Catalog
+from .catalog import READS, Catalog
 from .drivers import Driver, Python, Worker
 from .shop import Order, Shop
 
@@ -29,7 +29,12 @@ def catalog(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
 
 @pytest.fixture(scope="package")
 def stock(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
-    routes = '{ method = "GET", path = "/products", resource = "products/all" }'
+    routes = (
+        READS
+        + """
+        { method = "PUT", path = "/products/{id}/price", resource = "product/{id}", action = "edit" },
+        { method = "POST", path = "/orders/{id}", resource = "product/{id}/orders", action = "sell" },"""
+    )
     with Catalog() as stock:
         yield stock.start(shop, postgres.create_database(), "stock", routes)
 

@@ -107,6 +107,19 @@ def create_at_a_discount(id: str, change: Change, db: Db) -> int:
     return change.value
 
 
+@app.put("/products/{id}/price")
+@guarded(guard, PRODUCT, "edit", protected=True, positions=True)
+def save_stock(id: str, change: Change, db: Db) -> None:
+    db.execute("UPDATE products SET stock = %s WHERE id = %s", [change.value, id])
+
+
+@app.post("/orders/{id}")
+@guarded(guard, "product/{id}/orders", "sell", protected=True, positions=True)
+def sell(id: str, change: Change, db: Db) -> str:
+    db.execute("UPDATE products SET stock = stock - %s WHERE id = %s", [change.value, id])
+    return "sold"
+
+
 @app.get("/notes/{id}")
 @etag(guard, NOTE, direct=True)
 def read_note(id: str, db: Db, store: str = "") -> Response:

@@ -432,3 +432,15 @@ def test_another_write_to_its_url_closes_a_conflict_only_after_a_read(take, shop
     if worker.finish().error:
         take(order).finish()
     assert order.is_finished == is_reread
+
+
+@pytest.mark.matrix_except("*-guard")
+@BOTH_WAYS
+def test_a_tools_own_etag_is_no_read(take, product):
+    worker = take()
+    product.edit()
+    unread = product.save(worker, 90, etag=product.get())
+    assert "has not read" in unread.text and product.price == 200
+
+    product.save(worker, 180, product.read(worker), etag=product.get())
+    assert product.price == 180 and not worker.finish().error

@@ -269,6 +269,7 @@ def test_a_tools_own_etag_does_not_override_the_conversations_read(take, order):
     old, order.note = worker.read(), "rival"
     put = [worker.get() | {"method": "PUT", "json": {"text": "agent"}, "etag": worker.get()}]
     assert "412" in worker.call("save", put, old).text and order.note == "rival"
+    assert "has not read" in worker.call("save", put).text and order.note == "rival"
     worker.call("save", put, old, worker.read())
     assert order.note == "agent"
 

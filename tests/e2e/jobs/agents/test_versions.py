@@ -79,15 +79,16 @@ def test_a_404_forgets_its_path(take, product, unchecked):
     assert product.price == 180
 
 
-def test_a_tools_own_etag_counts_only_without_a_read(take, product, warnings):
+def test_a_tools_own_etag_counts_for_nothing(take, product):
     worker = take()
     read = product.read(worker)
     product.edit()
     assert "412" in product.save(worker, 90, read, etag=product.get()).text
+    assert "has not read" in product.save(worker, 80, etag=product.get()).text
     assert product.price == 200
 
-    product.save(worker, 180, etag=product.get())
-    assert product.price == 180 and "can hide an edit" in warnings()
+    product.save(worker, 180, product.read(worker), etag=product.get())
+    assert product.price == 180
 
 
 @pytest.mark.matrix_except("*-guard")

@@ -4,6 +4,7 @@ import json
 from typing import TYPE_CHECKING
 
 from .._common.types import present
+from .._request.actions import Event
 from .._request.position_header import PositionHeader
 from .._request.reads import RunReads, StepReads, location_of, reads_of
 from .._request.remembered import ALL_WRITES, direct_reads, header_of, url_of
@@ -29,6 +30,13 @@ def saved_in(stored: str | None, member: str = "reads") -> dict[str, str] | None
 def _read_urls_in(stored: str | None) -> list[str]:
     try:
         return list(map(str, json.loads(stored or "")["read_urls"]))
+    except (ValueError, LookupError, TypeError):
+        return []
+
+
+def _changes_in(stored: str | None) -> list[Event]:
+    try:
+        return [list(map(str, each)) for each in json.loads(stored or "")["changes"]]
     except (ValueError, LookupError, TypeError):
         return []
 
@@ -81,16 +89,24 @@ class JobReads:
 
     def stored(self, result: str | None, reads: StepReads | None) -> str | None:
         """Return as many of a result's positions as fit. A result without any counts as stale."""
-        if not (result and reads) or result in _EMPTY_RESULTS:
+        if not (result and reads):
             return None
         with self._run.lock:
-            save, retries = self._run.remembered.save, _open_retries(reads)
-            whole = {"reads": save(reads.reader, reads.renewed.get(ALL_WRITES, {}))}
-            read_urls = [each for each in reads.read_urls if not reads.reader.actions.is_outdated(each)]
-            choices = [
-                whole | present(retries=retries or None, read_urls=read_urls or None),
-                {"reads": save(reads.reader, {})},
-            ]
+            changes = present(changes=reads.changes or None)
+            writes = present(changes=[each for each in reads.changes if each[0] == "write"] or None)
+            if result in _EMPTY_RESULTS:
+                # The step leaves no copy, but its write has outdated those of other steps.
+                choices = [changes, writes] if changes else []
+            else:
+                save, retries = self._run.remembered.save, _open_retries(reads)
+                whole = {"reads": save(reads.reader, reads.renewed.get(ALL_WRITES, {})), **changes}
+                least = {"reads": save(reads.reader, {})}
+                urls = [each for each in reads.read_urls if not reads.reader.actions.is_outdated(each)]
+                choices = [
+                    whole | present(retries=retries or None, read_urls=urls or None),
+                    least | writes,
+                    least,
+                ]
         texts = (json.dumps(each, separators=(",", ":")) for each in choices)
         return next((text for text in texts if len(text) <= _MAX_BYTES), None)
 
@@ -108,7 +124,7 @@ class JobReads:
                     self._run.reader().restore(target, direct_reads(PositionHeader.parse(text)))
 
     def _replay_requests(self, result: "StepResult") -> None:
-        """A replayed write outdates the copies above its URL, as it did when it was sent."""
+        """A replayed write outdates the copies that it has changed, as it did when it was sent."""
         method, _, address = (result.entry.target or "").partition(" ")
         with self._run.lock:
             actions = self._run.reader().actions
@@ -119,3 +135,4 @@ class JobReads:
                     actions.note_save(url, writer="")
             for url in _read_urls_in(result.read_positions):
                 actions.note_read(url)
+            actions.replay(_changes_in(result.read_positions))

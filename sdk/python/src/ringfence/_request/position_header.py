@@ -19,6 +19,7 @@ MAX_JOINED_BYTES = 8160
 MAX_EPOCHS = 2
 # A database whose positions are dropped finds a conflict on every row without a direct read.
 MAX_GENERAL = 16
+_MAX_OUTDATED_BYTES = 2048
 FOREIGN = f"{'0' * 20}.{'0' * 13}"
 """A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write."""
 
@@ -69,6 +70,8 @@ class PositionHeader:
     writer: str = ""
     versions: Mapping[str, str] = field(default_factory=dict)
     """The versions that those direct reads have seen. A resource that still has one does not conflict."""
+    outdated: Sequence[str] = ()
+    """The resources of which the writer has no current copy, because of its own changes, oldest first."""
 
     @classmethod
     def parse(cls, text: str) -> "PositionHeader":
@@ -123,8 +126,13 @@ class PositionHeader:
         reads = [f"{name}={each}" for name, each in direct]
         writer = [f"writer={self.writer}"] if self.writer else []
 
+        # No resource has the version 0.
+        outdated = [f"{name};0={FOREIGN}" for name in self.outdated[-MAX_DIRECT_READS:]]
+        while len(",".join(outdated)) > _MAX_OUTDATED_BYTES:
+            del outdated[0]
+
         # A resource whose read is dropped gets the general positions, which are older.
-        while (size := len(",".join([*general, *reads, *writer]))) > MAX_BYTES:
+        while (size := len(",".join([*general, *outdated, *reads, *writer]))) > MAX_BYTES:
             del reads[0], direct[0]
 
         versions: list[str] = []
@@ -135,7 +143,7 @@ class PositionHeader:
                 if size > (MAX_BYTES_WITH_KEPT_VERSIONS if len(versions) < KEPT_VERSIONS else MAX_BYTES):
                     break
                 versions.insert(0, item)
-        return ",".join([*general, *versions, *reads, *writer])
+        return ",".join([*general, *versions, *outdated, *reads, *writer])
 
 
 def shorten_joined(text: str) -> str:

@@ -14,12 +14,13 @@ from weakref import WeakKeyDictionary
 from .._lease.run import RunState
 from .._lease.step_context import current_step
 from ..errors import InvalidRequest
+from .actions import Event
 from .bodies import body_digest
 from .header_budget import fit_headers
 from .position_header import PositionHeader, shorten_joined
 from .relay import Relay, tick
 from .remembered import ALL_WRITES, PendingWrite, Reader, RememberedReads, Renewals, direct_reads, url_of
-from .responses import READ_POSITION, extend_detail, field_of, is_success, resources_to_read
+from .responses import READ_POSITION, changes_in, extend_detail, field_of, is_success, resources_to_read
 
 _OWN_CONDITIONS = (READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
@@ -48,6 +49,8 @@ class StepReads:
     renewed: Renewals = field(default_factory=dict)
     read_urls: list[str] = field(default_factory=list)
     """The URLs that it has read after a write below them."""
+    changes: list[Event] = field(default_factory=list)
+    """The resources that its writes have changed, and its reads of changed ones."""
 
 
 @dataclass
@@ -125,7 +128,9 @@ class RunReads:
             parent = rejected[1] if rejected and rejected[0] is self else None
             for reader in dict.fromkeys(filter(None, (self.reader(), parent, rereader))):
                 was_outdated, renewals = reader.actions.note_read(url_of(*location)), reader.renew(direct)
+                events = reader.actions.note_shown(url_of(*location), direct)
                 if step and reader is step.reader:
+                    step.changes += events
                     step.read_urls += [url_of(*location)] if was_outdated else []
                     for target, reads in renewals.items():
                         step.renewed.setdefault(target, {}).update(reads)
@@ -176,21 +181,22 @@ class WriteReads:
     def __init__(self, reads: RunReads, request: Any, rereader: Reader | None, has_kept_body: bool) -> None:
         self._reads, self._rereader, self._began = reads, rereader, tick()
         self._origin, path = location_of(request.url)
+        self._url, self._is_put = url_of(self._origin, path), request.method == "PUT"
         self._write: PendingWrite | None = None
         self.flight = Flight()
-        is_compared = request.method == "PUT" and has_kept_body
+        is_compared = self._is_put and has_kept_body
         digest = f"{urlsplit(str(request.url)).query} {body_digest(request)}" if is_compared else ""
 
         with reads.lock:
             self._is_relayed = not rereader and reads.is_first_request()
             self._reader = rereader or reads.reader()
             if _has_own_condition(request):
-                self._reader.actions.note_write(url_of(self._origin, path))
+                self._reader.actions.note_write(self._url)
             else:
                 if rereader:
                     reads.reserve(rereader, request.method, self._origin, path, self.flight)
                 target, step = f"{request.method} {self._origin}{path}", reads.step()
-                own = reads.remembered.resource_at(url_of(self._origin, path))
+                own = reads.remembered.resource_at(self._url)
                 self._write = reads.remembered.begin(
                     self._origin,
                     path,
@@ -227,9 +233,17 @@ class WriteReads:
                 else:
                     sent = _positions_in(request)
                     reads.remembered.note_written(self._origin, self._reader, sent, received, is_replay)
+                self.note_changes(response, is_save=self._is_put and not is_replay)
         elif self._write and response.status_code in (412, 428):
             return self._note_rejection(self._write, request, response)
         return False
+
+    def note_changes(self, response: Any, is_save: bool = False) -> None:
+        """Take note of the resources that the write has changed, from its response or a stored copy."""
+        with self._reads.lock:
+            events = self._reader.actions.note_changes(self._url, *changes_in(response), is_save)
+            if (step := self._reads.step()) and step.reader is self._reader:
+                step.changes += events
 
     def _note_rejection(self, write: PendingWrite, request: Any, response: Any) -> bool:
         reads, error, resources = self._reads, field_of(response, "error"), resources_to_read(response)

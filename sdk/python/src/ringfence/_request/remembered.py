@@ -10,8 +10,8 @@ and only for the retry of the rejected write. A PUT with the rejected body is no
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
+from .actions import Actions, put, urls_above
 from .position_header import (
     FOREIGN,
     MAX_DIRECT_READS,
@@ -22,27 +22,12 @@ from .position_header import (
     oldest_by_epoch,
 )
 
-T = TypeVar("T")
-# A read that is evicted must be made again.
-_MAX_SHOWN = 10_000
 _MAX_TARGETS = 1_000
 ALL_WRITES = "*"
 
 
-def _put(entries: dict[str, T], name: str, value: T, limit: int = _MAX_SHOWN) -> None:
-    entries.pop(name, None)
-    entries[name] = value
-    if len(entries) > limit:
-        del entries[next(iter(entries))]
-
-
 def url_of(origin: str, path: str) -> str:
     return origin + path.rstrip("/")
-
-
-def _above(url: str) -> list[str]:
-    """Return the URLs above this one, nearest first."""
-    return [url[:end] for end in range(len(url) - 1, url.find("//") + 1, -1) if url[end] == "/"]
 
 
 @dataclass(frozen=True)
@@ -57,40 +42,6 @@ def direct_reads(header: PositionHeader) -> dict[str, DirectRead]:
 
 Renewals = dict[str, dict[str, DirectRead]]
 """By target, the reads that have renewed a resource."""
-
-
-class Actions:
-    """The writes of a task that can have changed the resource at a URL above their own.
-
-    A task's own changes do not conflict. So after `POST /orders/1/ship`, a PUT of its earlier copy of
-    `/orders/1` would undo the shipment. That PUT must count as another writer.
-    """
-
-    def __init__(self) -> None:
-        self._outdated: dict[str, None] = {}
-        self._writers: dict[str, str] = {}
-        """The IDs of such PUTs that have succeeded. The task keeps each for that URL and those below it."""
-
-    def note_write(self, url: str) -> None:
-        for each in _above(url):
-            _put(self._outdated, each, None)
-
-    def note_read(self, url: str) -> bool:
-        """Return whether the task's copy was outdated."""
-        is_outdated = url in self._outdated
-        self._outdated.pop(url, None)
-        return is_outdated
-
-    def note_save(self, url: str, writer: str) -> None:
-        self._outdated.pop(url, None)
-        if writer:
-            _put(self._writers, url, writer)
-
-    def is_outdated(self, url: str) -> bool:
-        return url in self._outdated
-
-    def writer_at(self, url: str) -> str:
-        return next(filter(None, map(self._writers.get, [url, *_above(url)])), "")
 
 
 class Reader:
@@ -114,19 +65,19 @@ class Reader:
     def expect(self, target: str, resources: Iterable[str]) -> None:
         """Let the next direct read of each resource renew it."""
         named = self._targets.get(target, {})
-        _put(self._targets, target, named, _MAX_TARGETS)
+        put(self._targets, target, named, _MAX_TARGETS)
         for name in resources:
-            _put(named, name, None, 2 * MAX_DIRECT_READS)
+            put(named, name, None, 2 * MAX_DIRECT_READS)
 
     def renew(self, reads: Mapping[str, DirectRead]) -> Renewals:
         """Take the reads that are expected, and return them."""
         taken: Renewals = {}
         for name, read in reads.items():
-            _put(self.latest, name, read)
+            put(self.latest, name, read)
         for target, named in self._targets.items():
             for name, read in reads.items():
                 if named.get(name, read) is None:
-                    _put(named, name, read, 2 * MAX_DIRECT_READS)
+                    put(named, name, read, 2 * MAX_DIRECT_READS)
                     taken.setdefault(target, {})[name] = read
         return taken
 
@@ -143,7 +94,7 @@ class Reader:
         self.expect(target, [])
         for name, read in reads.items():
             if name not in known or read.position >= known[name].position:
-                _put(self._targets[target], name, read, 2 * MAX_DIRECT_READS)
+                put(self._targets[target], name, read, 2 * MAX_DIRECT_READS)
 
 
 @dataclass
@@ -167,6 +118,8 @@ class PendingWrite:
     """The latest reads from which that body can have been built."""
     unseen: list[str] = field(default_factory=list)
     """The resources whose renewal does not count, because the body is older."""
+    outdated: list[str] = field(default_factory=list)
+    """The resources that the task has changed since the read behind that body."""
     is_new_writer: bool = False
 
 
@@ -178,8 +131,8 @@ class RememberedReads:
         self._services: dict[str, _Service] = {}
         self._resources: dict[str, str] = {}
         """The resource that a direct read of each URL has shown."""
-        self._stale_bodies: dict[str, tuple[dict[str, DirectRead], str]] = {}
-        """The PUTs that have got 412, each with the reads from before its first send, and its writer ID."""
+        self._stale_bodies: dict[str, tuple[dict[str, DirectRead], PositionHeader]] = {}
+        """The PUTs that have got 412, each with the reads from before its first send, and its header."""
         self._restored_writers: set[str] = set()
         self._has_unknown_reads = False
 
@@ -197,8 +150,8 @@ class RememberedReads:
             return
         service = self._add(origin, read.positions)
         for name, position in read.direct.items():
-            _put(service.shown, name, position)
-            _put(self._resources, url_of(origin, path), name)
+            put(service.shown, name, position)
+            put(self._resources, url_of(origin, path), name)
 
     def resource_at(self, url: str) -> str | None:
         return self._resources.get(url)
@@ -224,12 +177,13 @@ class RememberedReads:
         renewed = (lender or reader).renewed(ALL_WRITES, step, target)
         if method == "PUT":
             write.body = f"{url} {digest}"
+            write.outdated = reader.actions.outdated_resources(url, self.resource_at(url))
             renewed = self._reads_behind_body(write, renewed, (lender or reader).latest)
         general = [FOREIGN] if self._has_unknown_reads else self._general(service)
-        write.sent = _header(service, general, renewed)
+        write.sent = replace(_header(service, general, renewed), outdated=write.outdated)
 
         # The route may require a direct read of its own resource.
-        own = next(filter(None, map(self._resources.get, [url, *_above(url)])), None)
+        own = next(filter(None, map(self._resources.get, [url, *urls_above(url)])), None)
         self._show(write, [own] if own else [])
         return write
 
@@ -243,8 +197,9 @@ class RememberedReads:
             return renewed
 
         # Another ID could excuse the very change for which the body was rejected.
-        write.seen, writer = self._stale_bodies[write.body]
-        write.is_new_writer |= writer != write.reader.writer_at(write.url)
+        write.seen, rejected = self._stale_bodies[write.body]
+        write.is_new_writer |= rejected.writer != write.reader.writer_at(write.url)
+        write.outdated += [each for each in rejected.outdated if each not in write.outdated]
 
         counted = {}
         for name, read in renewed.items():
@@ -280,7 +235,7 @@ class RememberedReads:
         if error == "stale_version":
             write.reader.expect(write.target, resources)
             if write.body:
-                _put(self._stale_bodies, write.body, (write.seen, write.sent.writer))
+                put(self._stale_bodies, write.body, (write.seen, write.sent))
         if error != "precondition_required" or not write.sent.general:
             return False
 

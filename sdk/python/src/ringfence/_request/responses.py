@@ -4,6 +4,7 @@ import json
 import re
 from typing import Any, Literal
 
+from .actions import parse_changed
 from .redirects import hops_of, trace_of
 
 READ_POSITION = "Ringfence-Read-Position"
@@ -29,6 +30,12 @@ def resources_to_read(response: Any) -> list[str]:
     is_conflict = field_of(response, "error") in ("stale_version", "precondition_required")
     resources = field_of(response, "resources") if is_conflict else None
     return list(map(str, resources)) if isinstance(resources, list) else []
+
+
+def changes_in(response: Any) -> tuple[str, list[str] | None]:
+    """Return the resource of a write's route, and those that it has changed, if a guard lists them."""
+    headers = response.headers
+    return headers.get("Ringfence-Resource", ""), parse_changed(headers.get("Ringfence-Changed", ""))
 
 
 def extend_detail(response: Any, advice: str) -> None:

@@ -23,6 +23,8 @@ export const OLDEST = "o";
 export const WRITER = "i";
 /** The path of a write, which outdates the copies of the paths above it. */
 export const WRITTEN = "b";
+/** The path of a write, its route's resource, and the resources that it has changed, joined by `=`. */
+export const CHANGED = "m";
 /** The path of a PUT that has passed although its copy counted as outdated. */
 export const SAVED = "e";
 /** Starts a receipt without fields, which shows the state of a call that was not applied. */

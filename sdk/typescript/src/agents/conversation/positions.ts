@@ -9,8 +9,10 @@ import {
   oldestByEpoch,
   PositionHeader,
 } from "../../request/position-header.js";
-import { Actions, urlOf } from "../../request/remembered.js";
+import { Actions } from "../../request/actions.js";
+import { urlOf } from "../../request/remembered.js";
 import {
+  CHANGED,
   DIRECT_VERSION,
   fieldsOf,
   OLDEST,
@@ -97,6 +99,8 @@ export class Positions {
   readonly #versions = new Map<string, string>();
   readonly #writers = new Map<string, string>();
   readonly #actions = new Actions();
+  /** The resource that a read of each path has named. */
+  readonly #resources = new Map<string, string>();
   readonly #moved = new Map<string, string>();
 
   /** `moved` has the new origins of services, whose receipts can name the old ones. */
@@ -110,17 +114,35 @@ export class Positions {
   apply(receipts: Iterable<string>): void {
     for (const [kind, ...fields] of [...receipts].map(fieldsOf)) {
       const [job, service, value] = fields;
-      if (kind === POSITION) this.#add(...fields);
+      if (kind === POSITION) this.#addRead(...fields);
       else if (kind === DIRECT_VERSION) this.#versions.set(fields.slice(0, 2).join(), value);
       else if (kind === WRITTEN) this.#actions.noteWrite(urlOf("", fields[0]));
-      else if (kind === READ || kind === SAVED)
-        this.#actions.noteRead(urlOf("", fields[kind === READ ? 1 : 0]));
+      else if (kind === CHANGED) this.#noteChanges(...fields);
+      else if (kind === READ) this.#noteCopy(fields[1], fields[0]);
+      else if (kind === SAVED) this.#noteCopy(fields[0]);
       // A chat that copied these from job to job would never get past an old change.
       else if (kind === OLDEST && job === this.#job) this.#add(service, value);
       else if (kind === WRITER && !job) this.#loseWriter();
       // Two jobs can continue the same messages, and neither sees the writes of the other.
       else if (kind === WRITER && job === this.#job) this.#writers.set(this.#current(service), value);
     }
+  }
+
+  #addRead(service: string, position: string, resource: string): void {
+    this.#add(service, position, resource);
+    // A hold repeats earlier reads without their service.
+    if (service !== NO_SERVICE && resource) this.#actions.noteShown("", [resource]);
+  }
+
+  #noteChanges(path: string, subject: string, changed: string): void {
+    this.#actions.noteChanges(urlOf("", path), { subject, changed: changed.split("=").filter(Boolean) }, false);
+  }
+
+  #noteCopy(path: string, resource?: string): void {
+    const url = urlOf("", path);
+    if (resource !== undefined) this.#resources.set(url, resource);
+    this.#actions.noteRead(url);
+    this.#actions.noteShown(url, []);
   }
 
   #loseWriter(): void {
@@ -171,6 +193,11 @@ export class Positions {
   /** Returns whether the conversation has written below a path since it last read it. */
   isOutdated(path: string): boolean {
     return this.#actions.isOutdated(urlOf("", path));
+  }
+
+  /** Returns the resources that the conversation has changed since it read its copy of a path. */
+  outdatedResources(path: string): string[] {
+    return this.#actions.outdatedResources(urlOf("", path), this.#resources.get(urlOf("", path)));
   }
 
   ofNewEpochs(positions: string[]): string[] {

@@ -1,5 +1,6 @@
 /** Finds out whether the write of a tool is done although its response was lost. */
 import { StepError } from "../../common/errors.js";
+import { storedResponses } from "../../job/responses.js";
 import type { StepCall } from "../../job/step.js";
 import { causes } from "../common/calls.js";
 import type { Writing } from "./requests.js";
@@ -31,7 +32,15 @@ export class ToolRun<T> {
   async #confirm(step: StepCall): Promise<boolean> {
     if (!this.writing.isGuarded) return false;
     // A failed lookup must not replace the tool's own error.
-    return step.confirmLostWrite().catch(() => false);
+    const isDone = await step.confirmLostWrite().catch(() => false);
+    if (isDone) await this.#noteChanges(step).catch(() => undefined);
+    return isDone;
+  }
+
+  async #noteChanges({ recorder, name }: StepCall): Promise<void> {
+    const entries = recorder.known.all().filter((entry) => entry.name === name);
+    for (const response of (await storedResponses(recorder, entries)).values())
+      if (response) this.writing.latest?.noteChanges(response);
   }
 
   /** Runs a named step's function again, and takes its result if the target has replayed the write. */

@@ -1,16 +1,17 @@
 /** Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that. */
-import { Stale, warnOnce } from "../../common/errors.js";
+import { Stale } from "../../common/errors.js";
 import { targetOf } from "../../job/events.js";
 import type { Observer, Resend } from "../../job/observer.js";
+import { changesIn } from "../../request/actions.js";
 import { describeChanges } from "../../request/changes.js";
 import { isSuccess, problemOf, resourcesToRead } from "../../request/evidence.js";
 import type { Prepared } from "../../request/prepare.js";
 import { REDIRECTS } from "../../request/redirects.js";
 import { type PositionConflict, readsBeforeAsking } from "../checks/conflicts.js";
 import { type Failure, isFinal, isOutage, kindOf } from "../common/failures.js";
-import { PositionHeader, READ_POSITION } from "../../request/position-header.js";
+import { FOREIGN, PositionHeader, READ_POSITION } from "../../request/position-header.js";
 import { generalReceipts, NO_SERVICE, readReceipts, serviceOf } from "../conversation/positions.js";
-import { ADVANCE, GONE, READ, receiptOf, SAVED, TOOL, WRITTEN } from "../common/receipts.js";
+import { ADVANCE, CHANGED, GONE, READ, receiptOf, SAVED, TOOL, WRITTEN } from "../common/receipts.js";
 import { routes } from "./routes.js";
 import * as texts from "./texts.js";
 import { oldest, subjectsAt, tag, type Versions } from "../conversation/versions.js";
@@ -198,6 +199,8 @@ class Write {
   readonly #path: string;
   /** Whether the write's copy may be older than the conversation's own action, which it would undo. */
   readonly #isNewWriter: boolean;
+  /** The resources for which that is known. */
+  readonly #outdated: string[];
   #positions = new PositionHeader();
   #precondition: Precondition = { state: "unnamed" };
 
@@ -214,6 +217,7 @@ class Write {
     this.#ownPositions = positionsIn(this.#headers);
     this.#path = parseUrl(request.url).pathname;
     this.#isNewWriter = request.init.method === "PUT" && call.positions.seen.isOutdated(this.#path);
+    this.#outdated = request.init.method === "PUT" ? call.positions.seen.outdatedResources(this.#path) : [];
   }
 
   get subjects(): string[] {
@@ -224,12 +228,27 @@ class Write {
     this.#addPositions();
     if (this.#headers.has("If-None-Match")) return;
 
-    const path = pathOf(this.request.url);
-    const [fetched, read] = [this.call.fetched.get(path), this.call.versions.versionOf(path)];
-    if (fetched && read && this.#own === `"${fetched}"`) this.#require(path, read);
+    const source = this.#sourceOfOwnEtag();
+    if (source) return this.#require(source, this.call.versions.versionOf(source) ?? NO_VERSION);
+    if (!this.isGateway && !this.#own) return this.#addExpectedVersion();
+
     // Without this header, the tool's own ETag or the gateway's pin would get the write past the 428.
-    else if (this.isGateway || this.#own) this.#headers.set(WANT_RESOURCE, "true");
-    else this.#addExpectedVersion();
+    this.#headers.set(WANT_RESOURCE, "true");
+    // A route with positions ignores that header, and takes an ETag without a position for a read.
+    if (!this.isGateway && this.#positions.isEmpty) this.#headers.set(READ_POSITION, FOREIGN);
+  }
+
+  /** Returns the path at which the tool has fetched its ETag from a plain upstream. */
+  #sourceOfOwnEtag(): string | undefined {
+    const fetched = [...this.call.fetched].filter(([, etag]) => etag && this.#own === `"${etag}"`);
+    const sources = fetched.map(([path]) => path);
+    return sources.find((path) => path === pathOf(this.request.url)) ?? sources.at(-1);
+  }
+
+  /** Takes note of the resources that the write has changed, from its response or a stored copy. */
+  noteChanges(response: Response): void {
+    const { subject, changed } = changesIn(response);
+    if (changed) this.call.advance([receiptOf(CHANGED, this.#path, subject, changed.join("="))]);
   }
 
   readsBeforeAsking(own: string): string[] | undefined {
@@ -252,7 +271,8 @@ class Write {
   /** Returns whether the write has any. */
   #addPositions(isWholeOrigin = false): boolean {
     const chosen = this.call.positions.choose(this.#service, this.step, this.#ownPositions, isWholeOrigin);
-    this.#positions = this.#isNewWriter ? chosen.header.withWriter("") : chosen.header;
+    const header = chosen.header.withOutdated(this.#outdated);
+    this.#positions = this.#isNewWriter ? header.withWriter("") : header;
     if (!chosen.header.isEmpty) chosen.receipts.push(receiptOf(WRITTEN, this.#path));
     this.call.advance(chosen.receipts);
 
@@ -272,15 +292,12 @@ class Write {
   #chooseVersion(resource: string): boolean {
     this.#precondition = { state: "unread", resource };
     this.#headers.delete(WANT_RESOURCE);
+    if (this.#positions.isEmpty) this.#headers.delete(READ_POSITION);
     const read = this.call.versions.versionOf(resource);
     if (read) this.#require(resource, oldest([read, numberIn(this.#own) ?? read])!);
-    else if (this.#own)
-      warnOnce(
-        `the tool "${this.call.tool}" sends its own ETag, which can hide an edit that the model has not seen ` +
-          "and is no longer needed",
-        "remove it, and let a tool in `reads` read the resource with guardFetch or gatewayFetch",
-      );
-    return Boolean(read ?? this.#own);
+    // The model has not seen the version that its tool has fetched.
+    else this.isOverruled = this.#own !== "";
+    return read !== undefined;
   }
 
   /** Returns whether a rejection has shown what the write must send, and the request now has that. */
@@ -326,7 +343,8 @@ class Write {
     this.advice = this.conflict = undefined;
     this.hasSucceeded = isSuccess(response);
     if (this.hasSucceeded) {
-      if (this.#isNewWriter) this.call.advance([receiptOf(SAVED, this.#path)]);
+      this.noteChanges(response);
+      if (this.#isNewWriter || this.#outdated.length > 0) this.call.advance([receiptOf(SAVED, this.#path)]);
       const after = versionIn(response);
       if (version && after && (named ?? resource) === resource)
         this.call.advance([receiptOf(ADVANCE, resource, version, after)]);
@@ -337,9 +355,10 @@ class Write {
     const resources = await resourcesToRead(response);
     if (resources.length > 0) {
       this.resource = resources[0];
-      this.advice = texts.conflict(status, resources);
+      const isUnread = this.#headers.get(READ_POSITION) === FOREIGN;
+      this.advice = texts.conflict(isUnread ? 428 : status, resources);
       this.conflict = { resources, unreadService: this.#positions.isEmpty ? this.#service : undefined };
-      this.isOverruled ||= !this.#ownPositions.isEmpty;
+      this.isOverruled ||= isUnread || !this.#ownPositions.isEmpty;
     } else if (kind === "unread") {
       const path = pathOf(this.request.url);
       this.resource = ((await problemOf(response)).resource as string | undefined) ?? this.resource ?? path;

@@ -134,7 +134,7 @@ export class Steps {
     writing.isGuarded = isGuarded;
     const parts = new Parts(this.worker, begin, writing, record);
 
-    const tool = new ToolRun(writing, () => resultOf(work, isGuarded));
+    const tool = new ToolRun(writing, () => resultOf(work, writing));
     const observedWork = async () => {
       const step = stepCalls.getStore()!;
       step.runInner = (...inner) => parts.run(step, ...inner);
@@ -346,13 +346,14 @@ export class Steps {
   }
 }
 
-async function resultOf(work: () => unknown, isGuarded: boolean): Promise<Result> {
+async function resultOf(work: () => unknown, writing: Writing): Promise<Result> {
   try {
     const output = await work();
     return output instanceof Notice ? { notice: output.text } : { output };
   } catch (error) {
-    if (error instanceof AlreadyWritten && isGuarded) return withoutResult();
-    throw error;
+    if (!(error instanceof AlreadyWritten && writing.isGuarded)) throw error;
+    if (error.response) writing.latest?.noteChanges(error.response);
+    return withoutResult();
   }
 }
 

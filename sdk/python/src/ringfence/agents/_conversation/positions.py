@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from ..._request.actions import Actions
 from ..._request.position_header import (
     MAX_DIRECT_READS,
     PositionHeader,
@@ -11,9 +12,10 @@ from ..._request.position_header import (
     foreign_to,
     oldest_by_epoch,
 )
-from ..._request.remembered import Actions, url_of
+from ..._request.remembered import url_of
 from .._common.calls import short_hash
 from .._common.receipts import (
+    CHANGED,
     DIRECT_VERSION,
     OLDEST,
     POSITION,
@@ -100,6 +102,8 @@ class Positions:
         """The versions of direct reads, by position and resource."""
         self._writers: dict[str, str] = {}
         self._actions = Actions()
+        self._resources: dict[str, str] = {}
+        """The resource that a read of each path has named."""
         self.has_lost_writer = False
         """Whether a hold has shown writes that came after the conversation's reads."""
         self.apply(receipts)
@@ -108,12 +112,21 @@ class Positions:
         for kind, *fields in map(fields_of, receipts):
             if kind == POSITION:
                 self._add(*fields)
+                # A hold repeats earlier reads without their service.
+                if fields[0] != NO_SERVICE and fields[2:]:
+                    self._actions.note_shown("", fields[2:])
             elif kind == DIRECT_VERSION:
                 self._versions[fields[0], fields[1]] = fields[2]
             elif kind == WRITTEN:
                 self._actions.note_write(url_of("", fields[0]))
-            elif kind in (READ, SAVED):
-                self._actions.note_read(url_of("", fields[1 if kind == READ else 0]))
+            elif kind == CHANGED:
+                changed = list(filter(None, fields[2].split("=")))
+                self._actions.note_changes(url_of("", fields[0]), fields[1], changed, is_save=False)
+            elif kind == READ:
+                self._resources[url_of("", fields[1])] = fields[0]
+                self._note_copy(fields[1])
+            elif kind == SAVED:
+                self._note_copy(fields[0])
             # A chat that copied these from job to job would never get past an old change.
             elif kind == OLDEST and fields[0] == self._job:
                 self._add(*fields[1:])
@@ -123,6 +136,10 @@ class Positions:
             # Two jobs can continue the same messages, and neither sees the writes of the other.
             elif kind == WRITER and fields[0] == self._job:
                 self._writers[self._current(fields[1])] = fields[2]
+
+    def _note_copy(self, path: str) -> None:
+        self._actions.note_read(url_of("", path))
+        self._actions.note_shown(url_of("", path), ())
 
     def _current(self, service: str) -> str:
         return self._moved.get(service, service)
@@ -157,6 +174,10 @@ class Positions:
     def is_outdated(self, path: str) -> bool:
         """Return whether the conversation has written below a path since it last read it."""
         return self._actions.is_outdated(url_of("", path))
+
+    def outdated_resources(self, path: str) -> list[str]:
+        """Return the resources that the conversation has changed since it read its copy of a path."""
+        return self._actions.outdated_resources(url_of("", path), self._resources.get(url_of("", path)))
 
     def of_new_epochs(self, positions: Iterable[str]) -> list[str]:
         return [each for each in positions if epoch_of(each) not in self._oldest]

@@ -60,9 +60,13 @@ class ToolRun:
             return True
         await step.note_failure(self._session)
         # A failed lookup must not replace the tool's own exception.
+        is_done = False
         with suppress(Error):
-            return (await step.settle(self._session)).outcome == "done"
-        return False
+            entry = await step.settle(self._session)
+            is_done = entry.outcome == "done"
+            if is_done and (stored := (await step.job.responses(self._session, [entry])).get(entry.number)):
+                write.note_changes(stored)
+        return is_done
 
     async def _resend(self, step: Step, request: Any) -> bool:
         """Return whether another copy of an unanswered write has succeeded."""

@@ -5,14 +5,14 @@ from dataclasses import replace
 from typing import Any, Literal, NamedTuple
 from urllib.parse import urlsplit
 
-from ..._common.log import log, warn_once
+from ..._common.log import log
 from ..._job.lookup import origin_of
 from ..._job.observer import Observer, Resend
 from ..._lease.step_context import current_step
 from ..._request.changes import describe_changes
-from ..._request.position_header import PositionHeader
+from ..._request.position_header import FOREIGN, PositionHeader
 from ..._request.redirects import is_redirect
-from ..._request.responses import READ_POSITION, field_of, is_success, resources_to_read
+from ..._request.responses import READ_POSITION, changes_in, field_of, is_success, resources_to_read
 from ...errors import Stale
 from .._checks.conflicts import PositionConflict, reads_before_asking
 from .._checks.write_positions import WritePositions
@@ -226,6 +226,8 @@ class Write:
         self._path = urlsplit(str(request.url)).path
         self._is_new_writer = request.method == "PUT" and call.positions.seen.is_outdated(self._path)
         """Whether the write's copy may be older than the conversation's own action, which it would undo."""
+        self._outdated = call.positions.seen.outdated_resources(self._path) if request.method == "PUT" else []
+        """The resources for which that is known."""
 
     @property
     def subjects(self) -> tuple[str, ...]:
@@ -236,17 +238,24 @@ class Write:
         if "If-None-Match" in request.headers:
             return
 
-        call, path = self._call, _path_of(request)
-        fetched, read = call.fetched.get(path), call.versions.version_of(path)
-        if fetched and read and self._own == f'"{fetched}"':
-            self._require(request, path, read)
+        call = self._call
+        if source := self._source_of_own_etag(_path_of(request)):
+            self._require(request, source, call.versions.version_of(source) or NO_VERSION)
         # Without this header, the tool's own ETag or the gateway's pin would get the write past the 428.
         elif self.is_gateway or self._own:
             request.headers[WANT_RESOURCE] = "true"
+            # A route with positions ignores that header, and takes an ETag without a position for a read.
+            if not (self.is_gateway or self._positions.general):
+                request.headers[READ_POSITION] = FOREIGN
         elif resource := ROUTES.expected_resource(self.target, call.versions.recent_resources()):
             self._choose_version(request, resource)
             self._precondition = self._precondition._replace(state="expected")
             request.headers.update({RESOURCE: resource, WANT_RESOURCE: "true"})
+
+    def _source_of_own_etag(self, path: str) -> str | None:
+        """Return the path at which the tool has fetched its ETag from a plain upstream."""
+        sources = [each for each, etag in self._call.fetched.items() if etag and self._own == f'"{etag}"']
+        return path if path in sources else next(reversed(sources), None)
 
     def reads_before_asking(self, own: str) -> tuple[str, ...]:
         if not (self.conflict and self.failure.status):
@@ -263,6 +272,7 @@ class Write:
         )
         if self._positions.general:
             receipts.append(receipt_of(_receipts.WRITTEN, self._path))
+            self._positions = replace(self._positions, outdated=self._outdated)
         if self._is_new_writer:
             self._positions = replace(self._positions, writer="")
         self._call.advance(receipts)
@@ -283,18 +293,16 @@ class Write:
     def _choose_version(self, request: Any, resource: str) -> bool:
         """Return whether the write has a version with which to resend it."""
         request.headers.pop(WANT_RESOURCE, None)
+        if not self._positions.general:
+            request.headers.pop(READ_POSITION, None)
         if read := self._call.versions.version_of(resource):
             self._require(request, resource, oldest([read, _number_in(self._own) or read]))
             return True
 
+        # The model has not seen the version that its tool has fetched.
         self._precondition = _Precondition("unread", resource)
-        if self._own:
-            warn_once(
-                f"the tool {self._call.tool!r} sends its own ETag, which can hide an edit that the model has "
-                "not seen and is no longer needed; remove it, and let a tool in `reads` read the resource "
-                "with GuardAuth or GatewayAuth"
-            )
-        return bool(self._own)
+        self.is_overruled = bool(self._own)
+        return False
 
     def _correct(self, request: Any, response: Any) -> bool:
         """Return whether a rejection has shown what the write must send, and the request now has that."""
@@ -327,6 +335,12 @@ class Write:
             return self._add_positions(request, is_whole_origin=True)
         return False
 
+    def note_changes(self, response: Any) -> None:
+        """Take note of the resources that the write has changed, from its response or a stored copy."""
+        subject, changed = changes_in(response)
+        if changed is not None:
+            self._call.advance([receipt_of(_receipts.CHANGED, self._path, subject, "=".join(changed))])
+
     def receive(self, request: Any, response: Any) -> bool:
         status, named, call = response.status_code, response.headers.get(RESOURCE), self._call
         call.has_met_outage = is_outage(status)
@@ -342,7 +356,8 @@ class Write:
         self.advice = self.conflict = None
         self.has_succeeded = is_success(response)
         if self.has_succeeded:
-            if self._is_new_writer:
+            self.note_changes(response)
+            if self._is_new_writer or self._outdated:
                 call.advance([receipt_of(_receipts.SAVED, self._path)])
             after = _version_in(response)
             if version and after and named in (None, resource):
@@ -351,9 +366,10 @@ class Write:
 
         kind = kind_of(response, self.is_gateway)
         if resources := resources_to_read(response):
-            self.resource, self.advice = resources[0], texts.conflict(status, resources)
+            is_unread = request.headers.get(READ_POSITION) == FOREIGN
+            self.resource, self.advice = resources[0], texts.conflict(428 if is_unread else status, resources)
             self.conflict = PositionConflict(resources, None if self._positions.general else self._service)
-            self.is_overruled |= bool(self._own_positions.positions)
+            self.is_overruled |= is_unread or bool(self._own_positions.positions)
         elif kind == UNREAD:
             self.resource = str(field_of(response, "resource") or self.resource or _path_of(request))
             self.advice = texts.unread(self.resource, call.versions.tools_of(_path_of(request)))

@@ -130,9 +130,11 @@ class Steps:
             try:
                 with setting(OBSERVER, writing):
                     await tool.run(step)
-            except AlreadyWritten:
+            except AlreadyWritten as error:
                 if not guarded:
                     raise
+                if writing.latest and error.response:
+                    writing.latest.note_changes(error.response)
                 tool.value = _texts.NO_RESULT
             finally:
                 await parts.join(session)
