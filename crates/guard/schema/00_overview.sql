@@ -34,7 +34,7 @@
 --  27. Who changed which column
 --  28. Rows that a write has only read
 --  29. The changes in a receipt
---  30. The effect routes of the Rust guard
+--  30. Effect routes
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

@@ -156,7 +156,9 @@ CREATE TABLE ringfence.history (
     first_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
     last_start_unix_ms bigint NOT NULL DEFAULT 1000 * date_part('epoch', pg_postmaster_start_time()),
     -- Names this database in read positions. Its restored copies and its replicas have the same ID.
-    database_id text COLLATE "C" NOT NULL DEFAULT left(gen_random_uuid()::text, 4)
+    database_id text COLLATE "C" NOT NULL DEFAULT left(gen_random_uuid()::text, 4),
+    -- The routes that have committed twice in one request while they did not declare `atomic`. See section 23.
+    repeated_commits text[] NOT NULL DEFAULT '{}'
 );
 INSERT INTO ringfence.history (has_several_clusters) SELECT count(*) > 1 FROM ringfence.lives;
 

@@ -117,7 +117,9 @@ BEGIN
                 IF other.state IN ('running', 'unknown') THEN
                     RETURN ringfence.unresolved(other, now_unix_ms);
                 END IF;
-                IF other.account <> attempt->>'account' THEN
+                IF other.principal = ringfence.personal_principal() THEN
+                    RETURN ringfence.repeated_effect(other, now_unix_ms);
+                ELSIF other.account <> attempt->>'account' THEN
                     RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
                 END IF;
                 -- Its response is reused for as long as it is stored, whatever the retention.
@@ -150,6 +152,10 @@ BEGIN
             RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('compensation', true, 'detail',
                 'this key belongs to the compensation of a saga, which is no longer supported; check the resource, '
                 'undo the step with a write under a new key, and resolve the saga'));
+        END IF;
+
+        IF attempt->>'undecided_route' = ANY (past.repeated_commits) THEN
+            RETURN ringfence.lack_of_atomic(attempt->>'undecided_route');
         END IF;
 
         -- Is the write approved, if it needs to be?

@@ -140,7 +140,7 @@ BEGIN
     END IF;
 
     IF attempt->'check_tables' = 'true' THEN
-        state := state || jsonb_build_object('counters', ringfence.table_counters());
+        state := state || jsonb_build_object('counters', ringfence.table_counters(), 'shapes', ringfence.remember_shapes());
     END IF;
 
     ignored := set_config('ringfence.has_rules', CASE WHEN ringfence.row_rules(attempt) IS NULL THEN '' ELSE 'on' END, true) IS NULL;
@@ -658,6 +658,8 @@ BEGIN
     IF ringfence.is_continued(attempt) THEN
         -- Nothing that has happened since the handler's last commit can reject that, or advance its ETag.
         IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+            -- That list lacks a dropped table.
+            PERFORM ringfence.check_shapes(nullif(current_setting('ringfence.write', true), '')::jsonb);
             PERFORM ringfence.end_write();
             RETURN current_setting('ringfence.earlier')::jsonb->'result';
         END IF;
@@ -730,7 +732,7 @@ BEGIN
         -- The write has changed only children, whose parent may be hidden.
         ELSE is_changed AND present.stored_name IS NOT NULL END;
     IF has_existed THEN
-        PERFORM ringfence.reject(ringfence.stale_version(subject,
+        PERFORM ringfence.reject_changed_subject(attempt, ringfence.stale_version(subject,
             (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer, attempt));
     END IF;
 END $$;
@@ -768,10 +770,10 @@ BEGIN
     -- An external effect has happened by now, so it is rejected only if it may have overwritten something.
     IF committed <> admitted AND NOT is_checked AND (own_weight > 0 OR attempt->>'deadline_ms' IS NULL) THEN
         IF attempt->>'expected_versions' IS NULL THEN
-            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('resource', subject,
+            PERFORM ringfence.reject_changed_subject(attempt, ringfence.refusal('busy', jsonb_build_object('resource', subject,
                 'detail', format('%s changed during the request; retry with the same key', subject))));
         END IF;
-        PERFORM ringfence.reject(ringfence.stale_version(subject,
+        PERFORM ringfence.reject_changed_subject(attempt, ringfence.stale_version(subject,
             CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END, attempt));
     END IF;
 
@@ -782,6 +784,20 @@ BEGIN
         is_present := present.row_count > 0 OR added > 0 OR (is_present AND added = 0);
     END IF;
     RETURN jsonb_build_object('protected', true, 'version', CASE WHEN is_present THEN admitted + own_weight END, 'unchanged', own_weight = 0);
+END $$;
+
+-- Raises the rejection of a write whose subject has changed since its admission. If its transaction has written to no protected table, the
+-- handler may have made that change through a driver that the guard cannot mark. With `wrote_nothing`, the guard then calls `record_unknown`.
+CREATE FUNCTION ringfence.reject_changed_subject(attempt jsonb, verdict jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    -- An effect and a write that has committed have a record already.
+    IF attempt->>'deadline_ms' IS NULL AND NOT ringfence.is_continued(attempt) AND attempt->'preview' IS DISTINCT FROM 'true'
+        AND NOT EXISTS (SELECT FROM ringfence.written_tables() AS written JOIN pg_trigger ON tgrelid = written.oid
+            WHERE ringfence.is_row_trigger(tgname, tgtype))
+    THEN
+        verdict := verdict || '{"wrote_nothing": true}';
+    END IF;
+    PERFORM ringfence.reject(verdict);
 END $$;
 
 -- Ends the current write, and returns to the enclosing one if there is one.

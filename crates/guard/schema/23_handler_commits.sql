@@ -6,6 +6,9 @@
 -- Meanwhile the record is `running` with `without_answer = 'partial'`. That holds back a retry with the same key, but no other write, so
 -- a crash does not block the resource. An external effect keeps the record of its claim.
 --
+-- A rejection after the first commit leaves half a write, and only the route's owner knows whether savepoints would be safe instead. So the
+-- attempts of a route that has not declared `atomic` name it in `undecided_route`. Once it has committed twice, `judge` admits no new one.
+--
 -- A later transaction has these settings besides those of section 10:
 --   ringfence.continued_key   The idempotency key, until the write has ended.
 --   ringfence.earlier         JSON: the result of the last `prepare_commit`.
@@ -145,6 +148,7 @@ DECLARE
     claims jsonb := ringfence.expand_grant(attempt->'grant');
     superseded_by jsonb;
 BEGIN
+    PERFORM ringfence.note_repeated_commits(attempt->>'undecided_route');
     IF earlier->'is_closed' = 'true' THEN
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
             'the handler changes rows after its first commit, which the approved summary could not show; ask the service''s owner to '
@@ -171,6 +175,24 @@ BEGIN
             format('%s changed between two commits of the write', attempt->>'resource'))));
     END IF;
 END $$;
+
+-- Records that a route commits twice. A guard also calls this for a person's request, and after a rejection has undone the call in `recheck`.
+-- It never waits, and returns false if another transaction was in the way.
+CREATE FUNCTION ringfence.note_repeated_commits(route text) RETURNS boolean LANGUAGE plpgsql STRICT AS $$
+BEGIN
+    PERFORM FROM ringfence.history WHERE is_only_row AND route <> ALL (repeated_commits) FOR UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        UPDATE ringfence.history SET repeated_commits = repeated_commits || route WHERE is_only_row;
+    END IF;
+    RETURN (SELECT route = ANY (repeated_commits) FROM ringfence.history WHERE is_only_row);
+END $$;
+
+CREATE FUNCTION ringfence.lack_of_atomic(route text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+        'the route %s commits more than once, so a rejection could leave half a write, and nothing was done; the service''s owner must set '
+        'its option `atomic`: to true, which undoes all its commits together, or to false, which keeps them real. True is wrong if the '
+        'handler has an effect outside the database, such as a payment or a mail', route)))
+$$;
 
 -- Allows the last transaction of a continued write to commit. `finish` calls it.
 CREATE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$

@@ -1,11 +1,14 @@
--- 30. The effect routes of the Rust guard
+-- 30. Effect routes
 --
--- The handler runs as an ordinary protected write, with all of its checks. `claim_effect` then turns the write's record into the claim of
--- an external effect, which commits together with the handler's rows. After the call to the provider, a second transaction saves the
--- outcome between `resume_effect` and `settle_effect`, and ends with `finish`.
+-- In Rust, an agent's handler runs as an ordinary protected write, with all of its checks. `claim_effect` then turns the write's record into
+-- the claim of an external effect, which commits together with the handler's rows. After the call to the provider, a second transaction
+-- saves the outcome between `resume_effect` and `settle_effect`, and ends with `finish`.
 --
 -- A retry must not run the handler again, so `operations.continuation` has what the second transaction needs: the guard's own members,
 -- the `subject`, the `writer`, and the `result` of the first `settle`.
+--
+-- In every guard, a person's effect runs between `claim_personal_effect` and `end_personal_effect`. If it has an idempotency key or a
+-- business key, it gets a record in `operations`, which blocks agents and is resolved as theirs are.
 
 -- Checks the current write, and stores its claim. Raises a rejection.
 CREATE FUNCTION ringfence.claim_effect(of_continuation jsonb, of_deadline_unix_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
@@ -101,11 +104,96 @@ BEGIN
     -- An agent holds this lock from its admission until its claim has committed.
     PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0));
     IF EXISTS (SELECT FROM ringfence.operations
-        WHERE subject IN (resource, continuation->>'subject') AND state IN ('running', 'unknown') AND without_answer IS NULL)
+        WHERE subject IN (resource, continuation->>'subject') AND state IN ('running', 'unknown') AND without_answer IS NULL
+            AND principal <> ringfence.personal_principal())
     THEN
         PERFORM ringfence.reject(ringfence.refusal('operation_in_progress', jsonb_build_object('resource', subject, 'detail', format(
             'an agent''s external effect on %s has no outcome yet, so nothing was done; retry later, or ask the service''s owner to '
             'resolve it', subject))));
     END IF;
     PERFORM ringfence.append_change(subject);
+END $$;
+
+-- The principal of people's records. No grant has it, because a target cannot acquire a lease.
+CREATE FUNCTION ringfence.personal_principal() RETURNS text LANGUAGE sql IMMUTABLE AS $$ SELECT 'target:people'::text $$;
+
+-- Admits a person's effect, and returns a verdict. A `permitted` one is the argument of `end_personal_effect`, and has an `attempt` if the
+-- effect has a record. Raises the rejection of `admit_personal_effect`.
+--
+-- `effect` has `tenant`, `resource`, `action`, `deadline_ms`, `retention_ms`, and if known `cluster`, `key` and `business_key`. Its `request`
+-- is a digest that includes the caller's credentials. Only an equal request gets the stored response, so that no other person can read it.
+CREATE FUNCTION ringfence.claim_personal_effect(effect jsonb) RETURNS jsonb LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
+DECLARE
+    of_tenant text := effect->>'tenant';
+    of_resource text := coalesce((ringfence.find_rows(effect->>'resource', needs_count => false)).stored_name, effect->>'resource');
+    -- A guard serves people before it has reached its cluster.
+    of_cluster text := coalesce(effect->>'cluster', (SELECT min(cluster) FROM ringfence.lives HAVING count(*) = 1), '');
+    clusters text[] := ARRAY[of_cluster, ''] || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant));
+    verdict jsonb := jsonb_build_object('verdict', 'permitted', 'resource', of_resource);
+    now_unix_ms bigint := ringfence.now_of(effect);
+    attempt jsonb;
+    known ringfence.operations;
+BEGIN
+    IF coalesce(nullif(effect->>'key', ''), effect->>'business_key') IS NULL THEN
+        PERFORM ringfence.admit_personal_effect(of_resource);
+        RETURN verdict;
+    END IF;
+
+    -- All people share one principal, so a key counts only for one resource and action. The run, lease and fence are placeholders.
+    attempt := jsonb_build_object('resource', of_resource, 'action', effect->'action', 'business_key', effect->'business_key',
+        'key', encode(sha256(convert_to(concat_ws(' ', of_resource, effect->>'action',
+            coalesce(nullif(effect->>'key', ''), gen_random_uuid()::text)), 'UTF8')), 'hex'),
+        'fingerprint', 'sha256:' || encode(sha256(convert_to(ringfence.command_key() || (effect->>'request'), 'UTF8')), 'hex'),
+        'deadline_ms', effect->'deadline_ms', 'deadline_unix_ms', now_unix_ms + (effect->>'deadline_ms')::bigint,
+        'now_unix_ms', effect->'now_unix_ms', 'grant', jsonb_build_object('iss', of_cluster, 'tenant', of_tenant,
+            'principal', ringfence.personal_principal(), 'sub', 'run_' || repeat('0', 26), 'lease', 'lse_' || repeat('0', 26), 'fence', 1));
+    LOOP
+        SELECT * INTO known FROM ringfence.operations
+        WHERE cluster = ANY (clusters) AND tenant = of_tenant AND principal = ringfence.personal_principal() AND key = attempt->>'key';
+        IF NOT FOUND THEN
+            SELECT * INTO known FROM ringfence.operations
+            WHERE cluster = ANY (clusters) AND tenant = of_tenant AND resource = of_resource AND action = effect->>'action'
+                AND business_key = effect->>'business_key' AND outcome = 'created' AND state <> 'failed';
+        END IF;
+        EXIT WHEN FOUND;
+
+        PERFORM ringfence.admit_personal_effect(of_resource);
+        IF ringfence.claim(attempt, 1, attempt, now_unix_ms) THEN
+            RETURN verdict || jsonb_build_object('attempt', attempt);
+        END IF;
+        -- A concurrent request has just committed the same key. Check again, to report its outcome.
+    END LOOP;
+
+    verdict := CASE WHEN known.fingerprint = attempt->>'fingerprint' THEN ringfence.told(known,
+        CASE WHEN known.key = attempt->>'key' THEN 'replayed' ELSE 'reused' END, (effect->>'retention_ms')::bigint, now_unix_ms) END;
+    RETURN CASE WHEN verdict->>'verdict' = 'done' THEN verdict ELSE ringfence.repeated_effect(known, now_unix_ms) END;
+END $$;
+
+-- Returns the rejection of a request that has the key of an earlier operation, but does not get its response.
+CREATE FUNCTION ringfence.repeated_effect(known ringfence.operations, now_unix_ms bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal(
+        CASE state WHEN 'running' THEN 'operation_in_progress' WHEN 'unknown' THEN 'outcome_unknown' ELSE 'fingerprint_conflict' END,
+        jsonb_build_object('resource', known.resource, 'detail', format('an operation on %s with the same key %s', known.resource, CASE state
+            WHEN 'running' THEN 'is in progress, so this request did nothing; retry later'
+            WHEN 'unknown' THEN 'has an unknown outcome, so this request did nothing; ask the service''s owner to resolve it'
+            ELSE 'has already run, so this request did nothing; read the resource to see its result' END)))
+    FROM ringfence.state_at(known, now_unix_ms) AS state
+$$;
+
+-- Ends a person's effect. A 4xx means that nothing has happened, and frees its keys. After a 5xx, or without a status, the outcome is unknown.
+-- A null body means that the response is not stored.
+CREATE FUNCTION ringfence.end_personal_effect(verdict jsonb, of_status integer, of_headers jsonb, of_body bytea) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := verdict->'attempt';
+    subject text := (ringfence.find_rows(verdict->>'resource', needs_count => false)).stored_name;
+BEGIN
+    IF of_status BETWEEN 400 AND 499 THEN
+        PERFORM ringfence.free(attempt) WHERE attempt IS NOT NULL;
+        RETURN;
+    END IF;
+
+    PERFORM ringfence.finish(attempt, CASE WHEN of_status < 400 AND of_body IS NOT NULL THEN of_status END, of_headers, of_body,
+        CASE WHEN of_status < 400 THEN 'succeeded' ELSE 'unknown' END) WHERE attempt IS NOT NULL;
+    -- An agent that has read the resource during the call has not seen the effect either.
+    PERFORM ringfence.append_change(subject) WHERE subject IS NOT NULL;
 END $$;

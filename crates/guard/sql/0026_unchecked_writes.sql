@@ -1,9 +1,675 @@
 -- Notices more of the writes and restores that could lose an edit. `../schema/` explains the tables and functions.
 
+ALTER TABLE ringfence.history ADD COLUMN repeated_commits text[] NOT NULL DEFAULT '{}';
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
+
+DROP FUNCTION ringfence.is_truncated;
+
+CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_principal text := claims->>'principal';
+    of_key text := attempt->>'key';
+    of_resource text := attempt->>'resource';
+    is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
+    has_summary boolean := attempt->'summary' = 'true';
+    retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
+    superseded_by jsonb;
+    now_unix_ms bigint;
+    verdict jsonb;
+    rejection jsonb;
+    protection jsonb;
+    same_key ringfence.operations;
+    other ringfence.operations;
+    past ringfence.history;
+    ignored boolean;
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
+    END IF;
+    superseded_by := ringfence.see(claims, is_external OR coalesce((attempt->>'alone')::boolean, false));
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
+    SELECT * INTO past FROM ringfence.history WHERE is_only_row;
+    IF past.timeline IS NOT NULL AND past.timeline <> ringfence.timeline() THEN
+        PERFORM ringfence.notice_failover();
+        SELECT * INTO past FROM ringfence.history WHERE is_only_row;
+    END IF;
+    now_unix_ms := ringfence.now_of(attempt);
+    LOOP
+        SELECT * INTO same_key FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key FOR UPDATE;
+        IF same_key.key IS NOT NULL THEN
+            verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
+            IF verdict IS NOT NULL THEN
+                RETURN verdict;
+            END IF;
+        ELSIF past.has_several_clusters THEN
+            verdict := ringfence.key_in_other_cluster(attempt, retention_ms, now_unix_ms);
+            IF verdict IS NOT NULL THEN
+                RETURN verdict;
+            END IF;
+        END IF;
+
+        verdict := ringfence.cover(attempt);
+        IF verdict->>'verdict' = 'refused' THEN
+            RETURN verdict;
+        END IF;
+        IF superseded_by IS NOT NULL THEN
+            RETURN ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by));
+        END IF;
+        IF coalesce(attempt->'leeway_ms', '5000') <> 'null'
+            AND now_unix_ms >= (claims->>'exp')::numeric * 1000 + coalesce((attempt->>'leeway_ms')::bigint, 5000)
+        THEN
+            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease'));
+        END IF;
+
+        IF past.failover_unix_ms IS NOT NULL THEN
+            IF NOT EXISTS (SELECT FROM ringfence.fence_holders
+                WHERE fence = (claims->>'fence')::bigint AND cluster = of_cluster AND tenant = of_tenant)
+            THEN
+                RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true));
+            END IF;
+        END IF;
+
+        IF past.has_several_clusters AND same_key.key IS NULL THEN
+            rejection := ringfence.resource_in_other_cluster(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+        END IF;
+
+        IF attempt->>'business_key' IS NOT NULL THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+                AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
+                AND state <> 'failed' AND (principal, key) <> (of_principal, of_key);
+            IF other.key IS NOT NULL THEN
+                IF other.state IN ('running', 'unknown') THEN
+                    RETURN ringfence.unresolved(other, now_unix_ms);
+                END IF;
+                IF other.principal = ringfence.personal_principal() THEN
+                    RETURN ringfence.repeated_effect(other, now_unix_ms);
+                ELSIF other.account <> attempt->>'account' THEN
+                    RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
+                END IF;
+                verdict := ringfence.told(other, 'reused', 9000000000000000, now_unix_ms);
+                IF verdict->>'verdict' = 'done' THEN
+                    PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, other);
+                END IF;
+                RETURN verdict;
+            END IF;
+        END IF;
+
+        IF EXISTS (SELECT FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+        THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+                AND state IN ('running', 'unknown') AND without_answer IS NULL AND (principal, key) <> (of_principal, of_key)
+            LIMIT 1;
+            IF other.key IS NOT NULL THEN
+                RETURN ringfence.unresolved(other, now_unix_ms);
+            END IF;
+        END IF;
+
+        IF right(of_key, 5) = '.undo' AND of_key ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$' THEN
+            RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('compensation', true, 'detail',
+                'this key belongs to the compensation of a saga, which is no longer supported; check the resource, '
+                'undo the step with a write under a new key, and resolve the saga'));
+        END IF;
+
+        IF attempt->>'undecided_route' = ANY (past.repeated_commits) THEN
+            RETURN ringfence.lack_of_atomic(attempt->>'undecided_route');
+        END IF;
+
+        IF has_summary THEN
+            IF is_external OR attempt->'compare' IS DISTINCT FROM 'true' OR NOT past.has_protected_tables THEN
+                RAISE 'a summary needs compare and a protected table, and cannot undo an external effect; call ringfence.protect, or remove summary'
+                    USING ERRCODE = 'RF500';
+            END IF;
+            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', attempt #> '{approval,operation}'));
+        ELSIF ringfence.binds_resources(attempt) THEN
+            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_build_object('needs_approval', true, 'approval', attempt #> '{approval,operation}');
+        ELSIF (verdict->>'needs_approval')::boolean THEN
+            rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
+            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables
+                AND (attempt->'compare' = 'true' OR (is_external AND attempt->'check_positions' = 'true'))
+            THEN
+                protection := ringfence.compare_reads(attempt);
+                IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
+                    RETURN protection;
+                END IF;
+            END IF;
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
+        END IF;
+
+        IF past.has_protected_tables THEN
+            protection := CASE WHEN has_summary AND attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)
+                THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
+            IF protection->>'verdict' = 'refused' THEN
+                IF same_key.key IS NOT NULL AND protection ? 'detail' THEN
+                    protection := protection || jsonb_build_object('detail', (protection->>'detail')
+                        || '. An earlier request with this key may have had its effect, so keep the key when you send it again');
+                END IF;
+                RETURN protection;
+            END IF;
+            IF is_external AND attempt @> '{"compare": true, "grant": {"judges_rows": true}}' THEN
+                rejection := ringfence.check_rules_before_effect(attempt, protection);
+                IF rejection IS NOT NULL THEN
+                    RETURN rejection;
+                END IF;
+            END IF;
+            verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection
+                ELSE protection - '{protected, version, subject, families, sum}'::text[] END;
+        END IF;
+
+        verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,
+            'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
+        IF past.version_floor > 0 THEN
+            verdict := verdict || jsonb_build_object('version_floor', past.version_floor);
+        END IF;
+        IF (CASE WHEN attempt ? 'record_deferred' THEN true
+            ELSE ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) END)
+        THEN
+            ignored := set_config('ringfence.admitted',
+                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
+            IF past.has_protected_tables THEN
+                ignored := ringfence.resume(attempt, protection);
+            END IF;
+            IF has_summary THEN
+                PERFORM ringfence.begin_summary(verdict->'needs_approval' = 'true');
+            END IF;
+            RETURN verdict;
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.database_identity() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    database_oid text := (SELECT oid FROM pg_database WHERE datname = current_database());
+BEGIN
+    RETURN concat(database_oid, '/', (pg_control_system()).system_identifier);
+EXCEPTION WHEN OTHERS THEN
+    RETURN database_oid;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE WHEN NOT pg_is_in_recovery()
+        THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '/', ringfence.database_identity(), '@',
+            (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
+    depth integer := 0;
+    writer text := verdict->>'writer';
+    lock_timeout_ms text := set_config('ringfence.lock_timeout', ringfence.yield_timeout_ms(), true);
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
+        IF current_setting('ringfence.summary', true) = 'on' AND attempt->'summary' IS DISTINCT FROM 'true' THEN
+            PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+                'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
+                'ask the service''s owner to declare both alike', attempt->>'resource'))));
+        END IF;
+        depth := current_setting('ringfence.depth')::integer + 1;
+        state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name));
+        writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
+    ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+
+    IF attempt->'check_tables' = 'true' THEN
+        state := state || jsonb_build_object('counters', ringfence.table_counters(), 'shapes', ringfence.remember_shapes());
+    END IF;
+
+    ignored := set_config('ringfence.has_rules', CASE WHEN ringfence.row_rules(attempt) IS NULL THEN '' ELSE 'on' END, true) IS NULL;
+    ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
+        set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
+        set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
+        set_config('ringfence.run', attempt #>> '{grant,sub}', true),
+        set_config('ringfence.open_key', attempt->>'key', true), set_config('ringfence.writer', coalesce(writer, ''), true),
+        set_config('ringfence.summary', '', true), set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
+
+    IF verdict->'protected' = 'true' OR ringfence.checks_positions(attempt) THEN
+        ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
+    END IF;
+    RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    state jsonb;
+    result jsonb := '{"protected": false, "version": null}';
+    created text;
+    has_summary boolean := current_setting('ringfence.summary', true) = 'on';
+    ignored boolean;
+BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+            PERFORM ringfence.check_shapes(nullif(current_setting('ringfence.write', true), '')::jsonb);
+            PERFORM ringfence.end_write();
+            RETURN current_setting('ringfence.earlier')::jsonb->'result';
+        END IF;
+        PERFORM ringfence.recheck(attempt);
+    END IF;
+    IF has_summary THEN
+        PERFORM ringfence.run_deferred();
+    ELSIF attempt->'check_tables' = 'true' AND current_setting('ringfence.depth', true) = '0' THEN
+        ignored := ringfence.run_deferred(only_triggers => true) IS NULL;
+    END IF;
+    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
+    IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        ignored := ringfence.check_changes() IS NULL;
+    END IF;
+    state := ringfence.current_write();
+    IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN
+        RAISE 'the write with the key % is not the current one; end nested writes first', attempt->>'key' USING ERRCODE = 'RF500';
+    END IF;
+    ignored := ringfence.check_tables(state) IS NULL;
+
+    IF state #> '{attempt,compare}' = 'true' THEN
+        IF state #> '{attempt,expected_versions}' = '[]' THEN
+            PERFORM ringfence.check_absence(state->'attempt');
+        END IF;
+        IF state #> '{verdict,protected}' = 'true' THEN
+            result := ringfence.final_version(state->'attempt', state->'verdict');
+        ELSIF current_setting('ringfence.subject_state') <> '' OR ringfence.earlier_weight() > 0 THEN
+            result := jsonb_build_object('protected', true, 'version', ringfence.own_version(current_setting('ringfence.subject')));
+        END IF;
+
+        IF state ? 'created' AND result->>'version' IS NULL THEN
+            SELECT min(name COLLATE "C") INTO created FROM jsonb_object_keys(state->'created') AS name;
+            IF NOT EXISTS (SELECT FROM jsonb_object_keys(state->'created') AS name WHERE NOT starts_with(name || '/', created || '/')) THEN
+                result := jsonb_build_object('protected', true, 'version', ringfence.own_version(created), 'created', created);
+            END IF;
+        END IF;
+    END IF;
+
+    IF has_summary THEN
+        PERFORM ringfence.reject(ringfence.check_summary(state));
+        PERFORM ringfence.end_summary(is_settled => true);
+    END IF;
+    result := result || jsonb_build_object('written', ringfence.written(state));
+    ignored := ringfence.end_write() IS NULL;
+    RETURN result;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_absence(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    subject text := current_setting('ringfence.subject');
+    is_changed boolean := current_setting('ringfence.subject_state') <> '';
+    present record := ringfence.find_rows(subject);
+    added bigint := ringfence.rows_added_to_subject(present.numbers);
+    has_existed boolean;
+BEGIN
+    has_existed := CASE
+        WHEN ringfence.earlier_weight() > 0 OR (NOT is_changed AND ringfence.is_continued(attempt)) THEN false
+        WHEN NOT is_changed AND attempt->>'deadline_ms' IS NOT NULL THEN false
+        WHEN present.stored_name <> subject THEN false
+        WHEN present.row_count > coalesce(added, 0) THEN true
+        WHEN added IS NOT NULL THEN added <= 0
+        ELSE is_changed AND present.stored_name IS NOT NULL END;
+    IF has_existed THEN
+        PERFORM ringfence.reject_changed_subject(attempt, ringfence.stale_version(subject,
+            (ringfence.sum_changes(subject, (ringfence.tables_of(subject)).families)).version - is_changed::integer, attempt));
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.final_version(attempt jsonb, verdict jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    subject text := current_setting('ringfence.subject');
+    own_weight integer := (current_setting('ringfence.subject_state') <> '')::integer + ringfence.earlier_weight();
+    families text[] := coalesce(translate(verdict->>'families', '[]', '{}')::text[], (ringfence.tables_of(subject)).families);
+    committed bigint := (ringfence.sum_changes(subject, families)).version - own_weight;
+    admitted bigint := coalesce((verdict->>'sum')::bigint, (verdict->>'version')::bigint, committed);
+    is_present boolean := verdict->>'version' IS NOT NULL;
+    present record;
+    added bigint;
+    is_checked boolean := own_weight > 0 AND attempt->>'expected_versions' IS NULL AND ringfence.checks_positions(attempt);
+BEGIN
+    IF ringfence.is_continued(attempt) THEN
+        is_present := ringfence.earlier_commit() #>> '{result,version}' IS NOT NULL AND ringfence.earlier_commit() #> '{result,created}' IS NULL;
+        IF current_setting('ringfence.subject_state') = '' THEN
+            committed := admitted;
+        END IF;
+    END IF;
+
+    IF committed <> admitted AND NOT is_checked AND (own_weight > 0 OR attempt->>'deadline_ms' IS NULL) THEN
+        IF attempt->>'expected_versions' IS NULL THEN
+            PERFORM ringfence.reject_changed_subject(attempt, ringfence.refusal('busy', jsonb_build_object('resource', subject,
+                'detail', format('%s changed during the request; retry with the same key', subject))));
+        END IF;
+        PERFORM ringfence.reject_changed_subject(attempt, ringfence.stale_version(subject,
+            CASE WHEN own_weight > 0 OR (ringfence.find_rows(subject, needs_count => false)).stored_name IS NOT NULL THEN committed END, attempt));
+    END IF;
+
+    IF current_setting('ringfence.subject_state') = 'resized' THEN
+        present := ringfence.find_rows(subject, needs_count => false);
+        added := coalesce(ringfence.rows_added_to_subject(present.numbers), 0);
+        is_present := present.row_count > 0 OR added > 0 OR (is_present AND added = 0);
+    END IF;
+    RETURN jsonb_build_object('protected', true, 'version', CASE WHEN is_present THEN admitted + own_weight END, 'unchanged', own_weight = 0);
+END $$;
+
+CREATE FUNCTION ringfence.reject_changed_subject(attempt jsonb, verdict jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF attempt->>'deadline_ms' IS NULL AND NOT ringfence.is_continued(attempt) AND attempt->'preview' IS DISTINCT FROM 'true'
+        AND NOT EXISTS (SELECT FROM ringfence.written_tables() AS written JOIN pg_trigger ON tgrelid = written.oid
+            WHERE ringfence.is_row_trigger(tgname, tgtype))
+    THEN
+        verdict := verdict || '{"wrote_nothing": true}';
+    END IF;
+    PERFORM ringfence.reject(verdict);
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 26 $$;
 
+CREATE FUNCTION ringfence.folded_name(of_name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.reject_secret_key(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+    secret text := (
+        SELECT min(attname::text) FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+        WHERE attrelid = relation AND attname = ANY (columns) AND typcategory IN ('S', 'U')
+            AND (ringfence.is_secret_key(relation, columns, attname) OR ringfence.is_secret_key(relation, columns, singular || attname)
+                OR (attname = 'key' AND ringfence.is_secret_key(relation, columns, singular))));
+BEGIN
+    IF secret IS NOT NULL THEN
+        RAISE 'cannot protect %: the column % has the name of a credential, which rejections would reveal to agents; '
+            'use another unique column in the template', relation, secret USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.reject_table_of_secrets(relation regclass, columns text[]) RETURNS void LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    singular text := (SELECT regexp_replace(lower(relname), 's$', '') FROM pg_class WHERE oid = relation);
+BEGIN
+    IF (singular ~ '^((auth|login|user|web)_?)?session$' OR ringfence.is_secret_key(relation, columns, singular))
+        AND ringfence.is_parent(relation, columns)
+        AND EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+            WHERE attrelid = relation AND attname = ANY (columns) AND typcategory = 'S')
+    THEN
+        RAISE 'cannot protect %: its key may be a credential, which rejections would reveal to agents; list the table in exclude, '
+            'and if the key is public, call ringfence.protect for it', relation USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.recheck(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    earlier jsonb := current_setting('ringfence.earlier');
+    claims jsonb := ringfence.expand_grant(attempt->'grant');
+    superseded_by jsonb;
+BEGIN
+    PERFORM ringfence.note_repeated_commits(attempt->>'undecided_route');
+    IF earlier->'is_closed' = 'true' THEN
+        PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail',
+            'the handler changes rows after its first commit, which the approved summary could not show; ask the service''s owner to '
+            'declare the route `atomic`')));
+    END IF;
+    IF attempt->>'deadline_ms' IS NOT NULL THEN
+        RETURN;
+    END IF;
+
+    superseded_by := ringfence.see(claims, coalesce((attempt->>'alone')::boolean, false));
+    PERFORM ringfence.reject(ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by)))
+    WHERE superseded_by IS NOT NULL;
+
+    IF attempt->'compare' = 'true' THEN
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || current_setting('ringfence.subject'), 0));
+        RETURN;
+    END IF;
+
+    PERFORM pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', claims->>'tenant', attempt->>'resource'), 0));
+    IF ringfence.latest_change(attempt) IS DISTINCT FROM earlier->>'latest' THEN
+        PERFORM ringfence.reject(ringfence.refusal('stale_version', jsonb_build_object('resource', attempt->'resource', 'detail',
+            format('%s changed between two commits of the write', attempt->>'resource'))));
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.note_repeated_commits(route text) RETURNS boolean LANGUAGE plpgsql STRICT AS $$
+BEGIN
+    PERFORM FROM ringfence.history WHERE is_only_row AND route <> ALL (repeated_commits) FOR UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        UPDATE ringfence.history SET repeated_commits = repeated_commits || route WHERE is_only_row;
+    END IF;
+    RETURN (SELECT route = ANY (repeated_commits) FROM ringfence.history WHERE is_only_row);
+END $$;
+
+CREATE FUNCTION ringfence.table_shapes() RETURNS jsonb LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
+BEGIN
+    RETURN (
+        WITH RECURSIVE tree (id, member, depth) AS (
+            SELECT oid, oid, 0 FROM pg_class
+            WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' AND relnamespace <> 'ringfence'::regnamespace
+                AND (ringfence.replaced_rows('pg_namespace'::regclass) > 0 OR oid = ANY (ARRAY(SELECT relation FROM pg_locks
+                    WHERE locktype = 'relation' AND pid = pg_backend_pid() AND mode = 'AccessExclusiveLock')))
+            UNION ALL
+            SELECT id, inhparent, depth + 1 FROM tree JOIN pg_inherits ON inhrelid = member JOIN pg_class ON oid = member WHERE relispartition),
+        named AS (
+            SELECT id, array_agg(format('%I.%I', nspname, relname) ORDER BY depth) AS names,
+                bool_or(EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e')) AS is_of_extension
+            FROM tree JOIN pg_class ON pg_class.oid = member JOIN pg_namespace ON pg_namespace.oid = relnamespace GROUP BY id)
+        SELECT jsonb_object_agg(id, jsonb_build_object('tree', names,
+            'is_protected', EXISTS (SELECT FROM pg_trigger WHERE tgrelid = id AND ringfence.is_row_trigger(tgname, tgtype)),
+            'shape', jsonb_build_object('name', names[1], 'file', relfilenode, 'parents', ARRAY(SELECT inhparent FROM pg_inherits WHERE inhrelid = id),
+                'columns', (SELECT jsonb_object_agg(attname, attnum) FROM pg_attribute WHERE attrelid = id AND NOT attisdropped))))
+        FROM named JOIN pg_class ON oid = id WHERE NOT is_of_extension);
+END $$;
+
+CREATE FUNCTION ringfence.remember_shapes() RETURNS refcursor LANGUAGE plpgsql AS $$
+DECLARE
+    shapes refcursor;
+BEGIN
+    OPEN shapes SCROLL FOR SELECT ringfence.table_shapes();
+    RETURN shapes;
+END $$;
+
+CREATE FUNCTION ringfence.check_shapes(state jsonb) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    shapes refcursor := state->>'shapes';
+    earlier jsonb;
+    present jsonb;
+    replaced jsonb;
+BEGIN
+    IF shapes IS NULL OR (current_setting('track_counts')::boolean
+        AND ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
+            + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) = 0)
+    THEN
+        RETURN;
+    END IF;
+
+    FETCH FIRST FROM shapes INTO earlier;
+    IF earlier IS NULL THEN
+        RETURN;
+    END IF;
+    present := ringfence.table_shapes();
+    SELECT value INTO replaced FROM jsonb_each(earlier)
+    WHERE (present->key->'shape' @> (value->'shape')) IS NOT TRUE
+        AND (value->'is_protected' = 'true' OR NOT EXISTS (SELECT FROM ringfence.excluded_tables WHERE value->'tree' ? table_name));
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+        'the write truncates, drops or alters %s, so it could overwrite an edit; the service''s owner must do that outside a guarded route'
+        || CASE WHEN replaced->'is_protected' = 'true' THEN '' ELSE ', or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked' END,
+        replaced->'tree'->>-1))));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.check_tables(state jsonb) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    counts_rows boolean := current_setting('track_counts');
+    written pg_class;
+    name text;
+    ignored boolean;
+BEGIN
+    IF NOT state ? 'counters' THEN
+        RETURN;
+    END IF;
+    ignored := ringfence.check_shapes(state) IS NULL;
+
+    FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
+        CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
+        CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0);
+        CONTINUE WHEN EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
+            WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables)
+                OR EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
+
+        name := ringfence.name_of(coalesce(pg_partition_root(written.oid), written.oid));
+        IF NOT counts_rows THEN
+            RAISE 'the guard cannot tell how the write changes %, which is not protected; turn track_counts on, or protect or exclude that table',
+                name USING ERRCODE = 'RF500';
+        END IF;
+        PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+            'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
+            'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.admit_personal_effect(of_resource text) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+    subject text := (ringfence.find_rows(of_resource, needs_count => false)).stored_name;
+BEGIN
+    IF subject IS NULL THEN
+        RETURN;
+    END IF;
+
+    PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0));
+    IF EXISTS (SELECT FROM ringfence.operations
+        WHERE subject IN (resource, continuation->>'subject') AND state IN ('running', 'unknown') AND without_answer IS NULL
+            AND principal <> ringfence.personal_principal())
+    THEN
+        PERFORM ringfence.reject(ringfence.refusal('operation_in_progress', jsonb_build_object('resource', subject, 'detail', format(
+            'an agent''s external effect on %s has no outcome yet, so nothing was done; retry later, or ask the service''s owner to '
+            'resolve it', subject))));
+    END IF;
+    PERFORM ringfence.append_change(subject);
+END $$;
+
+CREATE FUNCTION ringfence.personal_principal() RETURNS text LANGUAGE sql IMMUTABLE AS $$ SELECT 'target:people'::text $$;
+
+CREATE FUNCTION ringfence.claim_personal_effect(effect jsonb) RETURNS jsonb LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
+DECLARE
+    of_tenant text := effect->>'tenant';
+    of_resource text := coalesce((ringfence.find_rows(effect->>'resource', needs_count => false)).stored_name, effect->>'resource');
+    of_cluster text := coalesce(effect->>'cluster', (SELECT min(cluster) FROM ringfence.lives HAVING count(*) = 1), '');
+    clusters text[] := ARRAY[of_cluster, ''] || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant));
+    verdict jsonb := jsonb_build_object('verdict', 'permitted', 'resource', of_resource);
+    now_unix_ms bigint := ringfence.now_of(effect);
+    attempt jsonb;
+    known ringfence.operations;
+BEGIN
+    IF coalesce(nullif(effect->>'key', ''), effect->>'business_key') IS NULL THEN
+        PERFORM ringfence.admit_personal_effect(of_resource);
+        RETURN verdict;
+    END IF;
+
+    attempt := jsonb_build_object('resource', of_resource, 'action', effect->'action', 'business_key', effect->'business_key',
+        'key', encode(sha256(convert_to(concat_ws(' ', of_resource, effect->>'action',
+            coalesce(nullif(effect->>'key', ''), gen_random_uuid()::text)), 'UTF8')), 'hex'),
+        'fingerprint', 'sha256:' || encode(sha256(convert_to(ringfence.command_key() || (effect->>'request'), 'UTF8')), 'hex'),
+        'deadline_ms', effect->'deadline_ms', 'deadline_unix_ms', now_unix_ms + (effect->>'deadline_ms')::bigint,
+        'now_unix_ms', effect->'now_unix_ms', 'grant', jsonb_build_object('iss', of_cluster, 'tenant', of_tenant,
+            'principal', ringfence.personal_principal(), 'sub', 'run_' || repeat('0', 26), 'lease', 'lse_' || repeat('0', 26), 'fence', 1));
+    LOOP
+        SELECT * INTO known FROM ringfence.operations
+        WHERE cluster = ANY (clusters) AND tenant = of_tenant AND principal = ringfence.personal_principal() AND key = attempt->>'key';
+        IF NOT FOUND THEN
+            SELECT * INTO known FROM ringfence.operations
+            WHERE cluster = ANY (clusters) AND tenant = of_tenant AND resource = of_resource AND action = effect->>'action'
+                AND business_key = effect->>'business_key' AND outcome = 'created' AND state <> 'failed';
+        END IF;
+        EXIT WHEN FOUND;
+
+        PERFORM ringfence.admit_personal_effect(of_resource);
+        IF ringfence.claim(attempt, 1, attempt, now_unix_ms) THEN
+            RETURN verdict || jsonb_build_object('attempt', attempt);
+        END IF;
+    END LOOP;
+
+    verdict := CASE WHEN known.fingerprint = attempt->>'fingerprint' THEN ringfence.told(known,
+        CASE WHEN known.key = attempt->>'key' THEN 'replayed' ELSE 'reused' END, (effect->>'retention_ms')::bigint, now_unix_ms) END;
+    RETURN CASE WHEN verdict->>'verdict' = 'done' THEN verdict ELSE ringfence.repeated_effect(known, now_unix_ms) END;
+END $$;
+
+CREATE FUNCTION ringfence.end_personal_effect(verdict jsonb, of_status integer, of_headers jsonb, of_body bytea) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := verdict->'attempt';
+    subject text := (ringfence.find_rows(verdict->>'resource', needs_count => false)).stored_name;
+BEGIN
+    IF of_status BETWEEN 400 AND 499 THEN
+        PERFORM ringfence.free(attempt) WHERE attempt IS NOT NULL;
+        RETURN;
+    END IF;
+
+    PERFORM ringfence.finish(attempt, CASE WHEN of_status < 400 AND of_body IS NOT NULL THEN of_status END, of_headers, of_body,
+        CASE WHEN of_status < 400 THEN 'succeeded' ELSE 'unknown' END) WHERE attempt IS NOT NULL;
+    PERFORM ringfence.append_change(subject) WHERE subject IS NOT NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT folded ~ ('(password([12]|again|confirm|confirmation|digest|repeat|salt)?|passwd|passphrase|secret|token(digest)?|'
+            '(access|api|private|secret|session)key|(apikey|passwd|password|pwd?|secret|token)hash)$')
+        AND folded !~ ('(backward|clientrequest|continuation|continue|cursor|delta|fencing|forward|idempotency|next|page|pagination|paging|'
+            'prev|previous|resume|skip|start|starting|sync)token$')
+    FROM ringfence.folded_name(of_name) AS folded
+$$;
+
+CREATE FUNCTION ringfence.lack_of_atomic(route text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+        'the route %s commits more than once, so a rejection could leave half a write, and nothing was done; the service''s owner must set '
+        'its option `atomic`: to true, which undoes all its commits together, or to false, which keeps them real. True is wrong if the '
+        'handler has an effect outside the database, such as a payment or a mail', route)))
+$$;
+
+CREATE FUNCTION ringfence.repeated_effect(known ringfence.operations, now_unix_ms bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal(
+        CASE state WHEN 'running' THEN 'operation_in_progress' WHEN 'unknown' THEN 'outcome_unknown' ELSE 'fingerprint_conflict' END,
+        jsonb_build_object('resource', known.resource, 'detail', format('an operation on %s with the same key %s', known.resource, CASE state
+            WHEN 'running' THEN 'is in progress, so this request did nothing; retry later'
+            WHEN 'unknown' THEN 'has an unknown outcome, so this request did nothing; ask the service''s owner to resolve it'
+            ELSE 'has already run, so this request did nothing; read the resource to see its result' END)))
+    FROM ringfence.state_at(known, now_unix_ms) AS state
+$$;
+
+CREATE FUNCTION ringfence.is_secret_key(of_relation regclass, of_columns text[], of_name text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN NOT ringfence.is_credential_name(of_name) THEN false
+        WHEN folded !~ '(token|hash|digest|salt)$' OR folded ~ '(^|access|api|auth|bearer|invite|refresh|reset|session)token$' THEN true
+        ELSE NOT EXISTS (SELECT FROM ringfence.installed_recorders() WHERE relation = of_relation AND columns @> of_columns) END
+    FROM ringfence.folded_name(of_name) AS folded
+$$;
+
 -- END GENERATED
+
+-- The timeline gets its new form, unless the database may be a copy that the old form could not show. A copy from a template is newer than
+-- its tables. A dump creates all tables before any index, and one that was restored elsewhere has another start time.
+UPDATE ringfence.history SET timeline = replace(timeline, '@', concat('/', ringfence.database_identity(), '@'))
+WHERE timeline ~ '^[^/]*/[^/]*$'
+    AND (SELECT oid FROM pg_database WHERE datname = current_database()) < 'ringfence.history'::regclass::oid
+    AND ('ringfence.lives_pkey'::regclass::oid < 'ringfence.operations'::regclass::oid
+        OR split_part(timeline, '@', 2) = split_part(ringfence.timeline(), '@', 2));
 
 INSERT INTO ringfence.migrations VALUES (26);
