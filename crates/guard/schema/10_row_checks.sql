@@ -645,7 +645,7 @@ END $$;
 
 -- Ends a successful write: checks its changes and compares the version again. Raises a rejection, or returns `protected` and the `version`
 -- for the ETag. `created` names the new resource if the version is not the subject's, and `unchanged` means that it has not advanced.
--- Section 29 describes `written`.
+-- Section 29 describes `written` and `changed`.
 CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -706,7 +706,17 @@ BEGIN
         PERFORM ringfence.end_summary(is_settled => true);
     END IF;
     result := result || jsonb_build_object('written', ringfence.written(state));
+    IF current_setting('ringfence.writer') <> '' THEN
+        result := result || jsonb_build_object('changed', ringfence.changed_header(state, nullif(result->'written', 'null')));
+    END IF;
     ignored := ringfence.end_write() IS NULL;
+
+    -- The caller gets only the response of the enclosing write.
+    IF state ? 'outer' AND result ? 'changed' THEN
+        state := ringfence.current_write();
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{nested_changes}',
+            coalesce(state->'nested_changes', '[]') || (result->>'changed')::jsonb)::text, true);
+    END IF;
     RETURN result;
 END $$;
 
@@ -827,6 +837,9 @@ DECLARE
     result jsonb := ringfence.settle(attempt);
     is_finished boolean;
 BEGIN
+    IF result ? 'changed' THEN
+        headers := headers || jsonb_build_array(ARRAY['ringfence-changed', result->>'changed']);
+    END IF;
     -- A route with its own version column keeps its ETag, whatever else it creates.
     IF result ? 'created' AND made IS NOT NULL THEN
         result := '{"protected": false, "version": null}';

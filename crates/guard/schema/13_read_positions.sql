@@ -16,6 +16,7 @@
 --   RESOURCE=POSITION           From a direct read, which has shown all of the resource.
 --   RESOURCE;VERSION=POSITION   The version of that read. The position ties it to the read and to its epoch.
 --   writer=ID                   The writer whose own changes do not conflict.
+--   RESOURCE;0=POSITION         They do if this is the route's resource, because the caller's copy is older. The position has no meaning.
 --
 -- A position can miss a change that its read has shown, as it does beside many open transactions. A version depends on no snapshot, so a
 -- resource that still has the version of its direct read does not conflict. If the version differs, the position decides.
@@ -284,6 +285,7 @@ DECLARE
     subject text;
     sent record;
     own ringfence.written_resource[];
+    is_outdated boolean;
     database_id text;
     rejection jsonb;
 BEGIN
@@ -328,12 +330,16 @@ BEGIN
         THEN
             RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
         END IF;
+        -- The handler may change other resources again, as each save of an order does with the stock.
+        is_outdated := strpos(',' || translate(attempt->>'positions', E' \t', ''), ',' || subject || ';0=') > 0;
         -- An effect has no later check, so this one also covers a resource that was deleted, and every action.
-        IF (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
+        IF is_outdated OR (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
             FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
                 own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
             END LOOP;
-            rejection := ringfence.lack_of_read(attempt, own);
+            rejection := ringfence.lack_of_read(CASE WHEN is_outdated
+                THEN jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))))
+                ELSE attempt END, own);
         END IF;
     END IF;
 

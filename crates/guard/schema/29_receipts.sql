@@ -5,7 +5,7 @@
 --   change_count    The number of all of them, if `changes` is partial.
 --   change_scopes   Then also scopes that cover all of them.
 --   writer, transaction   Show the cluster which read positions conflict with the changes.
--- If the handler commits, each of its transactions adds its own entries.
+-- If the handler commits, each of its transactions adds its own entries. `changed` is a short form for the caller, if it has a writer ID.
 --
 -- `check_changes` deletes the triggers' notes, so it first keeps their essence as `noted` in `ringfence.write`: the `count` of resources
 -- besides the subject, the `rows` of the first ones, and the `ranges` of all.
@@ -150,4 +150,27 @@ END $$;
 CREATE FUNCTION ringfence.settle_written(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN current_setting('ringfence.open_key', true) = attempt->>'key' THEN ringfence.settle(attempt)->'written' END;
+END $$;
+
+-- Returns `Ringfence-Changed`, a JSON array of the existing resources that the current write has changed. Its caller needs a new read
+-- before it saves a copy of one. `*` ends a partial list. The limit is 1 KiB, because nginx has 4 KiB for all headers of a response.
+CREATE FUNCTION ringfence.changed_header(state jsonb, written jsonb) RETURNS text LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    names jsonb := coalesce(jsonb_path_query_array(written, '$.changes[*] ? (@.kind != "created").resource'), '[]');
+    others jsonb := coalesce(state->'nested_changes', '[]') || coalesce((ringfence.earlier_commit() #>> '{result,changed}')::jsonb, '[]');
+    is_partial boolean := coalesce(written ? 'change_count', false) OR others ? '*';
+BEGIN
+    -- Most writes have one transaction and few changes, and need no query.
+    IF others = '[]' AND NOT is_partial AND ringfence.earlier_commit() IS NULL AND octet_length(names::text) <= 1024 THEN
+        RETURN names::text;
+    END IF;
+
+    RETURN (
+        SELECT coalesce(jsonb_agg(name ORDER BY place) FILTER (WHERE bytes <= 1016), '[]')
+            || CASE WHEN is_partial OR max(bytes) > 1016 THEN '["*"]'::jsonb ELSE '[]' END
+        FROM (
+            SELECT name, min(place) AS place, sum(octet_length(name) + 4) OVER (ORDER BY min(place)) AS bytes
+            FROM jsonb_array_elements_text((names || others) - '*') WITH ORDINALITY AS listed (name, place)
+            WHERE NOT coalesce(written->'changes' @> jsonb_build_array(jsonb_build_object('resource', name, 'kind', 'created')), false)
+            GROUP BY name) AS sized)::text;
 END $$;

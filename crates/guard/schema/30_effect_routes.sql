@@ -88,7 +88,7 @@ BEGIN
     IF current_setting('ringfence.subject_state') = 'resized' THEN
         version := CASE WHEN (ringfence.find_rows(current_setting('ringfence.subject'), needs_count => false)).row_count > 0 THEN version END;
     END IF;
-    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written');
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed');
 END $$;
 
 -- Runs before the handler of a person's effect. It records a change of the resource, so that an agent which has read it earlier does not

@@ -310,7 +310,16 @@ BEGIN
         PERFORM ringfence.end_summary(is_settled => true);
     END IF;
     result := result || jsonb_build_object('written', ringfence.written(state));
+    IF current_setting('ringfence.writer') <> '' THEN
+        result := result || jsonb_build_object('changed', ringfence.changed_header(state, nullif(result->'written', 'null')));
+    END IF;
     ignored := ringfence.end_write() IS NULL;
+
+    IF state ? 'outer' AND result ? 'changed' THEN
+        state := ringfence.current_write();
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{nested_changes}',
+            coalesce(state->'nested_changes', '[]') || (result->>'changed')::jsonb)::text, true);
+    END IF;
     RETURN result;
 END $$;
 
@@ -382,7 +391,116 @@ BEGIN
     PERFORM ringfence.reject(verdict);
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.conclude(
+    attempt jsonb, status integer, headers jsonb, body bytea, made bigint, fields jsonb, is_deferred boolean,
+    reference text DEFAULT NULL, times integer DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    result jsonb := ringfence.settle(attempt);
+    is_finished boolean;
+BEGIN
+    IF result ? 'changed' THEN
+        headers := headers || jsonb_build_array(ARRAY['ringfence-changed', result->>'changed']);
+    END IF;
+    IF result ? 'created' AND made IS NOT NULL THEN
+        result := '{"protected": false, "version": null}';
+    END IF;
+    IF result ? 'created' AND headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))')
+            || jsonb_build_array(ARRAY['ringfence-resource', result->>'created']);
+    END IF;
+    IF result->'protected' = 'true' THEN
+        made := CASE WHEN NOT result ? 'created' THEN (result->>'version')::bigint END;
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
+        IF result->>'version' IS NOT NULL THEN
+            headers := headers || jsonb_build_array(
+                ARRAY['etag', '"' || (result->>'version') || '"'], ARRAY['ringfence-version', result->>'version']);
+        END IF;
+    END IF;
+
+    is_finished := CASE is_deferred
+        WHEN true THEN ringfence.complete(attempt, status, headers, body, 'succeeded', made, fields)
+        WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
+        ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
+    RETURN result || jsonb_build_object('finished', is_finished);
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 26 $$;
+
+CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    is_checked boolean := coalesce(attempt->>'check_positions', 'false') <> 'false';
+    is_effect boolean := is_checked AND attempt->>'deadline_ms' IS NOT NULL;
+    verdict jsonb;
+    subject text;
+    sent record;
+    own ringfence.written_resource[];
+    is_outdated boolean;
+    database_id text;
+    rejection jsonb;
+BEGIN
+    IF is_effect THEN
+        PERFORM ringfence.wait_for_rows(attempt);
+    END IF;
+    verdict := ringfence.compare_version(attempt);
+    subject := verdict->>'subject';
+    IF verdict->>'verdict' = 'refused' THEN
+        RETURN verdict;
+    END IF;
+
+    IF is_effect AND attempt->'compare' IS DISTINCT FROM 'true' THEN
+        is_checked := subject IS NOT NULL AND attempt->>'positions' IS NOT NULL;
+        IF NOT is_checked AND verdict->>'version' IS NOT NULL THEN
+            RAISE 'an external effect on the protected resource % cannot be checked, because the service returns no read positions; '
+                'declare the route `protected`, or set `positions` to false if the effect depends on no read', subject USING ERRCODE = 'RF500';
+        END IF;
+    END IF;
+    IF attempt->>'positions' IS NULL AND NOT is_checked THEN
+        RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
+    END IF;
+    sent := ringfence.parse_positions(attempt->>'positions');
+
+    IF is_checked THEN
+        IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
+            RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
+        END IF;
+        IF NOT sent.is_valid THEN
+            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+                '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
+        END IF;
+        IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
+            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+                format('%s has no version; remove `If-Match`, and send `Ringfence-Read-Position`', attempt->>'resource')));
+        END IF;
+
+        attempt := ringfence.with_match(attempt, verdict, is_admitted => false);
+        IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL
+            AND NOT (attempt ? 'matched' AND sent.general = '{}')
+        THEN
+            RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
+        END IF;
+        is_outdated := strpos(',' || translate(attempt->>'positions', E' \t', ''), ',' || subject || ';0=') > 0;
+        IF is_outdated OR (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
+            FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
+                own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
+            END LOOP;
+            rejection := ringfence.lack_of_read(CASE WHEN is_outdated
+                THEN jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))))
+                ELSE attempt END, own);
+        END IF;
+    END IF;
+
+    rejection := coalesce(rejection, ringfence.check_shared(attempt, is_admitted => false));
+
+    SELECT history.database_id INTO database_id FROM ringfence.history WHERE is_only_row;
+    IF NOT ringfence.is_of_database(sent.general[1], database_id) THEN
+        sent.general := '{}';
+    END IF;
+    sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
+    RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
+        'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
+            subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
 
 CREATE FUNCTION ringfence.folded_name(of_name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
@@ -547,6 +665,38 @@ BEGIN
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
     END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.changed_header(state jsonb, written jsonb) RETURNS text LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    names jsonb := coalesce(jsonb_path_query_array(written, '$.changes[*] ? (@.kind != "created").resource'), '[]');
+    others jsonb := coalesce(state->'nested_changes', '[]') || coalesce((ringfence.earlier_commit() #>> '{result,changed}')::jsonb, '[]');
+    is_partial boolean := coalesce(written ? 'change_count', false) OR others ? '*';
+BEGIN
+    IF others = '[]' AND NOT is_partial AND ringfence.earlier_commit() IS NULL AND octet_length(names::text) <= 1024 THEN
+        RETURN names::text;
+    END IF;
+
+    RETURN (
+        SELECT coalesce(jsonb_agg(name ORDER BY place) FILTER (WHERE bytes <= 1016), '[]')
+            || CASE WHEN is_partial OR max(bytes) > 1016 THEN '["*"]'::jsonb ELSE '[]' END
+        FROM (
+            SELECT name, min(place) AS place, sum(octet_length(name) + 4) OVER (ORDER BY min(place)) AS bytes
+            FROM jsonb_array_elements_text((names || others) - '*') WITH ORDINALITY AS listed (name, place)
+            WHERE NOT coalesce(written->'changes' @> jsonb_build_array(jsonb_build_object('resource', name, 'kind', 'created')), false)
+            GROUP BY name) AS sized)::text;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.settle_effect(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    first_result jsonb := current_setting('ringfence.earlier')::jsonb->'result';
+    result jsonb := ringfence.settle(attempt || '{"deadline_ms": 1, "check_tables": true}');
+    version bigint := (first_result->>'version')::bigint + (current_setting('ringfence.subject_state') <> '')::integer;
+BEGIN
+    IF current_setting('ringfence.subject_state') = 'resized' THEN
+        version := CASE WHEN (ringfence.find_rows(current_setting('ringfence.subject'), needs_count => false)).row_count > 0 THEN version END;
+    END IF;
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed');
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.admit_personal_effect(of_resource text) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
