@@ -132,6 +132,7 @@ def ordinary_writes(prefix: str) -> list[Write]:
         Write(f"{orders}-query?i[][a]=1&i[][b]=2&i[][a]=3&at=10:30&q=a+b%20c&acl"),
         Write(f"{orders}-accept", headers=JSON | {"Accept": "application/vnd.shop.v2+json, */*;q=0.1"}),
         Write(f"{orders}-headers", headers=JSON | {"X-Region": "eu", "X-Undeclared": "dropped"}),
+        Write(f"{orders}-credentials?password=a&github_token=b", '{"password": "c", "password_hash": "d"}'),
         Write(f"{files}-text/a%20b/topic:publish", "line\n", {"Content-Type": "text/plain"}, "PUT"),
         Write(f"/shop/notes/{prefix}-lookup", '{"price": 10.10, "a": 1}'),
         Write(f"/shop/charges/{prefix}-keyed"),

@@ -11,6 +11,7 @@ from harness import REPOSITORY, Api, wait_until
 
 from . import client_frames
 from .clock import SOON_AFTER_S
+from .dumps import as_left_by, restore_dump
 from .releases import PREVIOUS, matrix_since, only
 from .sdks import SDKS, run_worker
 from .state import assert_preserved, stable
@@ -34,17 +35,16 @@ def unexpired(cluster, token, now=None):
 def test_a_guard_keeps_its_fences_and_keys(
     store, cluster, expected, make_service, postgres, tmp_path, release
 ):
-    # A guard replays a response only within its retention period.
-    make_recent = f"SET ended_unix_ms = {int(time.time() * 1000)}"
     if store == "sqlite":
         db = tmp_path / "guard.sqlite"
         db.write_bytes(release.read_bytes("guard.sqlite.xz"))
         with closing(sqlite3.connect(db)) as connection:
-            connection.executescript(f"UPDATE ringfence_operations {make_recent}")
+            # A guard replays a response only within its retention period.
+            connection.executescript(
+                f"UPDATE ringfence_operations SET ended_unix_ms = {int(time.time() * 1000)}"
+            )
     else:
-        db = postgres.create_database()
-        postgres.sql(db, release.read_bytes("guard.sql.xz").decode())
-        postgres.sql(db, f"UPDATE ringfence.operations {make_recent}")
+        db = as_left_by(postgres, release, "guard.sql.xz")
     target, writes = TARGETS[store], release.read_json("guard-writes.json")[store]
     stale, current = (unexpired(cluster, writes[name]["lease"]["grant"]) for name in ("stale", "current"))
     service = make_service(target.example, cluster, db=db)
@@ -73,10 +73,11 @@ def test_a_sled_guard_keeps_its_fences_and_keys(recent, expected, release, clean
 
     SLED.assert_stale(service, stale)
     SLED.assert_replayed(service, current, writes["current"])
-    # The stored grant names no version of the policies, so it must be renewed first.
-    assert SLED.write(service, current).status_code == 503
-    path = f"/v1/leases/{writes['current']['lease']['id']}/renew"
-    current = Api(recent.urls, tokens["holder"]).call("POST", path, {})["grant"]
+    if release.level < 17:
+        # The stored grant names no version of the policies, so it must be renewed first.
+        assert SLED.write(service, current).status_code == 503
+        path = f"/v1/leases/{writes['current']['lease']['id']}/renew"
+        current = Api(recent.urls, tokens["holder"]).call("POST", path, {})["grant"]
     assert SLED.write(service, current).is_success
     SLED.write_under_new_lease(service, Api(recent.urls, tokens["holder"]), writes["current"])
     SLED.assert_stale(service, current)
@@ -84,8 +85,8 @@ def test_a_sled_guard_keeps_its_fences_and_keys(recent, expected, release, clean
 
 @matrix_since("0.1.0")
 def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres, release):
-    target, db, auditor = TARGETS["postgres"], postgres.create_database(), cluster.role("auditor")
-    postgres.sql(db, release.read_bytes("guard.sql.xz").decode())
+    target, auditor = TARGETS["postgres"], cluster.role("auditor")
+    db = restore_dump(postgres, release, "guard.sql.xz")
     make_service(target.example, cluster, "--token", cluster.role("target").token, db=db)
     written = {write["etag"] for write in release.read_json("guard-writes.json")["postgres"].values()}
 

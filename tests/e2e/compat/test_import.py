@@ -11,8 +11,10 @@ from ringfence.fingerprint import fingerprint
 from harness import REPOSITORY, Api
 from harness.api import HTTP
 
-from .releases import PREVIOUS, matrix_since, only
+from .releases import matrix_with, only
 from .sdks import SDKS, run_agent
+
+LAST_WITH_STORES = "0.1.9"
 
 
 def run_import(cluster, token, store):
@@ -37,7 +39,7 @@ def cluster(stored, expected):
     return stored
 
 
-@matrix_since("0.1.1")
+@matrix_with("python-intents.tar.xz")
 @pytest.mark.parametrize("sdk", SDKS)
 def test_imported_slots_replay_in_the_current_sdk(sdk, cluster, token, release, tmp_path):
     store = release.unpack(f"{sdk}-intents.tar.xz", tmp_path) / "store"
@@ -59,7 +61,7 @@ def test_imported_slots_replay_in_the_current_sdk(sdk, cluster, token, release, 
     }
 
 
-@only(PREVIOUS.version)
+@only(LAST_WITH_STORES)
 def test_slots_of_another_cluster_become_unknown_and_a_bad_store_is_reported(make_cluster, release, tmp_path):
     cluster = make_cluster(1)
     orchestrator = cluster.role("orchestrator")
@@ -100,7 +102,7 @@ def import_result(cluster, token, store, slot, command, body):
     assert run_import(cluster, token, store) == {slot: "succeeded"}
 
 
-@only(PREVIOUS.version)
+@only(LAST_WITH_STORES)
 def test_slot_whose_result_is_too_large_for_the_cluster_does_not_run_again(cluster, token, tmp_path):
     command = fingerprint("", "app/large", "export", {"day": 7})
     import_result(cluster, token, tmp_path, "export/7", command, "x" * 300_000)
@@ -115,7 +117,7 @@ def test_slot_whose_result_is_too_large_for_the_cluster_does_not_run_again(clust
             export(7)
 
 
-@only(PREVIOUS.version)
+@only(LAST_WITH_STORES)
 def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(cluster, token, tmp_path):
     command = fingerprint("", "app/enum", "refund", {"order": 7, "reason": "late"})
     import_result(cluster, token, tmp_path, "refund/7-Reason.LATE", command, "stored")
@@ -129,7 +131,7 @@ def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(cluster, t
         assert [refund(order, Reason.LATE) for order in (7, 8)] == ["stored", "new"]
 
 
-@matrix_since("0.1.1")
+@matrix_with("mcp-gateway-intents.tar.xz")
 def test_tasks_of_the_rust_agent_are_listed(opened, token, release, tmp_path):
     notebook = release.unpack("notebook.tar.xz", tmp_path) / "notebook"
     outcomes = run_import(opened, token, notebook)

@@ -7,6 +7,7 @@ import pytest
 from guard.sql.support import claims_of, set_rules
 from harness import wait_until
 
+from .freezes import Freezes, leave_freezes
 from .levels import wait_level_raised
 from .targets import APPROVED, TARGETS, approve_release, assert_statement_admits_write
 from .workload import COMMAND, Workload
@@ -87,10 +88,16 @@ def test_the_cli_exports_and_verifies_the_audit_journal(cli, cluster, workload, 
     cli("auditor", "audit", "export", export)
     cli("auditor", "audit", "verify", export, "--head", head)
     assert workload.lease["id"] in cli("auditor", "audit", "list")
+    decrypt = ("audit", "decrypt", export, "--key-file", cluster.directory / "audit.key")
+    assert workload.lease["id"] in cli("auditor", *decrypt)
 
-    # As the changelog says, only the new CLI can decrypt the records that have new members.
-    decrypt = ("audit", "decrypt", export, "--key-file", cluster.directory / "audit.key", "--output", "json")
-    assert workload.lease["id"] in cluster.cli(*decrypt).stdout
+
+def test_the_cli_lists_and_lifts_freezes(cluster, old):
+    records = leave_freezes(cluster, "frozen")
+    cluster.binaries = old
+    for record in records.values():
+        assert "incident 42" in cluster.cli("doctor", token=record["tokens"]["admin"], check=False).stdout
+        Freezes(cluster, record).resume()
 
 
 def test_the_guard_accepts_an_approval_statement(cluster, workload, old, make_service, postgres):

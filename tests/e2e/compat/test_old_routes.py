@@ -32,6 +32,10 @@ def tenant(binaries, tmp_path_factory):
 def drivers(request, binaries, tmp_path_factory):
     """The driver of one SDK in the release, and the current one."""
     tree, sdk = extract_with_own_sdks(RELEASE, tmp_path_factory.mktemp("release")), request.param
+    # The release's SDK uses callbacks that undici 8 no longer has.
+    (modules := tree / "sdk/typescript/dist/node_modules").mkdir()
+    (modules / "undici").symlink_to(tree / "sdk/typescript/node_modules/undici7")
+
     program, script = SDKS[sdk].command(binaries)
     drivers = tree / "tests/e2e/jobs/drivers"
     released = ["env", f"PYTHONPATH={tree}/sdk/python/src", program, drivers / script.name]

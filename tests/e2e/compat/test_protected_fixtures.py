@@ -1,7 +1,5 @@
 """The tables that a release has protected stay protected after `migrate`, without another `protect`."""
 
-import time
-
 import psycopg
 import pytest
 from ringfence.guard import migrate
@@ -10,6 +8,7 @@ from guard.protected_tables.inventory import PRICE, Inventory
 from guard.protected_tables.support import OK, edit, request, version, write
 from guard.sql.support import judge
 
+from .dumps import as_left_by, restore_dump
 from .releases import matrix_since
 from .state import assert_preserved
 
@@ -21,20 +20,18 @@ def written(release):
 
 @pytest.fixture
 def db(postgres, release):
-    dsn = postgres.create_database()
-    postgres.sql(dsn, release.read_bytes("protected.sql.xz").decode())
-    # A guard replays a response only within its retention period.
-    postgres.sql(dsn, f"UPDATE ringfence.operations SET ended_unix_ms = {int(time.time() * 1000)}")
+    dsn = as_left_by(postgres, release, "protected.sql.xz")
     migrate(dsn)
     with psycopg.connect(dsn, autocommit=True) as db:
         yield db
 
 
 @matrix_since("0.1.5")
-def test_versions_keys_and_checks_are_kept(db, written):
+def test_versions_keys_and_checks_are_kept(db, written, release):
     versions = written["versions"]
-    # Loading the dump has created the partitions of this table again, which counts as a change.
-    versions["event/1"] += 1
+    if release.level < 17:
+        # Loading the dump has created the partitions of this table again, which counts as a change.
+        versions["event/1"] += 1
     db.execute("UPDATE notes SET last_seen = '2024-01-02'")
     assert {resource: version(db, resource) for resource in versions} == versions
     assert judge(db, written["attempt"]) == "done"
@@ -75,6 +72,22 @@ def test_unprotect_removes_the_triggers_of_the_release(db):
     assert db.execute(triggers).fetchall()
     db.execute("SELECT ringfence.unprotect('files')")
     assert not db.execute(triggers).fetchall()
+
+
+@matrix_since("0.2.0")
+def test_a_rejection_names_the_writers_and_columns_of_old_change_records(db, written):
+    old, handler = written["changes"], "UPDATE products SET stock = 4; INSERT INTO visits VALUES ('/')"
+    [changes] = write(db, request(int(old["read_version"]), "product/1"), handler)["changes"]
+    assert_preserved(old["edits"], changes["edits"])
+    assert write(db, request(int(old["current_version"]), "product/1"), handler)["outcome"] == OK
+
+
+@matrix_since("0.2.0")
+def test_a_restore_is_noticed_although_a_migration_follows_it(postgres, release):
+    migrate(dsn := restore_dump(postgres, release, "protected.sql.xz"))
+    with psycopg.connect(dsn, autocommit=True) as db:
+        rejection = write(db, request(version(db)))
+    assert rejection.get("failover"), rejection
 
 
 @matrix_since("0.1.8")

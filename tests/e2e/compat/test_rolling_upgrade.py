@@ -7,6 +7,7 @@ from guard.sql.support import set_rules
 from harness import wait_until
 
 from .client_load import LANGUAGES, RULE, ClientLoad
+from .freezes import Freezes, leave_freezes
 from .levels import levels
 from .releases import PREVIOUS
 from .replication import transfer_leadership
@@ -115,14 +116,17 @@ def test_no_check_is_lost_and_no_write_is_repeated(
 
     wait_progress()
     leave("before", replicas[0])
+    freezes = leave_freezes(cluster, "before")
 
     # Both versions apply each kind of command, under a leader of either version.
     one, two, last = *cluster.followers(), cluster.leader()
     replace(one, binaries)
     leave("old-leader", replicas[0], [History])
+    freezes |= leave_freezes(cluster, "old-leader", one.url)
     transfer_leadership(cluster, one)
     replace(two, binaries)
     leave("new-leader", replicas[0])
+    freezes |= leave_freezes(cluster, "new-leader", last.url)
     assert_nodes_agree(cluster)
 
     # With only new nodes, the hold still permits a rollback.
@@ -137,6 +141,8 @@ def test_no_check_is_lost_and_no_write_is_repeated(
     lift_hold(cluster)
     wait_progress()
     resume("before", replicas[1])
+    for record in freezes.values():
+        Freezes(cluster, record).resume()
     leave("raised", replicas[0])
     resume("raised", replicas[1])
 

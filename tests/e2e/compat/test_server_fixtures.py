@@ -11,10 +11,14 @@ from harness.gateway import MockUpstream
 from harness.selection import first_in_ci
 from operating.data_files.damage import is_compressed
 
-from .levels import HOLD, levels, wait_level_raised
-from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, since
+from .clock import SOON_AFTER_S, backdated
+from .freezes import Freezes
+from .levels import HOLD, MIN_SERVED_LEVEL, levels, wait_level_raised
+from .names import Names
+from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, only, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
+from .stored import unpack_into
 from .webhooks import send_webhooks
 
 
@@ -69,6 +73,8 @@ def test_the_log_replays_to_the_same_state_and_journal(stored, expected, release
     assert_same_state(stored, expected)
     # A raise of the level can move more operations to the archive.
     expected["metrics"].pop("ringfence_archived_operations", None)
+    # A sole node moves its fences past the clock when it starts.
+    assert node.metric("ringfence_fence") >= expected["metrics"].pop("ringfence_fence")
     assert_preserved(expected["metrics"], node.metrics())
     assert_chain_continues(stored, expected["audit_head"])
     assert levels(stored) == {PREVIOUS.level}
@@ -135,6 +141,46 @@ def test_sessions_freezes_and_held_runs_are_kept(recent, release):
         assert_preserved(read["body"], response.json(), read["path"])
 
 
+@matrix_since("0.2.0")
+def test_freezes_stay_in_force_until_they_are_lifted(recent, release):
+    for record in release.read_json("freezes.json.xz").values():
+        Freezes(recent, record).resume()
+
+
+@matrix_since("0.2.0")
+def test_a_worker_token_takes_over_its_job_and_creates_no_run(recent, expected):
+    for tenant in ("snapshot", "default"):
+        worker, orchestrator = (
+            Api(recent.urls, expected["tokens"][tenant][name]) for name in ("worker", "orchestrator")
+        )
+        assert worker.send("POST", "/v1/runs", {"name": "own"}).status_code == 403
+
+        [job] = (each["id"] for each in orchestrator.items("/v1/assignments") if each["job"] == "export")
+        terms = {"strict": True, "queue_attempt": 3, "worker_name": "host-3:4711"}
+        worker.call("POST", f"/v1/assignments/{job}/take", terms)
+        attempts = worker.call("GET", f"/v1/assignments/{job}")["attempts"]
+        assert {each["worker_name"] for each in attempts} == {f"host-{n}:4711" for n in (1, 2, 3)}
+
+
+@matrix_with("permanent-keys.tar.xz")
+@pytest.mark.parametrize("source", first_in_ci("data-directory", "backup"))
+def test_slots_and_job_names_keep_their_principal(unpack_node, source):
+    cluster = unpack_node("permanent-keys.tar.xz")
+    [node] = cluster.nodes
+    node.env |= backdated(SOON_AFTER_S)
+    if source == "backup":
+        shutil.rmtree(node.data_dir)
+        options = ["--config", node.write_config(), "--keep-tokens", "--freeze=false"]
+        cluster.binaries.cli(
+            "cluster", "restore", cluster.directory / "cluster.backup", *options, env=node.env
+        )
+    wait_level_raised(cluster.start())
+
+    names = Names(cluster, json.loads((cluster.directory / "names.json").read_text()))
+    names.use("new")
+    names.resume()
+
+
 @matrix_since("0.1.1")
 def test_a_webhook_continues_after_its_last_event(stored, cleanup):
     receiver = cleanup.enter_context(closing(MockUpstream()))
@@ -189,6 +235,39 @@ def test_a_cluster_is_restored_from(source, stored, expected, tmp_path, release)
     auditor = Api(stored.urls, expected["tokens"]["default"]["auditor"])
     assert_preserved(operations, auditor.call("GET", "/v1/operations")["items"])
     assert stored.run().acquire("app/new")["fence"] > expected["metrics"]["ringfence_fence"]
+    if release.path("freezes.json.xz").exists():
+        for record in release.read_json("freezes.json.xz").values():
+            Freezes(stored, record).assert_restored()
+
+
+@pytest.mark.matrix
+@only("0.1.8")
+@pytest.mark.parametrize("last_node", ["started", "removed"])
+def test_a_cluster_at_a_lower_level_serves_once_every_member_has_reported(
+    last_node, make_cluster, expected, release, tmp_path
+):
+    assert release.level < MIN_SERVED_LEVEL
+    cluster = unpack_into(make_cluster(start=False), release, "node.tar.xz")
+    *first, last = cluster.nodes
+    shutil.rmtree(first[0].data_dir)
+    for node in cluster.nodes:
+        options = ["--config", node.write_config(), "--keep-tokens"]
+        cluster.binaries.cli("cluster", "restore", release.path("cluster.backup"), *options)
+
+    for node in first:
+        node.start().wait_listening()
+    cluster.cli("cluster", "backup", tmp_path / "backup")
+    admin = Api([cluster.leader().url], expected["tokens"]["default"]["admin"])
+    rejected = admin.request("GET", "/v1/policies")
+    assert rejected.status_code == 503 and f"feature level {release.level}" in rejected.text, rejected.text
+    assert [node.get("/readyz").status_code for node in first] == [503, 503]
+
+    if last_node == "started":
+        last.start().wait_ready()
+    else:
+        cluster.cli("cluster", "remove", last.id)
+    wait_level_raised(cluster)
+    assert_preserved(expected["state"]["default"]["policies"], admin.call("GET", "/v1/policies"))
 
 
 @since("0.1.3")

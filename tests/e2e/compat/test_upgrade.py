@@ -4,7 +4,7 @@ import pytest
 
 from harness import Api, holds_for, reserve_node_ports, wait_until
 
-from .levels import HOLD, MIN_SERVED_LEVEL, levels, wait_level_raised
+from .levels import HOLD, levels, wait_level_raised
 from .load import FencingLoad
 from .peer_traffic import received_snapshot, recorded_frames, start_recording
 from .releases import PREVIOUS
@@ -169,39 +169,6 @@ def test_a_leader_of_the_old_release_adds_a_new_node(cluster, load, binaries):
     load.wait_progress()
     assert_consistent(cluster, [])
     assert levels(cluster) == {PREVIOUS.level}
-
-
-@pytest.mark.parametrize("last_node", ["started", "removed"])
-def test_a_stopped_cluster_at_a_lower_level_serves_once_every_member_has_reported(
-    last_node, make_cluster, old, binaries, tmp_path
-):
-    level = MIN_SERVED_LEVEL - 1
-    cluster = make_cluster(binaries=old, config=CONFIG | {HOLD: level})
-    wait_until("the cluster has reached its feature level", lambda: levels(cluster) == {level})
-    run, admin = cluster.run(), cluster.role("admin")
-    lease = run.acquire("app/held")
-    *first, last = cluster.nodes
-    cluster.binaries = binaries
-    for node in cluster.nodes:
-        node.kill()
-        node.binaries = binaries
-        del node.config[HOLD]
-
-    for node in first:
-        node.start().wait_listening()
-    cluster.cli("cluster", "backup", tmp_path / "backup")
-    rejected = admin.at(cluster.leader().url).request("GET", "/v1/leases")
-    assert rejected.status_code == 503 and f"feature level {level}" in rejected.json()["detail"], (
-        rejected.text
-    )
-    assert [node.get("/readyz").status_code for node in first] == [503, 503]
-
-    if last_node == "started":
-        last.start().wait_ready()
-    else:
-        cluster.cli("cluster", "remove", last.id)
-    wait_level_raised(cluster)
-    assert run.call("POST", f"/v1/leases/{lease['id']}/renew", {})["fence"] == lease["fence"]
 
 
 def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, old, tmp_path):

@@ -31,12 +31,7 @@ def files(release: Release, directory: str) -> list[str]:
 def extract_with_own_sdks(release: Release, tree: Path) -> Path:
     """Fill the directory `tree`, build its TypeScript SDK, and return it."""
     _extract(release, tree, TOOLS)
-    sdk = tree / "sdk/typescript"
-    subprocess.run(["node", "build.js"], cwd=sdk, check=True)
-
-    # The release's SDK uses callbacks that undici 8 no longer has.
-    (sdk / "dist/node_modules").mkdir()
-    (sdk / "dist/node_modules/undici").symlink_to(sdk / "node_modules/undici7")
+    subprocess.run(["node", "build.js"], cwd=tree / "sdk/typescript", check=True)
     return tree
 
 

@@ -75,6 +75,9 @@ class Workload:
         self._taken_job()
         self._resolved_job()
         self._pools_and_extensions()
+        self._job_of_a_worker()
+        self._shared_run()
+        self._receipts_with_changes()
         return self
 
     def api(self, actor: str) -> Api:
@@ -287,3 +290,31 @@ class Workload:
         pool = lease_request("app/rival", "app/pool/b")["write_set"]
         lease = self._record("holder", "/v1/leases", lease_request("app/pool/fixed", pool=pool))
         assert lease["chosen"] == "app/pool/b", lease
+
+    def _job_of_a_worker(self) -> None:
+        token = self._record("admin", "/v1/tokens", {"name": "pool-1", "role": "worker"})
+        self.tokens["worker"] = token["secret"]
+        body = {"job": "export", "strict": True, "write_set": lease_request("app/exported")["write_set"]}
+        body |= {"workers": ["pool-1"], "expires_in_ms": HOUR_MS}
+        path = f"/v1/assignments/{self._post('orchestrator', '/v1/assignments', body)['id']}/take"
+        for attempt in (1, 2):
+            terms = {"strict": True, "ttl_ms": HOUR_MS, "queue_attempt": attempt}
+            self._post("worker", path, terms | {"worker_name": f"host-{attempt}:4711"})
+
+    def _shared_run(self) -> None:
+        first = {"name": "checkout", "command": "first", "agent": "reviewer"}
+        run = self._post("orchestrator", "/v1/shared-runs", first)["id"]
+        self._post("orchestrator", "/v1/shared-runs", first | {"command": "concurrent"})
+        self._post("orchestrator", "/v1/shared-runs", first | {"own": run, "has_ended": True})
+
+    def _receipts_with_changes(self) -> None:
+        receipt = {"resource": "app/eu/order", "action": "put", "run": self._holder, "writer": f"{7:032}"}
+        change = {"resource": "app/eu/order", "kind": "edited", "replaced_version": "1", "version": "2"}
+        change_lists = {"columns": ["orders.total"], "inserted": ["lines"], "deleted": ["lines"]}
+        changes = {"changes": [change | change_lists], "change_count": 70, "change_scopes": ["app/eu/**"]}
+        self._post("target", "/v1/audit", receipt | changes | {"stage": "completed", "transaction": "741"})
+
+        edit = {"at": "2024-01-01T00:00:00.000Z", "actor": "ann", "columns": ["orders.total"]}
+        conflict = {"resource": "app/eu/order", "read_version": "2", "current_version": "3", "edits": [edit]}
+        rejection = {"stage": "rejected", "status": 412, "error": "stale_version", "conflicts": [conflict]}
+        self._post("target", "/v1/audit", receipt | rejection)

@@ -15,14 +15,7 @@ from .openapi_compat import breaking_changes
 EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
 # Reported changes that break no supported client, as {glob pattern: reason}.
-ACCEPTED = {
-    "PUT /v1/policies body * .statement: enum changed*": "A statement is signed only after the start.",
-    "* .role*: enum changed*'worker'*": "Only a worker's token has the new role, and it opens no session.",
-    "POST /v1/operations body * .steps: maxItems changed*": "Sagas are gone. An empty list is valid.",
-    "POST /v1/operations body * .command: now required": "Only a saga could omit it.",
-    "POST /v1/assignments body * .strict: now required": "Non-strict assignments are gone.",
-    "POST /v1/assignments body * .strict: const changed*": "Non-strict assignments are gone.",
-}
+ACCEPTED: dict[str, str] = {}
 
 
 def baseline():

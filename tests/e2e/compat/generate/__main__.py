@@ -16,6 +16,7 @@ from . import (
     membership,
     node,
     peers,
+    permanent_keys,
     protected,
     queue,
     rust,
@@ -32,6 +33,7 @@ GROUPS = {
     "compressed": compressed.write,
     "settling": transparent.write_settling,
     "archived-jobs": archived_jobs.write,
+    "permanent-keys": permanent_keys.write,
     "queue": queue.write,
     "protected": protected.write,
     "up": up.write,
@@ -40,8 +42,8 @@ GROUPS = {
     "settings": settings.write,
     "rust": rust.write,
 }
-# This group is large, and an earlier release's file covers its formats while they are unchanged.
-ON_REQUEST = {"compressed"}
+# These groups are large, and an earlier release's files cover their formats while those are unchanged.
+ON_REQUEST = {"compressed", "permanent-keys"}
 
 
 def main() -> None:
@@ -50,7 +52,7 @@ def main() -> None:
     parser.add_argument("source", type=Path, help="the release's source tree, with the TypeScript SDK built")
     parser.add_argument("output", type=Path, help="directory for the fixtures")
     parser.add_argument(
-        "--only", choices=GROUPS, help="group of fixtures to write. Default: all but compressed"
+        "--only", choices=GROUPS, help="group of fixtures to write. Default: all but the large ones"
     )
     args = parser.parse_args()
     args.output.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Uses sessions, a freeze and the admission of runs, which `Workload` leaves out."""
+"""Uses sessions, a freeze of the gateway and the admission of runs, which `Workload` leaves out."""
 
 from harness import Api, Cluster, wait_until
 from harness.api import HTTP
@@ -55,8 +55,8 @@ def use(cluster: Cluster, prefix: str) -> list[Json]:
 
 
 def wait_delivered(receiver: MockUpstream) -> None:
-    """Wait for the last event of `use`."""
-    wait_until("the last webhook arrives", lambda: b"log-frozen" in receiver.requests[-1].body)
+    """Wait for the last event of `use`, which can overtake the ones before it."""
+    wait_until("the last webhook arrives", lambda: any(b"log-frozen" in it.body for it in receiver.requests))
 
 
 def _read(api: Api, path: str) -> Json:

@@ -9,6 +9,7 @@ from harness.gateway import MockUpstream
 
 from .. import client_frames
 from ..framing import frame, varint
+from ..freezes import leave_freezes
 from ..replication import CONFIG, append_entries, snapshots
 from ..sdks import SDKS, run_worker
 from ..state import replay, visible_state
@@ -40,6 +41,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         redacted = output / "audit-export-redacted.tar.xz"
         _write_audit_export(cluster, cluster.role("auditor", tenant="filler"), redacted)
         transparent.run("snapshot")
+        freezes = leave_freezes(cluster, "snapshot")
         reads = features.use(cluster, "snapshot")
         filler = cluster.role("orchestrator", tenant="filler").call("POST", "/v1/runs", {"name": "filler"})
         append_entries(cluster, Api(cluster.urls, filler["token"]), 150)
@@ -58,6 +60,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         transparent.run("log")
         transparent.write(output)
         guards.write(cluster, in_log, output)
+        write_json(output / "freezes.json.xz", freezes | leave_freezes(cluster, "log"))
         reads += features.use(cluster, "log")
         write_json(output / "feature-reads.json.xz", reads)
         features.wait_delivered(receiver)

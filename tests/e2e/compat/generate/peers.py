@@ -8,6 +8,7 @@ from pathlib import Path
 from harness import Cluster
 
 from ..framing import read_varint
+from ..freezes import leave_freezes
 from ..peer_traffic import recorded_frames, start_recording
 from ..replication import CONFIG, ENTRIES_UNTIL_PURGE, append_entries, transfer_leadership
 from ..workload import Workload
@@ -58,6 +59,7 @@ def _exercise(cluster: Cluster) -> None:
     cluster.wait_caught_up(failed.start().wait_ready())
     with ExitStack() as stack:
         TransparentFixtures(cluster, stack).run("forwarded", cluster.followers()[0].url)
+    leave_freezes(cluster, "forwarded", cluster.followers()[0].url)
     _change_members(cluster)
 
 

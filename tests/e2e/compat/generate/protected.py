@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import psycopg
 
@@ -32,7 +33,14 @@ OTHER_TABLES = """
 
     CREATE TABLE drafts (id integer PRIMARY KEY);
     SELECT ringfence.protect('drafts', 'draft/{id}');
-    INSERT INTO drafts VALUES (1);"""
+    INSERT INTO drafts VALUES (1);
+
+    CREATE TABLE products (id integer PRIMARY KEY, name text, cents integer, stock integer);
+    INSERT INTO products VALUES (1);
+    SELECT ringfence.protect('products', 'product/{id}');
+
+    CREATE TABLE visits (path text);
+    SELECT ringfence.exclude('visits');"""
 
 
 def write(build: Build, _scratch: Path, output: Path) -> None:
@@ -63,6 +71,7 @@ def write(build: Build, _scratch: Path, output: Path) -> None:
             versions = {resource: version(db, resource) for resource in resources}
             assert all(versions.values()) and all(retired.values()), (versions, retired)
 
+            changes = _change_product(db)
             inventory = Inventory(db)
             approved = [
                 {"handler": handler, "attempt": inventory.approve(inventory.attempt(held), handler)}
@@ -72,4 +81,25 @@ def write(build: Build, _scratch: Path, output: Path) -> None:
 
         write_bytes(output / "protected.sql.xz", dump(postgres, dsn))
     written = {"attempt": attempt, "escaped": escaped, "versions": versions, "retired": retired}
-    write_json(output / "protected.json", written | {"approved": approved, "summary": summary})
+    write_json(
+        output / "protected.json", written | {"approved": approved, "summary": summary, "changes": changes}
+    )
+
+
+def _change_product(db: psycopg.Connection) -> Any:
+    """Leave a sum and two single change records, and return how a rejection describes them."""
+
+    def edit_as(actor: str, assignment: str) -> None:
+        db.execute(f"BEGIN; SET LOCAL ringfence.actor = '{actor}'; UPDATE products SET {assignment}; COMMIT")
+
+    seen = version(db, "product/1")
+    edit_as("ann", "name = 'größer'")
+    edit_as("bob", "cents = 1")
+    db.execute("SELECT ringfence.compact('product/1')")
+    edit_as("cy", "cents = 2")
+    attempt = request(version(db, "product/1"), "product/1")
+    assert support.write(db, attempt, "UPDATE products SET stock = 3")["outcome"] == support.OK
+
+    [changes] = support.write(db, request(seen, "product/1"), "UPDATE products SET stock = 4")["changes"]
+    assert len(changes["edits"]) == 3 and not changes.get("is_incomplete"), changes
+    return changes

@@ -30,7 +30,9 @@ MODULES = {
         f"{RUST}::test_a_write_from_before_an_edit_is_rejected",
         f"{RUST}::test_the_agent_reads_again_after_a_persons_edit",
     ],
-    "rust_jobs": [f"{RUST}::test_a_duplicate_a_takeover_an_edit_and_an_approval"],
+    "rust_jobs": [
+        f"{RUST}::test_a_refund_is_paid_once_despite_an_approval_a_lost_response_and_a_hung_worker"
+    ],
     "readmes": ["tests/e2e/additions/test_readmes.py"],
     "quickstart": ["tests/e2e/docs/test_quickstart.py", "-k", "prints_what or takeover_example"],
 }
@@ -38,11 +40,7 @@ MODULES = {
 
 @pytest.fixture
 def tree(tmp_path):
-    tree = extract_with_current_sdks(PREVIOUS, tmp_path / "tree")
-    # The current SDK's compiler is in another package.
-    file = tree / GUIDES / "compilers.py"
-    file.write_text(file.read_text().replace("node_modules/typescript/bin/tsc", "node_modules/.bin/tsc"))
-    return tree
+    return extract_with_current_sdks(PREVIOUS, tmp_path / "tree")
 
 
 @pytest.fixture
@@ -58,28 +56,9 @@ def run(binaries, tree, tmp_path):
     return run
 
 
-@pytest.mark.matrix_except("python", "typescript", "rust_client", "superseded")
+@pytest.mark.matrix_except("python", "typescript", "rust_client")
 @pytest.mark.parametrize("module", MODULES)
-def test_programs_run_or_fail_at_a_removed_call(run, tree, module):
-    if module == "agent_jobs":
-        # These agents call the service of another guide, which gets its upgrade step so that they can run.
-        page = tree / "docs/guides/guard-python.md"
-        page.write_text(page.read_text().replace(", commits=True", ""))
-    if module in ("python", "typescript"):
-        # The gateway that these programs call gets its upgrade step.
-        file, section = tree / MODULES[module][0], "[upstreams.billing]\n"
-        file.write_text(file.read_text().replace(section, f'{section}mode = "explicit"\n'))
-    if module == "walkthrough":
-        # The program prints its approval's command, which now names the route.
-        page, body = tree / "docs/guides/walkthrough.md", '{"destinations":["pager"],"severity":"high"}'
-        command = f'command: {{"body":{body},"route":"PUT notification-policies"}}'
-        page.write_text(page.read_text().replace(f"command: {body}", command))
-    if module == "planning":
-        # The failed program's runs can end by themselves while the test's cleanup revokes them.
-        file = tree / GUIDES / "cluster.py"
-        file.write_text(
-            file.read_text().replace('admin.call("POST", f"/v1/runs/', 'admin.send("POST", f"/v1/runs/')
-        )
+def test_programs_run_or_fail_at_a_removed_call(run, module):
     run(MODULES[module], [removal for removal in REMOVALS if removal.module == module])
 
 
@@ -92,11 +71,10 @@ def test_programs_that_run_also_pass_the_type_checkers(run):
     run([test], RINGFENCE_GUIDES=",".join(pages))
 
 
-@pytest.mark.parametrize("removal", REMOVALS, ids=lambda removal: removal.test)
-def test_the_changelog_has_the_step_for_a_removed_call(removal):
+def test_the_changelog_has_the_step_for_each_removed_call():
     changelog = (REPOSITORY / "CHANGELOG.md").read_text()
     steps = changelog.partition(f"### Upgrading from {PREVIOUS}\n")[2].partition("\n## ")[0]
-    assert removal.module in MODULES and removal.step in steps
+    assert [each for each in REMOVALS if each.module not in MODULES or each.step not in steps] == []
 
 
 def test_the_rust_programs_are_unedited():

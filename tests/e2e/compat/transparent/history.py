@@ -56,6 +56,8 @@ class History(Actors):
         self._execute("rival", self._put("soon/settling", '{"redone": true}'))
 
     def _leave_finished(self) -> None:
+        # The mock has no commits, so the gateway cannot tell what the deletion of a branch drops.
+        self._add_rules({"scope": "code/**", "when": ["discard"], "approval": "none"})
         for write in [
             self._put("pages/keyed"),
             Write(self._path("tickets/new")),

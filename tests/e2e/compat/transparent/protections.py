@@ -5,6 +5,7 @@ Most checks have a write that passes and one that does not, so they fail if a re
 
 import json
 import re
+from dataclasses import replace
 from typing import Any
 
 import httpx
@@ -97,7 +98,7 @@ class Protections(Actors):
 
         # The rule asks for approval only because of the earlier rejection.
         self._show("rival", self._file("contested"), "outside")
-        self._expect(PENDING, "rival", self._put("contested"))
+        self._expect(PENDING, "rival", replace(self._put("contested"), body="redone"))
 
     def _leave_fields_and_refs(self) -> None:
         for name in ("kept", "changed"):
