@@ -197,7 +197,7 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     name,
     lease,
     async send(request) {
-      lease?.check();
+      lease?.checkHeld();
       request.init.headers.set("Authorization", `Bearer ${run.token}`);
       let response = await sendUntil(now() + waitMs, fetch, request);
       while (
@@ -206,7 +206,7 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
         (await worker.lease.outlastFreeze(request.init.signal))
       ) {
         await response.body?.cancel();
-        worker.lease.check();
+        worker.lease.checkHeld();
         response = await sendUntil(now() + waitMs, fetch, request);
       }
       observers.getStore()?.onResponse(request.init.method, request.url, response, true);
@@ -232,7 +232,7 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
       // A route can declare a GET as a write.
       const exchange = () =>
         adapter.send(request).then((response) => (worker ? checkNotRefused(request, response) : response));
-      lease?.check();
+      lease?.checkHeld();
       if (!addKey) {
         if (isWrite(url, request.init)) keys.noteWrite(lease?.id);
         return exchange();
@@ -281,7 +281,7 @@ function withHeaders(init?: RequestInit): RequestInit | undefined {
 function afterFreeze(lease: Lease, preparing: Promise<Prepared>): Promise<Prepared> {
   if (!lease.isFrozen) return preparing;
   return preparing.then(async (request) => {
-    await lease.waitWhileFrozen(request.init.signal).catch(async (error: unknown) => {
+    await lease.outwaitFreeze(request.init.signal).catch(async (error: unknown) => {
       await release(request);
       throw error;
     });

@@ -26,6 +26,7 @@ export {
   Failed,
   Forbidden,
   ForeignAssignment,
+  Frozen,
   Gone,
   InvalidRequest,
   LeaseLost,

@@ -1,4 +1,4 @@
-import { ConfigurationError, isError, StepError, warn } from "./common/errors.js";
+import { ConfigurationError, Frozen, isError, StepError, warn } from "./common/errors.js";
 import { rejectUnknown } from "./common/options.js";
 import { now, sleep } from "./common/time.js";
 import type { LeaseInfo, PreviousHolder } from "./common/types.js";
@@ -67,7 +67,7 @@ export class Lease {
    * In a job, use it only for reads, because the history does not see a request that you build yourself.
    */
   get grant(): string {
-    this.check();
+    this.checkHeld();
     if (this.#state.grant) return this.#state.grant;
     throw new ConfigurationError(`lease ${this.id} has no grant; acquire it without \`grant: false\``);
   }
@@ -80,7 +80,7 @@ export class Lease {
    */
   async renewGrant(rejected: string | null, signal?: AbortSignal): Promise<string | undefined> {
     await this.#replaceGrant(rejected);
-    await this.waitWhileFrozen(signal);
+    await this.outwaitFreeze(signal);
     return this.#state.grant === rejected || this.#state.reason() ? undefined : this.#state.grant;
   }
 
@@ -91,12 +91,24 @@ export class Lease {
    */
   async outlastFreeze(signal?: AbortSignal): Promise<boolean> {
     await this.#replaceGrant(this.#state.grant ?? null);
-    return this.waitWhileFrozen(signal);
+    return this.outwaitFreeze(signal);
   }
 
   /** @internal */
   get isFrozen(): boolean {
-    return freezeOf(this.#state.grant) !== undefined;
+    return this.#freezeReason !== undefined;
+  }
+
+  get #freezeReason(): string | undefined {
+    const { grant, frozen } = this.#state;
+    // A node of 0.2.0 reports the freeze only in the grant.
+    return grant ? freezeOf(grant) : frozen;
+  }
+
+  /** Waits until no freeze stops the lease, which stays held. Throws `LeaseLost` after a loss. */
+  async waitWhileFrozen(options?: { signal?: AbortSignal }): Promise<void> {
+    await this.outwaitFreeze(options?.signal);
+    this.checkHeld();
   }
 
   /**
@@ -104,8 +116,8 @@ export class Lease {
    *
    * @internal
    */
-  async waitWhileFrozen(signal?: AbortSignal): Promise<boolean> {
-    const [state, reason] = [this.#state, freezeOf(this.#state.grant)];
+  async outwaitFreeze(signal?: AbortSignal): Promise<boolean> {
+    const [state, reason] = [this.#state, this.#freezeReason];
     if (reason === undefined) return false;
 
     warn(`lease ${this.id} waits for \`ringfence unfreeze\`, because agents are frozen`, reason);
@@ -123,8 +135,18 @@ export class Lease {
     while (state.grant === rejected && !state.reason() && now() < deadline) await sleep(GRANT_POLL_MS);
   }
 
-  /** Throws `LeaseLost` after a loss, even if the event loop has been blocked since. */
+  /**
+   * Throws `LeaseLost` after a loss, even if the event loop has been blocked since, and `Frozen` once a renewal has
+   * shown a freeze.
+   */
   check(): void {
+    this.checkHeld();
+    const reason = this.#freezeReason;
+    if (reason !== undefined) throw new Frozen(this.id, reason);
+  }
+
+  /** Like `check`, for the client's own requests, which a freeze only delays. @internal */
+  checkHeld(): void {
     const { reason } = this;
     if (reason) throw this.#state.lossError(reason);
   }
@@ -301,7 +323,7 @@ export class TakenLease extends Lease {
    * write with that credential is the write of the running step. It is rejected unless exactly one step is running.
    */
   async env(): Promise<Record<string, string> & { RINGFENCE_TOKEN: string }> {
-    this.check();
+    this.checkHeld();
     await this.worker.adopt();
 
     const { urls, dir, tls } = this.run.session.nodes;

@@ -81,8 +81,11 @@ export class Run extends Api {
     if (typeof options === "function") return this.lease(scopes, {}, options);
     const lease = new Lease(this, this.#holder, ...(await this.#holder.acquire(scopes, options)));
     this.#keys.noteLease();
-    if (!work) return lease;
     try {
+      // The work can have an effect that no guard sees. The lease is held meanwhile, so that callers keep their order.
+      if (lease.isFrozen) await lease.waitWhileFrozen({ signal: options.signal });
+      if (!work) return lease;
+
       const result = await lease.during(() => work(lease));
       await lease[Symbol.asyncDispose]();
       return result;

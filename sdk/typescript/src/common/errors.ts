@@ -157,6 +157,21 @@ export class LeaseLost extends RingfenceError {
   }
 }
 
+/** A freeze stops the lease, which is still held. `Lease.waitWhileFrozen` waits for its end. */
+export class Frozen extends Busy {
+  /** The lease's ID. */
+  readonly lease: string;
+  /** The reason that was given for the freeze. */
+  readonly reason: string;
+
+  constructor(lease: string, reason: string) {
+    const advice = "call `waitWhileFrozen()` to continue after `ringfence unfreeze`";
+    super("frozen", `agents are frozen (${reason}), so the work under ${lease} must stop; ${advice}`);
+    this.lease = lease;
+    this.reason = reason;
+  }
+}
+
 /** A setting is missing or invalid. */
 export class ConfigurationError extends RingfenceError {
   constructor(message: string, details?: ErrorDetails) {

@@ -69,6 +69,8 @@ export interface LeaseInfo extends Extensible {
   reason?: string | null;
   /** Whether its wait has lost its queue position because its client stopped polling. */
   abandoned?: boolean;
+  /** The reason for the freeze that keeps a held lease from writing. */
+  frozen?: string;
   ttl_ms: number;
   expires_in_ms: number;
   waited_ms: number;

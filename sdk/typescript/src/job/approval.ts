@@ -136,7 +136,7 @@ async function claimUntilDecided(
 ): Promise<Decision> {
   const { run } = lease;
   for (;;) {
-    lease.check();
+    lease.checkHeld();
     const { id, state, approval, cancel_reason } = await run.createOperation(key, claim, { signal });
     debugJob(lease, "the write needs the operation %s, which is %s", id, state);
 

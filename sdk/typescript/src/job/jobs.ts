@@ -133,6 +133,7 @@ export async function take<T>(
     const worker = (run.worker = new Worker(jobId, body.labels, lease, { fetch, declared, moves }));
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
 
+    if (lease.isFrozen) await lease.waitWhileFrozen({ signal: options.signal });
     const result = await worker.run(() => takeovers.run(takeover, () => lease.during(() => work(lease))));
     client.failedTakes.delete(jobId);
     takeover.isFinished = worker.isFinished;

@@ -50,7 +50,7 @@ export async function lookUp(
 
   for (let failures = 0; ; failures++) {
     // A guard accepts no lookup with the grant of a frozen lease.
-    if (lease.isFrozen && (await lease.waitWhileFrozen())) deadline = now() + RETRY_FOR_MS;
+    if (lease.isFrozen && (await lease.outwaitFreeze())) deadline = now() + RETRY_FOR_MS;
 
     const timeout = new AbortController();
     // `AbortSignal.timeout` would keep its timer for long after the response.
@@ -58,7 +58,7 @@ export async function lookUp(
     try {
       return await send(lease, url, access, JSON.stringify({ method, keys, responses }), timeout.signal);
     } catch (cause) {
-      lease.check();
+      lease.checkHeld();
       const reason = (isError(cause) && cause.cause) || cause;
       // The message can quote the query, and with it a credential.
       const problem = messageOf(reason).replace(/\?\S+/g, "");

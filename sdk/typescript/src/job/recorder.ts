@@ -64,7 +64,7 @@ export class Recorder {
 
   /** Returns nothing if the step is new. Its next event then carries the `begin`. */
   async begin(begin: Begin): Promise<HistoryUpdate | undefined> {
-    this.lease.check();
+    this.lease.checkHeld();
     if (this.begins.defer(begin, ++this.#sequence)) return undefined;
 
     // The input can contain the URL of a service that has moved, and the cluster has only its digest.
@@ -280,7 +280,7 @@ export class Recorder {
   }
 
   async #call<T>(method: string, path: string, body?: unknown): Promise<T> {
-    this.lease.check();
+    this.lease.checkHeld();
     try {
       return (await this.lease.run.session.send<T>(method, `/v1/assignments/${this.jobId}${path}`, { body }))
         .body;

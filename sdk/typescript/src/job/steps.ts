@@ -27,13 +27,15 @@ export class Steps {
   async call(begin: Begin, work: () => unknown, rules: StepRules): Promise<StepResult | undefined> {
     const [{ step, tool }, { lease }] = [begin, this.recorder];
     const toolCall = `${begin.arguments} ${step}`;
-    lease.check();
+    lease.checkHeld();
     if (tool && this.#toolResults.has(toolCall)) return this.#toolResults.get(toolCall);
 
     this.#reads.loadStaleSteps();
     this.#refusals.noteCall(step);
     this.#calling.add(begin);
     try {
+      // The function can have an effect that no guard sees.
+      if (lease.isFrozen) await lease.waitWhileFrozen();
       const { entry, result: text, read_positions: readPositions } = (await this.#begin(begin)) ?? {};
       if (entry === null) return void debugJob(lease, "the step %j has nothing to undo", step);
 

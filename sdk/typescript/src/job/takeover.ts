@@ -18,7 +18,7 @@ export function withinTakeover(context: Context, { resource }: OperationRequest)
   const { client, run, lease, writeSet } = takeover;
   // A client with another token may belong to another cluster or tenant.
   if (!client.session.hasCredentialOf(context.client.session)) return context;
-  lease.check();
+  lease.checkHeld();
   return { client, run, lease: writeSet.some(({ scope }) => covers(scope, resource)) ? lease : undefined };
 }
 

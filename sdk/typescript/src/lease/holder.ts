@@ -35,7 +35,7 @@ export interface LeaseOptions {
   lockDelayMs?: number;
   /** Whether to request signed grants. If no target checks them, false saves the signatures. Default: true. */
   grant?: boolean;
-  /** Cancels the request. It has no effect once the lease is held. */
+  /** Cancels the request, or the wait for the end of a freeze. It has no effect once you have the lease. */
   signal?: AbortSignal;
 }
 

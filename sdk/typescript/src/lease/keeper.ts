@@ -15,6 +15,7 @@ interface Renewal {
   fence: number | null;
   expires_in_ms: number | null;
   grant: string | null;
+  frozen?: string;
   error: string | null;
   reason: string | null;
 }
@@ -145,6 +146,7 @@ export class Keeper implements RevocationListener {
     if (result.error) {
       if (FINAL_ERRORS.includes(result.error)) this.remove(lease, result.reason ?? result.error);
     } else if (result.fence === lease.fence && result.expires_in_ms && (result.grant || !lease.needsGrant)) {
+      lease.frozen = result.frozen;
       lease.renewed(sentAt, result.expires_in_ms, result.grant, progress);
     }
   }

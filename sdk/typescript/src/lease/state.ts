@@ -20,6 +20,8 @@ export class LeaseState {
   readonly fence: number;
   readonly requestedAt: number;
   grant?: string;
+  /** The reason for a freeze, as the latest response states it beside any grant. */
+  frozen?: string;
   deadline = -Infinity;
   renewAt = 0;
   intervalMs = 0;
@@ -43,6 +45,7 @@ export class LeaseState {
     this.id = body.id;
     this.fence = body.fence;
     this.requestedAt = sentAt;
+    this.frozen = body.frozen;
     this.#limits = new Limits(sentAt, body.ttl_ms, maxHoldMs ?? undefined, stallMs ?? undefined);
     this.#extend(sentAt, body.expires_in_ms, body.grant);
   }

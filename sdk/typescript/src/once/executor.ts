@@ -42,7 +42,7 @@ export class Executor {
     if (current.state !== claimed.state) return undefined;
     this.#isRetry = current.state === "unknown";
     signal?.throwIfAborted();
-    this.lease.check();
+    this.lease.checkHeld();
     let operation: Operation | undefined;
     try {
       operation = current.state === "unknown" ? await this.#resume(current) : await this.#start(current);
@@ -104,7 +104,7 @@ export class Executor {
     try {
       const approval = operation.approval ? await this.run.getApproval(operation.approval, { signal }) : null;
       signal?.throwIfAborted();
-      this.lease.check();
+      this.lease.checkHeld();
       return new Attempt(operation, this.lease, approval?.statement, signal);
     } catch (error) {
       await this.#undo(operation);

@@ -135,7 +135,7 @@ export class Rule {
 
   check(): void {
     if (this.#fatal) throw this.#fatal;
-    this.#lease.check();
+    this.#lease.checkHeld();
   }
 
   /** Runs, replays or holds a call. A tool's own error passes through. */
