@@ -48,6 +48,7 @@ from ._write.execution import OBSERVE, Execution, Services
 from ._write.lookup import GUARD_HEADER, GUARD_ID, Lookup
 from ._write.recent import RecentWrites
 from ._write.recovery import Reseeded
+from ._write.repeated_commits import RepeatedCommits
 from ._write.write import Write
 
 _CLUSTER_TIMEOUT_S = 5
@@ -112,6 +113,7 @@ class Guard:
         self._unguarded = UnguardedRoutes(unguarded)
         self._starter = Starter(self._start)
         self._readers = LinkPool(database)
+        self._repeated_commits = RepeatedCommits(database)
         self._id = secrets.token_hex(16)
         self._database = database
         self._client = client

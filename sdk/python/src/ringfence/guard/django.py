@@ -21,6 +21,7 @@ from ._common import messages
 from ._common.messages import Response
 from ._common.rejection import Rejection
 from ._database.connection import Connection, open_with_timeout
+from ._database.database import run_blocking
 from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
@@ -29,6 +30,7 @@ from ._django.marks import mark_requests
 from ._django.messages import from_native, hide_version, read_request, render_error, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
 from ._django.other_databases import checking_other_databases
+from ._django.patches import count_durable_blocks
 from ._django.positions import accept_arrival, add_position, environment_of, limit_caching_of
 from ._django.router import PrimaryRouter, route_reads
 from ._django.screening import refuser_of, screen, screeners_of, screening_of
@@ -50,6 +52,7 @@ from ._route import siblings
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS
 from ._web.discovery import discovery_document
+from ._web.people import counting_commits, serve_effect
 from ._web.screening import require_screened
 from ._web.startup import Endpoint, answer_lookup, checking
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
@@ -69,6 +72,7 @@ __all__ = [
 ]
 
 _UNGUARDED = object()
+_FOR_PERSON = object()
 
 
 def connect(using: str = DEFAULT_DB_ALIAS) -> Connection:
@@ -101,17 +105,21 @@ def guarded(
     allowed = [method.upper() for method in methods]
     support_tests(guard, using)
     mark_requests()
+    count_durable_blocks()
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         endpoint = Endpoint(guard, route, handler, using)
 
         def execute(args: tuple[Any, ...], params: dict[str, Any]) -> Any:
-            """Respond, or return `_UNGUARDED` if the handler is to run without the guard."""
+            """Respond, or return `_UNGUARDED` or `_FOR_PERSON` if the caller is to run the handler."""
 
-            def run(write: Write) -> Any:
+            def invoke(*added: Write) -> Any:
                 # Django's async queries run in the thread that calls `async_to_sync`, so in its transaction.
                 call = async_to_sync(handler) if iscoroutinefunction(handler) else handler
-                return call(*args, *endpoint.arguments(write), **params)
+                return call(*args, *added, **params)
+
+            def run(write: Write) -> Any:
+                return invoke(*endpoint.arguments(write))
 
             native = request_among(args)
             if route.protected and native.method in READ_METHODS and native.method not in allowed:
@@ -121,7 +129,9 @@ def guarded(
 
             account = endpoint.account_of(native)
             if endpoint.is_person(account, native.headers):
-                return _UNGUARDED
+                return (
+                    _serve_persons_effect(endpoint, native, params, invoke) if route.effect else _FOR_PERSON
+                )
             if native.method not in allowed:
                 return HttpResponseNotAllowed(allowed)
             if rejection := naming_rejection(using):
@@ -137,6 +147,7 @@ def guarded(
 
             db, request = Django(using), read_request(native, params, route.form)
             request.account, request.render_error = account, functools.partial(render_error, native)
+            request.declared.handler = endpoint.name
             require_checkable(db, route, request)
             if native.resolver_match:  # A test can call the view without any middleware.
                 request.declared.is_shared = _is_shared(native, route)
@@ -146,10 +157,16 @@ def guarded(
 
         def view(*args: Any, **params: Any) -> Any:
             response = execute(args, params)
+            if response is _FOR_PERSON:
+                with counting_commits(endpoint, request_among(args).method):
+                    return handler(*args, **params)
             return handler(*args, **params) if response is _UNGUARDED else response
 
         async def async_view(*args: Any, **params: Any) -> Any:
             response = await execute_async(args, params)
+            if response is _FOR_PERSON:
+                with counting_commits(endpoint, request_among(args).method):
+                    return await handler(*args, **params)
             return await handler(*args, **params) if response is _UNGUARDED else response
 
         async def execute_async(args: tuple[Any, ...], params: dict[str, Any]) -> Any:
@@ -169,6 +186,15 @@ def guarded(
         return wrapper  # type: ignore[no-any-return]
 
     return decorate
+
+
+def _serve_persons_effect(
+    endpoint: Endpoint, native: Any, params: dict[str, Any], run: Callable[[], Any]
+) -> Any:
+    request = read_request(native, params, endpoint.route.form)
+    request.render_error = functools.partial(render_error, native)
+    result = run_blocking(serve_effect(endpoint, request, run, functools.partial(from_native, native)))
+    return to_native(result) if isinstance(result, Response) else result
 
 
 def guard_router(

@@ -28,6 +28,7 @@ from ._common.messages import (
     require_complete,
 )
 from ._common.rejection import Json, Rejection
+from ._database.database import run_blocking
 from ._database.drivers import is_scoped_session, outage_response
 from ._database.marks import in_request, request_mark
 from ._database.request_state import tracking_request
@@ -41,6 +42,7 @@ from ._route.headers import watching
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, handlers_own, is_read, wants_position
 from ._web.discovery import ReadRoute, discovery_document
+from ._web.people import counting_commits, serve_effect
 from ._web.screening import (
     SCREENING,
     Screening,
@@ -91,15 +93,18 @@ def guarded(
                     route, inner, lambda write: run(*args, *endpoint.arguments(write), **params)
                 )
             account = endpoint.account_of(native)
-            if endpoint.is_person(account, native.headers.keys()):
-                return run(*args, **params)
 
-            def call(write: Write) -> Response:
-                result = run(*args, *endpoint.arguments(write), **params)
+            def convert(result: Any) -> Response:
                 return _from_native(represent(args[0], result) if route.protected and args else result)
 
+            if endpoint.is_person(account, native.headers.keys()):
+                return _serve_person(endpoint, lambda: run(*args, **params), convert)
+
+            def call(write: Write) -> Response:
+                return convert(run(*args, *endpoint.arguments(write), **params))
+
             request = _read_request(route.form, account)
-            request.declared.is_shared = _is_shared(route)
+            request.declared.is_shared, request.declared.handler = _is_shared(route), endpoint.name
             request.declared.watch_headers = functools.partial(watching, native, "environ")
             require_screened(guard, request, native.environ.get(SCREENING))
             require_arrival(route, request.headers, native.environ)
@@ -114,6 +119,14 @@ def guarded(
         return view
 
     return decorate
+
+
+def _serve_person(endpoint: Endpoint, run: Callable[[], Any], convert: Callable[[Any], Response]) -> Any:
+    if not endpoint.route.effect:
+        with counting_commits(endpoint, flask.request.method):
+            return run()
+    result = run_blocking(serve_effect(endpoint, _read_request(endpoint.route.form, None), run, convert))
+    return _to_native(result) if isinstance(result, Response) else result
 
 
 def install(app: flask.Flask) -> None:

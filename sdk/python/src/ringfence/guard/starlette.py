@@ -17,6 +17,7 @@ from ._protection.etags import etag
 from ._protection.positions import require_arrival
 from ._route.route import Route, RouteOptions
 from ._route.sharing import handlers_own
+from ._web.people import counting_commits, serve_effect
 from ._web.screening import SCREENING, require_screened
 from ._web.startup import Endpoint
 from ._write.write import Write
@@ -67,11 +68,13 @@ def guarded(
         @functools.wraps(handler)
         async def endpoint(*args: Any) -> Any:
             account = await asgi.account_of(declared, args[-1])
-            if asgi.is_unguarded(declared, args[-1], account):
+            if asgi.is_plain_read(declared, args[-1]):
                 return await asgi.call(handler, *args)
+            if declared.is_person(account, args[-1].headers):
+                return await _serve_person(declared, args[-1], lambda: asgi.call(handler, *args))
 
             request = await asgi.read_request(args[-1], route.form)
-            request.account = account
+            request.account, request.declared.handler = account, declared.name
             request.declared.is_shared = asgi.is_shared(args[-1].scope, list, declared)
             require_screened(guard, request, args[-1].scope.get(SCREENING))
             require_arrival(route, request.headers, args[-1].scope)
@@ -83,3 +86,12 @@ def guarded(
         return endpoint
 
     return decorate
+
+
+async def _serve_person(endpoint: Endpoint, native: Any, run: Callable[[], Any]) -> Any:
+    if not endpoint.route.effect:
+        with counting_commits(endpoint, native.method):
+            return await run()
+    request = await asgi.read_request(native, endpoint.route.form)
+    result = await serve_effect(endpoint, request, run, asgi.from_native, is_async=True)
+    return asgi.to_native(result) if isinstance(result, Response) else result

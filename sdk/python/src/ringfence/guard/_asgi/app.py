@@ -100,11 +100,10 @@ async def account_of(endpoint: Endpoint, request: requests.Request) -> str | Non
     return account_from(await call(agent, request)) if agent else None
 
 
-def is_unguarded(endpoint: Endpoint, request: requests.Request, account: str | None) -> bool:
+def is_plain_read(endpoint: Endpoint, request: requests.Request) -> bool:
+    """Whether this is a read of a protected handler that also takes writes."""
     served = getattr(request.scope.get("route"), "methods", None)
-    if endpoint.route.protected and is_read(request.method, served):
-        return True
-    return endpoint.is_person(account, request.headers)
+    return endpoint.route.protected and is_read(request.method, served)
 
 
 def expects_guard_errors(scope: Scope) -> bool:

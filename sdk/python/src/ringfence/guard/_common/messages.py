@@ -48,6 +48,8 @@ class Declared:
     """Calls its argument with the name of each header that is read from the framework's request."""
     is_shared: bool | None = None
     """Whether another route has the same resource and action. `None` if the routes are not known."""
+    handler: str | None = None
+    """The name of the handler, which tells such routes apart."""
 
 
 @dataclass

@@ -108,6 +108,10 @@ class MissingVersion(Rejection):
         super().__init__("precondition_required", f"the version is missing; {advice}", resource=resource)
 
 
+class ConflictWithoutWrite(Rejection):
+    """The resource has changed while the handler changed no protected row in the guard's transaction."""
+
+
 def is_about_positions(rejection: Rejection) -> bool:
     """Whether the caller must read the listed resources, which sending a version would not replace."""
     return "resources" in rejection.problem
@@ -141,4 +145,5 @@ def from_verdict(verdict: Json) -> Rejection:
         members["current_etag"] = f'"{verdict["version"]}"'
     detail = verdict.get("detail") or _VERDICT_DETAILS[code].format_map(verdict)
     current_fence = verdict.get("newer", {}).get("fence")
-    return Rejection(code, detail, current_fence=current_fence, **members)
+    kind = ConflictWithoutWrite if verdict.get("wrote_nothing") else Rejection
+    return kind(code, detail, current_fence=current_fence, **members)

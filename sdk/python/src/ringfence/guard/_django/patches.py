@@ -17,6 +17,7 @@ from django.http import HttpRequest
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
 from .._database.commit_check import CHECK_COMMIT
+from .._database.commit_counts import counting, current_count
 from .._database.commits import Commits
 from .._database.confinement import Confinement, controls_transaction, written_tables
 from .._database.database import run_blocking
@@ -328,6 +329,30 @@ def _wrap_atomic() -> None:
         (transaction, "mark_for_rollback_on_error", mark_for_rollback),
     ):
         setattr(target, name, wrapper)
+
+
+@functools.cache
+def count_durable_blocks() -> None:
+    """For a person, count only the blocks whose commit would be real for an agent, and not their hooks."""
+    plain_exit = transaction.Atomic.__exit__
+
+    def exit_block(block: transaction.Atomic, kind: type[BaseException] | None, *error: Any) -> None:
+        if not (count := current_count()):
+            return plain_exit(block, kind, *error)
+
+        connection = transaction.get_connection(block.using)
+        has_failed = kind is not None or connection.needs_rollback
+        with counting(None):
+            plain_exit(block, kind, *error)
+
+        if connection.in_atomic_block:
+            return
+        if has_failed:
+            count.note_rollback(connection.connection)
+        elif vars(block)["durable"]:
+            count.note_commit(connection.connection)
+
+    transaction.Atomic.__exit__ = exit_block  # type: ignore[method-assign,assignment]
 
 
 @functools.cache

@@ -87,16 +87,26 @@ class Decorated:
             return await self._operation.serve(call, self._is_async)
 
         run = functools.partial(self.declared.handler, *args, **arguments)
-        return await (run() if self._is_async else exchange.call_in_thread(run))
+        start = run if self._is_async else functools.partial(exchange.call_in_thread, run)
+        if asgi.is_plain_read(self.declared, exchange.request):
+            return await start()
+        return await self._operation.serve_person(exchange, arguments, start)
 
     def _serve_in_thread(self, args: tuple[Any, ...], arguments: Json) -> Any:
-        call = self._agents_call(arguments.pop(_EXCHANGE), args, arguments)
-        return self._operation.serve_in_thread(call) if call else self.declared.handler(*args, **arguments)
+        exchange: Exchange = arguments.pop(_EXCHANGE)
+        if call := self._agents_call(exchange, args, arguments):
+            return self._operation.serve_in_thread(call)
+
+        run = functools.partial(self.declared.handler, *args, **arguments)
+        if asgi.is_plain_read(self.declared, exchange.request):
+            return run()
+        return self._operation.serve_person_in_thread(exchange, arguments, run)
 
     def _agents_call(self, exchange: Exchange, args: tuple[Any, ...], arguments: Json) -> Call | None:
         """Take the guard's dependencies out of `arguments`. Return `None` if the request is not guarded."""
         named_db, account = arguments.pop(DATABASE, None), arguments.pop(_ACCOUNT, None)
-        if asgi.is_unguarded(self.declared, exchange.request, account):
+        request = exchange.request
+        if asgi.is_plain_read(self.declared, request) or self.declared.is_person(account, request.headers):
             return None
 
         def run(write: Write) -> Any:

@@ -17,6 +17,7 @@ from .._database.drivers import discarding_later_work, is_scoped_session
 from .._protection.positions import require_arrival
 from .._route.headers import stop_watching
 from .._route.route import Route
+from .._web.people import counting_commits, serve_effect
 from .._web.screening import SCREENING, require_screened
 from .._web.startup import Endpoint
 from .._write.write import Write
@@ -80,6 +81,30 @@ class Operation:
         route, request = from_thread.run(self._read, call)
         return call.exchange.finish(self._execute(call.db, route, request, _blocking(call.respond)))
 
+    async def serve_person(self, exchange: Exchange, arguments: Json, run: Callable[[], Any]) -> Any:
+        """`run` calls the handler, and returns an awaitable."""
+        if not self.declared.route.effect:
+            with counting_commits(self.declared, exchange.request.method):
+                return await run()
+        request = await self._read_for_person(exchange, arguments)
+        result = await serve_effect(self.declared, request, run, exchange.serialize, is_async=True)
+        return exchange.finish(result) if isinstance(result, Response) else result
+
+    def serve_person_in_thread(self, exchange: Exchange, arguments: Json, run: Callable[[], Any]) -> Any:
+        if not self.declared.route.effect:
+            with counting_commits(self.declared, exchange.request.method):
+                return run()
+        request = from_thread.run(self._read_for_person, exchange, arguments)
+        result = run_blocking(serve_effect(self.declared, request, run, exchange.serialize))
+        return exchange.finish(result) if isinstance(result, Response) else result
+
+    async def _read_for_person(self, exchange: Exchange, arguments: Json) -> Request:
+        inputs = self._inputs_of(exchange.route.dependant)
+        exchange.begin()
+        return await read_request(
+            exchange.request, inputs, arguments, inputs.takes_form or self.declared.route.form
+        )
+
     def _execute(self, db: Any, route: Route, request: Request, run: Callable[[Write], Response]) -> Response:
         with discarding_later_work(db):
             return self.declared.guard.execute(db, route, request, run)
@@ -89,7 +114,7 @@ class Operation:
         route = self._form_route if inputs.takes_form else self.declared.route
         stop_watching(native.headers)
         request = await read_request(native, inputs, call.arguments, route.form)
-        request.account = call.account
+        request.account, request.declared.handler = call.account, self.declared.name
         request.declared.is_shared = asgi.is_shared(native.scope, flatten, self.declared)
         add_read_headers(request.declared, inputs, call.exchange.read_headers)
         call.exchange.begin()

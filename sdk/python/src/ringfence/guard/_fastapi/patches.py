@@ -25,6 +25,8 @@ Hook = Callable[[fastapi.Request, Solve], Awaitable[None]]
 _HOOK = "ringfence.after_dependencies"
 # The key among a handler's arguments for the function that serves an agent's write in its place.
 _SERVE = "ringfence.serve"
+# The key for the function that takes the handler's call for a person.
+_SURROUND = "ringfence.surround"
 
 
 def after_dependencies(scope: Scope, hook: Hook) -> None:
@@ -56,21 +58,29 @@ def wrap_dependencies() -> None:
 
         if hook := request.scope.pop(_HOOK, None):
             await hook(request, solve)
-        if operation := _agents_operation(request):
+        if not (operation := _operation_of(request)):
+            return solved
+        if operation.declared.is_person(request.scope[SCREENING].account, request.headers):
+            solved.values[_SURROUND] = functools.partial(
+                operation.serve_person, Exchange(request, solved.response), solved.values
+            )
+        else:
             await _divert(request, operation, solved, solve_more)
         return solved
 
     async def run_endpoint_function(*, dependant: Any, values: dict[str, Any], **options: Any) -> object:
         if serve := values.pop(_SERVE, None):
             return await serve(dependant.call, options["is_coroutine"])
-        return await plain_run(dependant=dependant, values=values, **options)
+        surround = values.pop(_SURROUND, None)
+        run = functools.partial(plain_run, dependant=dependant, values=values, **options)
+        return await (surround(run) if surround else run())
 
     log.debug("wrapping FastAPI's path operations to check the writes of agents")
     names.update(solve_dependencies=solve_dependencies, run_endpoint_function=run_endpoint_function)
 
 
-def _agents_operation(request: Any) -> Operation | None:
-    """Return the operation of a route of `guard_router`, unless a person calls it or it is not guarded."""
+def _operation_of(request: Any) -> Operation | None:
+    """Return the operation of a route of `guard_router`, unless it is not guarded."""
     method, marker = request.scope.get("method"), marker_of(route_of(request.scope))
     if not marker or not any(method in view.operations for view in marker.views.values()):
         return None
@@ -81,7 +91,7 @@ def _agents_operation(request: Any) -> Operation | None:
         )
     if not isinstance(screening.view, View) or not (operation := screening.view.operations.get(method)):
         return None  # The screening has refused agents.
-    return None if operation.declared.is_person(screening.account, request.headers) else operation
+    return operation
 
 
 async def _divert(request: Any, operation: Operation, solved: Any, solve_more: Callable[..., Any]) -> None:

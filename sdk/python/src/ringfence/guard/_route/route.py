@@ -41,7 +41,7 @@ class RouteOptions(TypedDict, total=False):
     business_key: Callable[[Any], str | None]
     effect: ExternalEffect
     protected: bool
-    atomic: bool
+    atomic: bool | None
     idle_timeout: Duration
     further_actions: Sequence[str]
     add_actions: Callable[[Any], Collection[str]]
@@ -99,11 +99,12 @@ class Route:
 
     If the guard has `agent`, people can call the route too. With `effect`, the guard claims for the handler.
     """
-    atomic: bool = False
+    atomic: bool | None = None
     """Whether the handler's commits only set savepoints, so that a failure or a rejection undoes all of them.
 
-    This promises that the handler has no effect outside the database. Otherwise its commits are real, and a
-    rejection after the first leaves half a write. A route with `summary` needs this for a second commit.
+    True promises that the handler has no effect outside the database. With false, its commits are real, and
+    a rejection after the first leaves half a write. Default: they are real, but once the handler has
+    committed twice, the route refuses agents until you choose. With `summary`, a second commit needs true.
     """
     idle_timeout: Duration | None = None
     """How long the handler may run between two statements. Default: the connection's limit, or 10 s."""
@@ -146,6 +147,8 @@ class Route:
         for name in ("command_headers", "ignore"):
             if isinstance(getattr(self, name), str):
                 raise ConfigurationError(f"{name} is a string; pass a list of names")
+        if not isinstance(self.atomic, bool | None):
+            raise ConfigurationError(f"invalid atomic={self.atomic!r}; use True or False")
         if not isinstance(self.effect, ExternalEffect | None):
             raise ConfigurationError(f"invalid effect={self.effect!r}; pass `ExternalEffect(deadline)`")
         if self.idle_timeout is not None and not 0.001 <= seconds("idle_timeout", self.idle_timeout) <= 86400:

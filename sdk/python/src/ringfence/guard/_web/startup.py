@@ -9,11 +9,13 @@ from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.messages import Response, problem_response
 from .._common.rejection import Rejection
+from .._database.commit_counts import watch_commits
 from .._guard import Guard
 from .._route.route import DECLARATION, Route
 from .._route.sharing import READ_METHODS, account_from, has_guard_header
 from .._write.inner_routes import OpenWrite, enclosing_write
 from .._write.lookup import LOOKUP_HEADER, Lookup
+from .._write.repeated_commits import is_undecided
 from .._write.write import Write
 
 _ENDPOINT = "x_ringfence_endpoint"
@@ -34,6 +36,12 @@ class Endpoint:
         vars(view).update({DECLARATION: self.guard.describe(self.route), _ENDPOINT: self})
         if self.route.positions:
             self.guard._services.uses_positions = True
+        if self.is_shared and is_undecided(self.route):
+            watch_commits()
+
+    @property
+    def name(self) -> str:
+        return getattr(self.handler, "__qualname__", self.route.resource)
 
     def account_of(self, request: object) -> str | None:
         return account_from(self.guard._agent(request)) if self.guard._agent else None
@@ -102,7 +110,7 @@ def _lookup_account(endpoint: Endpoint, identify: Identify) -> str:
 @contextmanager
 def checking(endpoint: Endpoint) -> Iterator[None]:
     """Fail for an unsupported set-up, but let a service start while its database is unreachable."""
-    name = getattr(endpoint.handler, "__qualname__", endpoint.route.resource)
+    name = endpoint.name
     try:
         yield
     except ConfigurationError as error:

@@ -15,7 +15,7 @@ from ...errors import ConfigurationError
 from .._cluster.receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
 from .._cluster.revocations import Revocations
 from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, Response, split_status, version_headers
-from .._common.rejection import Json, Rejection, from_verdict, is_about_positions
+from .._common.rejection import ConflictWithoutWrite, Json, Rejection, from_verdict, is_about_positions
 from .._common.spellings import fold
 from .._database.caught_errors import current_write, owning_rejections, raising_caught_errors
 from .._database.commit_check import NOTE_ROLE
@@ -24,13 +24,20 @@ from .._database.confinement import transaction_ended
 from .._database.connection import Source, transact
 from .._database.database import Database, entered, resolved, run_blocking
 from .._database.driver_marks import patch_drivers
-from .._database.drivers import is_disconnection, raised_rejection, transient_rejection, watching_sessions
+from .._database.drivers import (
+    SUPPORTED,
+    is_disconnection,
+    raised_rejection,
+    transient_rejection,
+    watching_sessions,
+)
 from .._database.marks import Watch, request_mark, unwatched, watching
 from .._database.setup import DatabaseCheck
 from . import protected_tables as protection
 from .attempt import Attempt
 from .inner_routes import OpenWrite, accepting_inner_routes
 from .recent import RecentWrites, record_deletion
+from .repeated_commits import NOTE_COMMITS, REJECTED_CHANGES, undecided_name
 from .replays import is_confidential, stored_headers, stored_response
 from .rollback_hook import RollbackHook
 from .warnings import RouteWarnings
@@ -48,6 +55,7 @@ _FINISH = """
 _FAIL_COMMITTED = """
     SELECT ringfence.fail_committed(
         CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea))"""
+_RECORD_UNKNOWN = "SELECT ringfence.record_unknown(CAST(%s AS jsonb))"
 _CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
 _NOTE_FAILED_APPROVAL = "SELECT ringfence.note_failed_approval(CAST(%s AS jsonb), CAST(%s AS jsonb))"
 _IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, true)"
@@ -55,6 +63,7 @@ OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
 
 _MAX_STORED_BODY_BYTES = 64 * 1024
 _DRY_RUN_MEMBERS = ("covers", "further_actions", "summary")
+_UNKNOWN_RECEIPT = {"to_state": "unknown", "status": 409, "error": "outcome_unknown"}
 
 
 @dataclass
@@ -112,10 +121,10 @@ async def finish(
     """Store an outcome. Return false if the record is gone, has ended or belongs to a later claim."""
     # Even an empty list of fields puts the record into the index that `RecentWrites` reads.
     ending = (state, reference, document.get("begun"), version, fields or [])
-    return bool(await db.value(_FINISH, document, *_stored(document, response), *ending))
+    return bool(await db.value(_FINISH, document, *storable(document, response), *ending))
 
 
-def _stored(document: Json, response: Response | None) -> tuple[object, ...]:
+def storable(document: Json, response: Response | None) -> tuple[object, ...]:
     if not response or len(response.body) > _MAX_STORED_BODY_BYTES or is_confidential(response):
         return None, None, None
     headers = stored_headers(
@@ -139,9 +148,12 @@ class Execution:
         self._handler = handler
         self._commits = commit
         self._document = attempt.document(services.uses_positions) | services.settings
+        if route := undecided_name(attempt.route, attempt.request.method, attempt.request.declared.handler):
+            self._document["undecided_route"] = route
         self._write = Write(attempt, db.native)
         self._verdict: Json | None = None
         self._finished = False
+        self._has_used_transaction = False
         self._written: Json = {}
         self._replay_fields: Json = {}
         self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
@@ -149,7 +161,7 @@ class Execution:
         self._own_commits = Commits(
             self._write._confinement,
             self._commit_mode(),
-            has_own_blocks=attempt.route.protected or attempt.route.atomic,
+            has_own_blocks=attempt.route.protected or bool(attempt.route.atomic),
             attempt=self._document,
             before=self._before_checks,
             after=self._before_commit,
@@ -189,6 +201,10 @@ class Execution:
             await self._record(self._record_replay)
             return replay.response
         except Exception as error:
+            # A handler that has only read through the guard's transaction had nothing to save.
+            if isinstance(error, ConflictWithoutWrite) and not self._has_used_transaction:
+                await self._record(self._record_unknown)
+                raise _unexplained_change(self._attempt.resource) from error
             await self._after_failure(error)
             raise
         if self._finished:
@@ -316,6 +332,12 @@ class Execution:
     async def _record_replay(self, db: Database) -> None:
         await db.value(OBSERVE, self._attempt.grant)
         await self._add_receipt(db, "replayed", **self._replay_fields)
+
+    async def _record_unknown(self, db: Database) -> None:
+        """The handler may have made the conflicting change itself, and a retry would make it again."""
+        await db.value(OBSERVE, self._attempt.grant)
+        await db.value(_RECORD_UNKNOWN, self._document)
+        await self._add_receipt(db, "accepted", **_UNKNOWN_RECEIPT)
 
     def _rejection_for(self, verdict: Json) -> Rejection:
         rejection = from_verdict(verdict)
@@ -458,7 +480,9 @@ class Execution:
                     self._attempt.forbidding_header_reads(),
                     accepting_inner_routes(OpenWrite(self._services, db, self._write, self._document)),
                 ):
+                    queries = confinement.queries
                     response = _as_response(await resolved(self._handler(self._write)))
+                    self._has_used_transaction = confinement.queries > queries
                 if response.status >= 400:
                     raise ErrorResponse(response)
             except Exception as error:
@@ -512,7 +536,7 @@ class Execution:
 
         if self._attempt.route.protected:
             response.headers.setdefault("cache-control", "no-transform")
-            stored = _stored(document, response)
+            stored = storable(document, response)
             result = await protection.conclude(db, document, stored, is_deferred, reference)
             self._written = result.get("written") or {}
             if result["protected"]:
@@ -524,7 +548,7 @@ class Execution:
         if self._verdict.get("tracked"):
             self._written = await protection.settle_written(db, document)
         if is_deferred:
-            await db.value(_COMPLETE, document, *_stored(document, response), "succeeded", version, fields)
+            await db.value(_COMPLETE, document, *storable(document, response), "succeeded", version, fields)
             return True
         return await finish(db, document, "succeeded", response, reference, version, fields)
 
@@ -598,14 +622,17 @@ class Execution:
     ) -> Any:
         """Return the state of the record. A handler's own 4xx is final, and any other ending is unknown."""
         refusal = response if response and 400 <= response.status < 500 else None
-        _, headers, body = _stored(self._document, refusal)
+        _, headers, body = storable(self._document, refusal)
         state = await db.value(_FAIL_COMMITTED, self._document, refusal and refusal.status, headers, body)
         written = self._own_commits.written
         if state == "failed" and refusal:
             await self._add_receipt(db, "completed", **result_fields(refusal, "failed"), **written)
         elif state == "unknown":
-            unknown = {"to_state": "unknown", "status": 409, "error": "outcome_unknown"}
-            await self._add_receipt(db, "accepted", **unknown, **written)
+            await self._add_receipt(db, "accepted", **_UNKNOWN_RECEIPT, **written)
+
+        route = self._document.get("undecided_route")
+        if route and state and isinstance(error, Rejection) and error.code in REJECTED_CHANGES:
+            await db.value(NOTE_COMMITS, route)
         return state
 
     async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
@@ -685,6 +712,21 @@ def _partly_applied(resource: str, cause: Rejection) -> Rejection:
         "owner can declare it `atomic`"
     )
     return Rejection("outcome_unknown", detail, applied="unknown", resource=resource, cause=cause.problem)
+
+
+def _unexplained_change(resource: str) -> Rejection:
+    log.warning(
+        "%s changed while its handler did not use the guard's transaction; "
+        "it must write through the route's `database`, which can be %s",
+        resource,
+        SUPPORTED,
+    )
+    detail = (
+        f"{resource} changed while its handler did not use the guard's transaction, so the handler may "
+        "have used another driver; check the resource before you write again, and ask the service's owner to "
+        "check the log"
+    )
+    return Rejection("outcome_unknown", detail, applied="unknown", resource=resource, state="unknown")
 
 
 def _uncertain() -> Rejection:
