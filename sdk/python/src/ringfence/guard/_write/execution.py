@@ -533,12 +533,14 @@ class Execution:
         assert self._verdict
         db, document, version = self._db, self._document, self._write.version
         is_deferred = bool(self._verdict.get("record_deferred"))
+        # The handler may have returned the response of a nested write.
+        response.headers.pop(protection.CHANGED_HEADER, None)
 
         if self._attempt.route.protected:
             response.headers.setdefault("cache-control", "no-transform")
             stored = storable(document, response)
             result = await protection.conclude(db, document, stored, is_deferred, reference)
-            self._written = result.get("written") or {}
+            self._written = protection.report_changes(response, result)
             if result["protected"]:
                 protection.report_version(response, result["version"])
             if created := result.get("created"):
@@ -546,7 +548,7 @@ class Execution:
             return bool(result["finished"])
 
         if self._verdict.get("tracked"):
-            self._written = await protection.settle_written(db, document)
+            self._written = protection.report_changes(response, await protection.settle(db, document))
         if is_deferred:
             await db.value(_COMPLETE, document, *storable(document, response), "succeeded", version, fields)
             return True

@@ -10,7 +10,10 @@ from .._database.commit_check import NOTE_ROLE
 from .._database.database import Database
 from .attempt import Attempt
 
-_SETTLE_WRITTEN = "SELECT ringfence.settle_written(CAST(%s AS jsonb))::text"
+CHANGED_HEADER = "ringfence-changed"
+_SETTLE = """
+    SELECT CASE WHEN current_setting('ringfence.open_key', true) = CAST(%s AS text)
+        THEN ringfence.settle(CAST(%s AS jsonb))::text END"""
 _CONCLUDE = """
     SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
@@ -51,9 +54,16 @@ async def conclude(
     return dict(json.loads(result))
 
 
-async def settle_written(db: Database, document: Json) -> Json:
-    """Check the protected rows of a route that keeps its own version, and return its receipt's members."""
-    return dict(json.loads(await db.value(_SETTLE_WRITTEN, document) or "{}") or {})
+async def settle(db: Database, document: Json) -> Json:
+    """Check the protected rows of a route that keeps its own version."""
+    return dict(json.loads(await db.value(_SETTLE, document["key"], document) or "{}"))
+
+
+def report_changes(response: Response, result: Json) -> Json:
+    """Name the changed resources in the response, and return the members for the receipt."""
+    if changed := result.get("changed"):
+        response.headers[CHANGED_HEADER] = changed
+    return dict(result.get("written") or {})
 
 
 def report_version(response: Response, version: int | None) -> None:

@@ -31,6 +31,7 @@ _STORED_HEADERS = {
     "link",
     "location",
     "preference-applied",
+    "ringfence-changed",
     "ringfence-read-position",
     "ringfence-resource",
     "ringfence-version",
