@@ -177,8 +177,11 @@ class GuardedRoutes {
     const endpoint = declare(joinPaths(this.prefix, path));
     const receive = receiver(options);
     this.router[method.toLowerCase() as Lowercase<Method>](path, ...(middleware ?? []), (req, res, next) => {
-      if (isProtected(options) && this.table.isPerson(req.headers, req)) {
-        return (handler as RequestHandler)(req, res, next);
+      const isPerson = isProtected(options) && this.table.isPerson(req.headers, req);
+      const runForPerson = () => (handler as RequestHandler)(req, res, next);
+      if (isPerson && !this.table.hasEffect(endpoint)) {
+        this.table.countCommits(endpoint, req);
+        return runForPerson();
       }
 
       // Express 5 parses the query again at each access, which would hide the reads of `command`.
@@ -192,23 +195,18 @@ class GuardedRoutes {
       const body = () => receive(req, res);
       const onBody = (decoded: unknown) => (req.body = decoded ?? (req.body as unknown));
       const hiddenParams = hiddenParameters(req, this.prefix);
+      const request = { url, headers, params, hiddenParams, query, body, onBody, response: res };
+      if (isPerson) {
+        this.table
+          .admitPerson(endpoint, request, req)
+          .then((response) => (response ? sendResponse(res, response) : runForPerson()))
+          .catch(next);
+        return;
+      }
+
       routeOuterLookups(req);
       // Error middleware may have its own response for a validation error.
-      endpoint(
-        {
-          url,
-          headers,
-          params,
-          hiddenParams,
-          query,
-          body,
-          onBody,
-          response: res,
-          rethrowsInvalid: true,
-          hasLookups: true,
-        },
-        req,
-      )
+      endpoint({ ...request, rethrowsInvalid: true, hasLookups: true }, req)
         .then((response) => sendResponse(res, response))
         .catch(next);
     });

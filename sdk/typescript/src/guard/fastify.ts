@@ -247,7 +247,15 @@ class FastifyRoutes {
         handler: (request, reply) => {
           const context = request as FastifyGuardedRequest;
           if (isProtected(options) && this.table.isPerson(request.headers, context)) {
-            return (handler as FastifyProtectedHandler).call(request.server, context, reply);
+            const run = () => (handler as FastifyProtectedHandler).call(request.server, context, reply);
+            this.table.countCommits(endpoint, context);
+            if (!this.table.hasEffect(endpoint)) return run();
+
+            // A handler that returns nothing sends its reply later, and Fastify waits for a returned reply.
+            const runOrWait = (returned = run()) => (returned === undefined ? reply : returned);
+            return this.table
+              .admitPerson(endpoint, describeRequest(request, reply, options, wildcard, secrets), context)
+              .then((response) => (response ? send(reply, response) : runOrWait()));
           }
 
           const held = new HeldReply(reply);

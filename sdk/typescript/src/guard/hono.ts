@@ -12,6 +12,7 @@ import { carryPositions } from "./hono/positions.js";
 import { watchHeaders } from "./hono/headers.js";
 import { checkUndeclared, isServed } from "./hono/undeclared.js";
 import type { Lookups } from "./route/lookup.js";
+import type { EndEffect } from "./route/people.js";
 import type { ReadOptions } from "./route/position-options.js";
 import { ReadPositions } from "./protection/positions.js";
 import type { Rejection } from "./common/rejection.js";
@@ -30,6 +31,7 @@ import {
 } from "./route/route.js";
 import { DISCOVERY_PATH, type EffectHandler, type Endpoint, RouteTable, type WriteHandler } from "./table.js";
 import { NOT_SERVED } from "./route/undeclared.js";
+import { clientStatus } from "./write/commits.js";
 import type { Write } from "./write/write.js";
 
 export * from "./index.js";
@@ -204,7 +206,13 @@ class HonoRoutes<E extends Env> {
       if (!isServed(this.root)) warnAboutSetup(NOT_SERVED);
       const context = c as Context<E, Path>;
       if (isProtected(options) && this.table.isPerson(c.req.header(), context)) {
-        return (handler as MiddlewareHandler)(c, next);
+        const run = () => (handler as MiddlewareHandler)(c, next);
+        const table = this.table as RouteTable<Context<E, Path>>;
+        table.countCommits(endpoint, context);
+        if (!table.hasEffect(endpoint)) return run();
+
+        const claim = (await table.claimForPerson(endpoint, describe(c, options, wildcard), context))!;
+        return typeof claim === "function" ? runPersonalEffect(c, run, claim) : respond(c, claim);
       }
 
       // The application may be mounted at another path than the one that was declared. Braces hold a pattern.
@@ -215,6 +223,35 @@ class HonoRoutes<E extends Env> {
     for (const each of [...middleware, serve]) this.app.on(method, pattern, each);
     answerLookups(serve, { middleware: middleware.length, guard: this.table.guard });
   }
+}
+
+async function runPersonalEffect(
+  c: Context,
+  run: () => Promise<Response | void>,
+  end: EndEffect,
+): Promise<Response | void> {
+  let returned;
+  try {
+    returned = await run();
+  } catch (error) {
+    await end({ status: clientStatus(error) });
+    throw error;
+  }
+
+  const response = returned ?? c.res;
+  // A stream may never end, so its body is not stored.
+  const isStream = response.headers.has("transfer-encoding");
+  const body = isStream
+    ? undefined
+    : await response
+        .clone()
+        .arrayBuffer()
+        .then(
+          (bytes) => Buffer.from(bytes),
+          () => undefined,
+        );
+  await end({ status: response.status, headers: [...response.headers], body });
+  return returned;
 }
 
 type MatchResult = [matches: [[handler: unknown, route: { path: string }]][]];

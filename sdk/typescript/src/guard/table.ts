@@ -16,6 +16,7 @@ import type { RequestHeaders } from "./common/headers.js";
 import { HeldResponse } from "./common/held.js";
 import { GUARD_HEADER, lookupMethods } from "./route/lookup.js";
 import { checkNames } from "./common/options.js";
+import { type EndEffect, People, endWithResponse } from "./route/people.js";
 import { type PositionOptions, type ReadOptions, independenceOf } from "./route/position-options.js";
 import { ReadPositions } from "./protection/positions.js";
 import { arrivalOf } from "./write/recent.js";
@@ -97,6 +98,13 @@ export class RouteTable<Context = void> {
   readonly #reads: { path: string; resource: string }[] = [];
   readonly #approvals: SharedApprovals;
   readonly #endpoints = new Set<Endpoint<Context> | undefined>();
+  readonly #people: People;
+  /** The names of the routes whose owner has not chosen `atomic`. */
+  readonly #undecided = new Map<Endpoint<Context>, string>();
+  readonly #effects = new Map<
+    Endpoint<Context>,
+    (request: GuardRequest, context: Context) => Promise<GuardResponse | EndEffect>
+  >();
   #hasLookups = false;
   #hasProtectedRoutes = false;
 
@@ -104,6 +112,7 @@ export class RouteTable<Context = void> {
     if (!guard?.engine)
       throw new TypeError("the guard is missing; pass the result of `await Guard.connect(…)`");
     this.guard = guard;
+    this.#people = new People(guard);
     this.#approvals = approvalsByGuard.get(guard) ?? new SharedApprovals();
     approvalsByGuard.set(guard, this.#approvals);
   }
@@ -156,7 +165,7 @@ export class RouteTable<Context = void> {
     if (positions) this.positions.use(this.guard);
     // If the route is not protected, only the database knows whether a protected table has its resource.
     const checkPositions = (positions ?? !route.versioned) || undefined;
-    return this.#endpoint(route, options, handler, {
+    const endpoint = this.#endpoint(route, options, handler, {
       rules: { ...options, versioned: route.versioned },
       change: { effect: { deadlineMs, lookup: Boolean(lookUp) }, checkPositions },
       execute: async (attempt, command, context, respond) => {
@@ -176,6 +185,10 @@ export class RouteTable<Context = void> {
         });
       },
     });
+    this.#effects.set(endpoint, (request, context) =>
+      this.#people.claimEffect(method, options, request, context),
+    );
+    return endpoint;
   }
 
   /**
@@ -207,12 +220,49 @@ export class RouteTable<Context = void> {
     };
   }
 
-  /** Returns whether the caller of a protected route is not an agent. If so, call the handler and not the endpoint. */
+  /** Returns whether the caller of a protected route is not an agent. If so, call {@link admitPerson} and not the endpoint. */
   isPerson(headers: RequestHeaders, context: Context): boolean {
     const isPerson = this.guard.accounts.isPerson(headers, context);
     // This spares each of the handler's statements a call of `agent`.
     if (isPerson) RequestMark.find(context)?.end();
     return isPerson;
+  }
+
+  /**
+   * Prepares a person's write to a protected route, so that agents learn of its external effect, and a repeated effect
+   * runs once. If this resolves with a response, send that. Otherwise call the handler. `request` needs its `response`.
+   */
+  async admitPerson(
+    endpoint: Endpoint<Context>,
+    request: GuardRequest,
+    context: Context,
+  ): Promise<GuardResponse | undefined> {
+    if (!request.response) throw new TypeError("`admitPerson` must see the response; set `request.response`");
+    this.countCommits(endpoint, RequestMark.find(context) ? context : request.response.req);
+    const claim = await this.claimForPerson(endpoint, request, context);
+    if (typeof claim !== "function") return claim;
+    endWithResponse(request.response, this.guard.engine.settings.maxResponseBytes, claim);
+    return undefined;
+  }
+
+  /** @internal */
+  hasEffect(endpoint: Endpoint<Context>): boolean {
+    return this.#effects.has(endpoint);
+  }
+
+  /** @internal Does all that `admitPerson` does for a route without an effect, and does not wait. */
+  countCommits(endpoint: Endpoint<Context>, request: unknown): void {
+    const route = this.#undecided.get(endpoint);
+    if (route) this.#people.countCommits(route, request);
+  }
+
+  /** @internal */
+  claimForPerson(
+    endpoint: Endpoint<Context>,
+    request: GuardRequest,
+    context: Context,
+  ): Promise<GuardResponse | EndEffect> | undefined {
+    return this.#effects.get(endpoint)?.(request, context);
   }
 
   /** Applies the option `unguarded` to an authenticated request for any other route, and returns its rejection, if any. */
@@ -337,6 +387,9 @@ export class RouteTable<Context = void> {
     this.#published.push(route);
     this.#approvals.add(route);
     const hasShortForms = typeof options.command === "function" && !isSchema(options.command);
+    // A route with an effect has declared that it acts outside the database.
+    const isUndecided = options.atomic == null && !pipeline.change.effect;
+    const undecidedRoute = isUndecided ? `${route.method} ${route.path}` : undefined;
     const endpoint: Endpoint<Context> = async (request, context) => {
       const held = request.response && new HeldResponse(request.response);
       const headerReads = new HeaderReads(request, options);
@@ -369,6 +422,7 @@ export class RouteTable<Context = void> {
           idleTimeoutMs: pipeline.change.idleTimeoutMs,
           protection,
           atomic: options.atomic,
+          undecidedRoute,
           endMark: (RequestMark.find(context) ?? RequestMark.find(request.response?.req))?.end,
           account,
           request: context,
@@ -401,6 +455,7 @@ export class RouteTable<Context = void> {
       return { ...response, headers: [...response.headers, ...added] };
     };
     this.#endpoints.add(endpoint);
+    if (undecidedRoute) this.#undecided.set(endpoint, undecidedRoute);
     return endpoint;
   }
 }

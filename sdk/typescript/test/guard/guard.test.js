@@ -26,6 +26,7 @@ import mounts from "./suites/mounts.js";
 import nesting from "./suites/nesting.js";
 import outages from "./suites/outages.js";
 import parameters from "./suites/parameters.js";
+import people from "./suites/people.js";
 import positions from "./suites/positions.js";
 import protectedTables from "./suites/protected-tables.js";
 import replays from "./suites/replays.js";
@@ -78,6 +79,7 @@ describe("guard", { timeout: 900_000 }, () => {
     caches,
     lateTasks,
     sharing,
+    people,
     undeclared,
     resources,
     furtherActions,

@@ -7,6 +7,7 @@ import { createHash } from "node:crypto";
 import type { Pool } from "pg";
 import { debugGuard } from "../common/diagnostics.js";
 import { loadedModules, ownerOf } from "../common/modules.js";
+import type { CommitCount } from "./commit-count.js";
 import type { Send } from "./queries.js";
 
 const COMMENT = "/*ringfence:agent*/ ";
@@ -27,6 +28,8 @@ export interface Mark {
   onError?(this: void, error: unknown): void;
   /** Sees the text of a marked statement. */
   onStatement?(text: string): void;
+  /** Sees the statements of a person's handler. */
+  commits?: CommitCount;
 }
 
 interface Config {
@@ -133,6 +136,7 @@ function rewritten(client: object, config: string | Config, isMarked: boolean): 
   const text = typeof config === "string" ? config : textOf(client, config);
   if (typeof text !== "string") return config;
   if (isMarked) marks.getStore()?.onStatement?.(text);
+  else marks.getStore()?.commits?.note(client, text);
   if (typeof config === "string") return isMarked ? COMMENT + text : config;
 
   // A prepared statement keeps its text, so it needs a second name. PostgreSQL compares only 63 bytes of a name.

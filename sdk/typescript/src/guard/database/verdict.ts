@@ -57,6 +57,8 @@ export interface Refusal {
   resources?: string[];
   version?: number | null;
   detail?: string;
+  /** Whether the resource has changed while the handler changed no protected row in the guard's transaction. */
+  wrote_nothing?: true;
   /** Whether the caller has named the command as denied, so that it needs no summary. */
   skips_dry_run?: true;
   /** The next four members come from the end of a write with a summary. */

@@ -7,6 +7,7 @@ import { Server as HttpsServer } from "node:https";
 import type { Duplex } from "node:stream";
 import type { Pool } from "pg";
 import { configureBluebird } from "../database/bluebird.js";
+import type { CommitCount } from "../database/commit-count.js";
 import { isUnguardedChange } from "../database/database.js";
 import { type Mark, patchDrivers, withMark } from "../database/marks.js";
 import { patchPrisma } from "../database/prisma.js";
@@ -30,6 +31,7 @@ export class RequestMark implements Mark {
   readonly statements = new Set<string>();
   /** The framework's request for each guard that serves it. */
   readonly #claims = new Map<UndeclaredRoutes, unknown>();
+  #commits: CommitCount | undefined;
   #isAgent = false;
   #hasEnded = false;
   #hasRejectedChange = false;
@@ -59,6 +61,15 @@ export class RequestMark implements Mark {
     this.#claims.set(guard, request);
     byRequest.set(request, this);
     return this;
+  }
+
+  /** Work that follows the response is not the handler's. */
+  get commits(): CommitCount | undefined {
+    return this.response?.writableEnded ? undefined : this.#commits;
+  }
+
+  set commits(count: CommitCount | undefined) {
+    this.#commits = count;
   }
 
   readonly end = (): void => {

@@ -76,8 +76,9 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   /** How long callers may retry with the same key. Default: the guard's retention. */
   retryForMs?: number;
   /**
-   * Makes the handler's commits savepoints, so that a failure undoes them all. Set this only if the handler has no
-   * effect outside the database that relies on a commit, such as a payment after a marker. Default: false.
+   * With true, the handler's commits are savepoints, so that a failure undoes them all. That is wrong if the handler has
+   * an effect outside the database, such as a payment after a marker. With false, they are real. Default: they are real,
+   * but once the handler has committed twice, the route refuses agents until you choose.
    */
   atomic?: boolean;
 }

@@ -72,6 +72,8 @@ export interface Change {
   protection?: true;
   /** Whether the handler's commits are savepoints. */
   atomic?: boolean;
+  /** The name of the route, if its owner has not chosen `atomic`. */
+  undecidedRoute?: string;
   /** Ends the mark of the request's statements. */
   endMark?: () => void;
   idleTimeoutMs?: number;
@@ -204,7 +206,7 @@ function exactly<Result>(serialize: () => Result): Result {
   }
 }
 
-function encodeBusinessKey(parts: string[]): string {
+export function encodeBusinessKey(parts: string[]): string {
   if (parts.some(Boolean) && parts.every((part) => typeof part === "string" && !part.includes("\0"))) {
     // A single part that resembles a JSON array must not collide with a composite key.
     const key =

@@ -1,9 +1,10 @@
 /** A handler's own commits, and the end of a write that fails after one. */
 import type { ClientBase } from "pg";
 import { queueReceipt } from "../cluster/receipts.js";
+import type { RejectionCode } from "../common/codes.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import { type GuardResponse, encodeRejection, withOutcome } from "../common/response.js";
-import { asRejection } from "../database/database.js";
+import { asRejection, evaluate } from "../database/database.js";
 import { type Mark, withMark } from "../database/marks.js";
 import type { Committer } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
@@ -11,6 +12,16 @@ import type { Outcome, Settings } from "./execution.js";
 import type { OperationRecord } from "./records.js";
 
 const AGENT: Mark = { isSet: () => true };
+export const NOTE_COMMITS = "ringfence.note_repeated_commits($1)";
+/** After a commit, only further changes are rejected with these. Another code can be the handler's own. */
+const REJECTED_CHANGES: RejectionCode[] = [
+  "action_not_permitted",
+  "approval_required",
+  "out_of_scope",
+  "precondition_required",
+  "stale_fence",
+  "stale_version",
+];
 
 /** The response of a handler that has failed, or the error that has ended its write. */
 export type Failure = { response: GuardResponse } | { error: unknown };
@@ -75,6 +86,11 @@ export class HandlerCommits implements Committer {
       return { error: new Rejection("outcome_uncertain", detail) };
     }
 
+    const { undecidedRoute } = this.attempt;
+    if (undecidedRoute && rejection && REJECTED_CHANGES.includes(rejection.code)) {
+      await evaluate(db, NOTE_COMMITS, [undecidedRoute]);
+    }
+
     const decision =
       state === "failed"
         ? ({ stage: "completed", state, status } as const)
@@ -96,7 +112,7 @@ export class HandlerCommits implements Committer {
 }
 
 /** Returns the 4xx of a response, or of an error from which the framework makes one. */
-function clientStatus(ending: unknown): number | undefined {
+export function clientStatus(ending: unknown): number | undefined {
   const members = Object(ending) as { status?: unknown; statusCode?: unknown };
   const status = [members.status, members.statusCode].find((each) => typeof each === "number");
   return status !== undefined && status >= 400 && status < 500 ? status : undefined;

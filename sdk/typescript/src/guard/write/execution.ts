@@ -15,7 +15,7 @@ import {
   withPosition,
 } from "../common/response.js";
 import { Batch, type Step } from "../database/batch.js";
-import { type Commit, asRejection, evaluate } from "../database/database.js";
+import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
 import { type Commits, Session } from "../database/session.js";
 import {
   claimMembers,
@@ -32,7 +32,7 @@ import {
 import { enterEitherForm } from "../upgrade/short-form.js";
 import type { Attempt } from "./attempt.js";
 import { type Failure, HandlerCommits, PreviewEnd, prepareTransaction } from "./commits.js";
-import { type HandlerServices, runHandler } from "./handler.js";
+import { type HandlerServices, type Usage, runHandler } from "./handler.js";
 import { identify, storedFingerprints } from "./identity.js";
 import type { RecentWrites } from "./recent.js";
 import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
@@ -60,7 +60,11 @@ interface Services extends HandlerServices {
   warnOnce(message: string): void;
 }
 
-type Completion = Ending & { response: GuardResponse };
+type Completion = Ending & Usage & { response: GuardResponse };
+
+const OTHER_DRIVER =
+  "the handler must take its database from `guard.db`, which supports `pg` and the libraries that run on it, such " +
+  "as Prisma, Drizzle, Kysely and Sequelize, but no other driver, such as postgres.js";
 
 export class Execution {
   /** Whether the handler's changes have been undone, and the transaction has only marks and a receipt. */
@@ -109,15 +113,19 @@ export class Execution {
     if (verdict.begun > 1) return this.#claim(verdict);
 
     let declined: GuardResponse;
+    let completion: Completion | undefined;
     try {
       checkProtection(verdict, this.attempt);
       await this.#checkSpellings();
-      const completion = await this.#call(handler, verdict);
+      completion = await this.#call(handler, verdict);
+      if (await this.#mayHaveUsedOtherDriver(completion)) return await this.#leaveUnknown();
       if (completion.response.status < 400) return await this.#succeed(completion, verdict);
       declined = completion.response;
     } catch (error) {
       if (this.commit?.mayHaveRun) throw error;
       if (this.commits.hasCommitted) return this.#failCommitted({ error });
+      const hasSkipped = completion?.hasSkippedTransaction && !this.#hasHelper;
+      if (hasSkipped && raisedRefusal(error)?.wrote_nothing) return this.#leaveUnknown();
       await this.db.query("ROLLBACK TO ringfence_write");
       if (error instanceof FinalRejection) {
         return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
@@ -136,6 +144,28 @@ export class Execution {
     if (this.attempt.effect) return this.#claim(permit);
     if (permit.tracked && !this.attempt.protection) await this.#record.settleWritten();
     return this.#finish(completion);
+  }
+
+  /** A handler that has nothing to write must still finish, so this needs a change that can have been its own. */
+  async #mayHaveUsedOtherDriver({ isUnseen }: Completion): Promise<boolean> {
+    return isUnseen === true && !this.#hasHelper && (await this.#record.hasMissedChanges());
+  }
+
+  /** Blocks the key, because the handler may have made a change that no check has seen, and a retry would repeat it. */
+  async #leaveUnknown(): Promise<Outcome> {
+    const { resource } = this.attempt;
+    const problem = `rows changed while the handler of ${resource} did not use the guard's transaction`;
+    this.services.report(`${problem}; ${OTHER_DRIVER}`, undefined);
+
+    await this.db.query("ROLLBACK TO ringfence_write");
+    await this.#record.recordUnknown();
+    await this.#receipt({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" });
+    const detail =
+      `${problem}, so it may have used another driver; check the resource before you write again, and ask the ` +
+      "service's owner to check the log";
+    return {
+      error: new Rejection("outcome_unknown", detail, { resource, state: "unknown", applied: "unknown" }),
+    };
   }
 
   async #failCommitted(failure: Failure): Promise<Outcome> {

@@ -15,10 +15,19 @@ const WAITED =
 
 export type HandlerServices = Pick<Engine, "pool" | "settings" | "databases" | "report">;
 
+/** The ways in which a handler that has succeeded can have reached the database. */
+export interface Usage {
+  /** Whether it has not taken the guard's transaction. */
+  hasSkippedTransaction?: boolean;
+  /** Whether it has not used `pg` either, and yet has waited for something. */
+  isUnseen?: boolean;
+}
+
 /** The mark of a handler's statements on other connections. It lasts until the write's transaction has ended. */
 class HandlerMark implements Mark {
   /** The error that explains the handler's failure, if one of them has timed out. */
   timeout: Error | undefined;
+  hasStatements = false;
   #isSet = true;
 
   constructor(
@@ -30,6 +39,10 @@ class HandlerMark implements Mark {
 
   isSet(): boolean {
     return this.#isSet;
+  }
+
+  onStatement(): void {
+    this.hasStatements = true;
   }
 
   readonly onError = (cause: unknown): void => {
@@ -49,14 +62,23 @@ export async function runHandler<Result extends { response: GuardResponse }>(
   { protection, request, summary, preview }: Partial<Attempt>,
   committed: Promise<boolean>,
   handler: () => Promise<Result>,
-): Promise<Result> {
+): Promise<Result & Usage> {
   const join = protection && new Join(session);
   const connect = () => (join ?? session).client();
   const binding = databases.bind(request, connect, committed, () => session.isDurable);
 
   // A queue may have resumed this request in the context of another, so the handler gets a mark of its own.
   const mark = new HandlerMark(session, committed);
-  const run = () => withMark(mark, () => join?.run(handler) ?? handler());
+  let hasWaited = false;
+  const timed = async () => {
+    const turn = setImmediate(() => (hasWaited = true));
+    try {
+      return await handler();
+    } finally {
+      clearImmediate(turn);
+    }
+  };
+  const run = () => withMark(mark, () => join?.run(timed) ?? handler());
   const [result] = await Promise.allSettled([summary ? withoutInnerRoutes(run) : run()]);
   const ended = session.end();
   binding.end();
@@ -69,7 +91,9 @@ export async function runHandler<Result extends { response: GuardResponse }>(
     // The handler may have had a timeout of its own, and have expected it.
     if (mark.timeout) report("a handler has caught a lock timeout", mark.timeout);
     session.check();
-    return result.value;
+    const hasSkippedTransaction = binding.handles.size === 0 && !session.hasRead;
+    const isUnseen = hasSkippedTransaction && hasWaited && !mark.hasStatements;
+    return { ...result.value, hasSkippedTransaction, isUnseen };
   }
 
   if (mark.timeout) throw mark.timeout;

@@ -22,6 +22,8 @@ const RESTORE_ROLE = "SELECT set_config('role', current_setting('ringfence.handl
 const IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', $1, true)";
 const RUNNING = `ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = $2 AND tenant = $3
   AND resource <> $4 AND state IN ('running', 'unknown') AND deadline_unix_ms > (SELECT ringfence.now_of($1)))`;
+const HAS_MISSED_CHANGES = `NOT EXISTS (SELECT FROM ringfence.written_tables()) AND EXISTS (SELECT FROM ringfence.changes
+  WHERE changed_at >= transaction_timestamp() AND run IS NULL AND transaction_id IS DISTINCT FROM txid_current_if_assigned())`;
 
 /** The outcome to store. An `unknown` operation has no response. */
 export interface Ending {
@@ -233,6 +235,16 @@ export class OperationRecord {
     ]);
   }
 
+  /** Returns whether this transaction has written nothing, while a protected row has changed without a guard. */
+  hasMissedChanges(): Promise<boolean> {
+    return evaluate(this.db, HAS_MISSED_CHANGES);
+  }
+
+  /** Blocks the key of a write that was rolled back, but may have had an effect outside its transaction. */
+  recordUnknown(): Promise<boolean> {
+    return evaluate(this.db, "ringfence.record_unknown($1)", [this.#argument()]);
+  }
+
   free(): Promise<boolean> {
     if (this.isDeferred) return evaluate(this.db, "ringfence.abandon()");
     return evaluate(this.db, "ringfence.free($1, $2)", [this.#argument(), this.permit?.begun]);
@@ -294,6 +306,7 @@ export class OperationRecord {
       alone,
       summary,
       atomic: this.attempt.atomic || undefined,
+      undecided_route: this.attempt.undecidedRoute,
       // The seal of a summary binds it, so that another route with the same command cannot use the approval.
       route: this.attempt.routeId,
       denied: summary ? this.attempt.denied : undefined,

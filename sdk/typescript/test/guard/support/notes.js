@@ -78,6 +78,8 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
   const text = async (id) => (await sql("SELECT text FROM notes WHERE id = $1", id)).rows[0]?.text;
   const id = randomUUID();
   await sql("INSERT INTO notes VALUES ($1, 'a')", id);
+  // Each test has its own handler under the same route.
+  await sql("UPDATE ringfence.history SET repeated_commits = '{}' WHERE repeated_commits <> '{}'");
 
   const style = STYLES[framework.name];
   const handler = (work) =>
