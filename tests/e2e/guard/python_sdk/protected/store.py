@@ -76,6 +76,7 @@ def store(store_dsn: str) -> Iterator["Store"]:
     with psycopg.connect(store_dsn, autocommit=True) as person:
         person.execute("DELETE FROM entries; DELETE FROM items; INSERT INTO items VALUES (1, 100), (2, 100)")
         with local_grants((store := Store(store_dsn, person)).guard) as store.grants:
+            person.execute("UPDATE ringfence.history SET repeated_commits = DEFAULT")
             yield store
 
 

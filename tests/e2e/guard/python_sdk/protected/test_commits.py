@@ -22,7 +22,7 @@ from .signing import holding
 from .store import STACKS, set_price
 from .support import Note, result
 
-ROUTE = Route("note/{id}", "edit", protected=True)
+ROUTE = Route("note/{id}", "edit", protected=True, atomic=False)
 CREATED, UNKNOWN = (200, "created"), (409, "outcome_unknown")
 APPEND = "UPDATE notes SET text = text || '!' WHERE id = {id}"
 

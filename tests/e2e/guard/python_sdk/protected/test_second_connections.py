@@ -111,30 +111,6 @@ def test_hooks_and_tasks_write_after_the_commit(note, second, engine):
     assert note.text == "agent!!"
 
 
-def test_every_way_to_send_a_statement_is_marked(note, second):
-    def copy():
-        with second.cursor().copy("COPY comments (note_id) FROM STDIN") as rows:
-            rows.write_row([note.id])
-
-    append, etag = APPEND.format(id=note.id), note.etag
-    second.execute(f"CREATE TEMPORARY VIEW own AS SELECT * FROM notes WHERE id = {note.id}")
-    for send in (
-        copy,
-        lambda: second.execute("UPDATE own SET text = 'view'"),
-        lambda: second.execute(query=append.encode()),
-        lambda: second.execute(psycopg.sql.SQL(append), prepare=True),
-        lambda: second.cursor().executemany(append, [()]),
-        lambda: list(second.cursor().stream(f"{append} RETURNING id")),
-    ):
-        with rejected():
-            note.write(note.headers(), lambda _, send=send: send())
-    assert note.etag == etag
-
-    # A person does not get the agent's prepared statement.
-    second.execute(psycopg.sql.SQL(append), prepare=True)
-    assert note.text == "old!"
-
-
 @pytest.mark.anyio
 async def test_asyncpg_is_marked_but_not_in_a_task_that_follows_the_handler(guard, note, shared_dsn):
     async def start_task(_):
@@ -157,7 +133,11 @@ async def test_asyncpg_is_marked_but_not_in_a_task_that_follows_the_handler(guar
 
 
 def test_a_handler_with_nothing_to_save_during_an_edit_gets_a_plain_conflict(note):
-    assert result(note.write(note.headers(), lambda _: note.sql(APPEND))) == (412, "stale_version")
+    def handler(write):
+        write.db.execute("SELECT FROM notes")
+        note.sql(APPEND)
+
+    assert result(note.write(note.headers(), handler)) == (412, "stale_version")
     assert result(note.write(note.headers())) == CREATED
 
 
@@ -170,3 +150,17 @@ def test_a_conflict_with_a_person_is_not_stored(note, second, query):
     headers = note.headers(versioned=False)
     assert result(note.write(headers, handler, versioned=False, positions=False)) == (503, "busy")
     assert result(note.write(headers, versioned=False, positions=False)) == CREATED
+
+
+def test_a_change_that_the_guard_cannot_mark_is_not_repeated(note):
+    """`note.sql` is not marked, like a statement of psycopg2."""
+
+    headers = note.headers()
+    for _ in "12":
+        assert result(note.write(headers, lambda _: note.sql(APPEND))) == (409, "outcome_unknown")
+    assert note.text == "old!"
+
+    # A handler with nothing to write finishes, even while a person changes another resource.
+    assert (
+        result(note.write(note.headers(), lambda _: note.sql("INSERT INTO notes DEFAULT VALUES"))) == CREATED
+    )

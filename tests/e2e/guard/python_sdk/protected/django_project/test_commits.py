@@ -1,5 +1,6 @@
 """A view's explicit commit is real, and an agent's request writes only in a guarded view."""
 
+import threading
 import uuid
 from contextlib import suppress
 
@@ -29,6 +30,11 @@ def append():
     return "saved"
 
 
+def append_with_hook():
+    append()
+    transaction.on_commit(transaction.atomic(durable=True)(append))
+
+
 def manual():
     transaction.set_autocommit(False)
     append()
@@ -44,6 +50,7 @@ STEPS = {
     "save": append,
     "block": transaction.atomic(append),
     "durable": transaction.atomic(durable=True)(append),
+    "durable-with-hook": transaction.atomic(durable=True)(append_with_hook),
     "manual": manual,
     "hook": lambda: transaction.on_commit(lambda: events.append("hook")),
     "look": lambda: events.append(Note.objects.using("second").get().text),
@@ -70,7 +77,8 @@ def unchecked(request):
 
 urlpatterns = [
     path("<int:id>", etag(guard, "note/{id}")(lambda request, id: HttpResponse())),
-    path("<int:id>/plain", declared()),
+    path("<int:id>/plain", declared(atomic=False)),
+    path("<int:id>/undecided", declared()),
     path("<int:id>/atomic", declared(atomic=True)),
     path("<int:id>/api", api_view(["PUT"])(declared())),
     path("get", unchecked),
@@ -131,6 +139,14 @@ class Commits(Agent, TransactionTestCase):
         assert self.put_twice("save block outside") == (403, 403, "old")
         assert self.put_twice("durable outside") == (409, 409, "old!")
         assert self.responses[0].json()["cause"]["error"] == "out_of_scope"
+
+    def test_only_two_durable_blocks_of_a_person_close_the_route_to_agents(self):
+        for steps, status in (("save block block durable-with-hook", 200), ("durable durable", 403)):
+            assert self.client.put(f"/{self.id}/undecided?steps={steps}").status_code == 200
+            for thread in threading.enumerate():
+                if thread.name == "ringfence: route":
+                    thread.join()
+            assert self.put_twice("save", "undecided")[0] == status
 
     def test_only_a_person_writes_through_a_get(self):
         for url in ("/get", "/api-get", "/stream"):

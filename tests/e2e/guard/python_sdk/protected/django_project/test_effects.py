@@ -12,6 +12,7 @@ from ringfence.testing import local_grants
 
 POSITION = "Ringfence-Read-Position"
 guard = Guard(connect)
+shared = Guard(connect, agent=lambda request: request.headers.get("Authorization"))
 payments = []
 
 
@@ -20,7 +21,7 @@ def pay(request, *write, id):
     return HttpResponse()
 
 
-def effect(**options):
+def effect(guard=guard, **options):
     return guarded(guard, "note/{id}", "pay", effect=ExternalEffect(600), **options)(pay)
 
 
@@ -28,6 +29,7 @@ urlpatterns = [
     path("", lambda request: HttpResponse()),
     path("<int:id>/protected", effect(protected=True)),
     path("<int:id>/unprotected", effect(versioned=False)),
+    path("<int:id>/shared", effect(shared, protected=True)),
 ]
 
 
@@ -51,3 +53,16 @@ class Effects(TransactionTestCase):
             Note.objects.update(text=f"refunded beside the {route} route")
             assert (refund(route, old), refund(route, {}), len(payments)) == (412, 428, paid)
             assert (refund(route, read()), len(payments)) == (200, paid + 1)
+
+    def test_a_persons_refund_without_a_row_stops_the_payment_and_runs_once(self):
+        grants, note = self.enterContext(local_grants(shared)), Note.objects.create(text="paid")
+        self.addCleanup(payments.clear)
+        payments.clear()
+        agent = {
+            "Authorization": "bot",
+            "Ringfence-Grant": grants.issue(f"note/{note.id}"),
+            POSITION: shared.read_position(),
+        }
+        for headers, status in (({}, 200), ({}, 200), (agent, 412)):
+            response = self.client.post(f"/{note.id}/shared", headers=headers | {"Idempotency-Key": "once"})
+            assert (response.status_code, len(payments)) == (status, 1)
