@@ -15,6 +15,9 @@ export const COMMAND_HEADER = "ringfence-command";
 /** Names the resource of a response's version. A protected route stores it, because it can be that of a new row. */
 export const RESOURCE_HEADER = "ringfence-resource";
 
+/** Lists the existing resources that a write has changed. */
+export const CHANGED_HEADER = "ringfence-changed";
+
 /** Cookies, credentials and request IDs apply only to the first request. */
 export const STORED_HEADERS = [
   "cache-control",
@@ -62,7 +65,7 @@ export function storedHeaders(
   route?: string,
   command?: string,
 ): [string, string][] {
-  const kept = headers.filter(([name]) => name === POSITION_HEADER || STORED_HEADERS.includes(name));
+  const kept = headers.filter(([name]) => [POSITION_HEADER, CHANGED_HEADER, ...STORED_HEADERS].includes(name));
   if (route) kept.push([ROUTE_HEADER, route]);
   if (command) kept.push([COMMAND_HEADER, command]);
   return kept;
@@ -70,7 +73,7 @@ export function storedHeaders(
 
 /** Removes the pairs that a guard of any language stores for its own use. */
 export function sentHeaders(stored: [string, string][]): [string, string][] {
-  const sent = [RESOURCE_HEADER, POSITION_HEADER, ...STORED_HEADERS];
+  const sent = [RESOURCE_HEADER, POSITION_HEADER, CHANGED_HEADER, ...STORED_HEADERS];
   return stored.filter(([name]) => !name.startsWith("ringfence-") || sent.includes(name));
 }
 

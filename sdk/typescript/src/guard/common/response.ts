@@ -4,7 +4,7 @@ import { POSITION_HEADER } from "./headers.js";
 import { encodeBody, isBinary } from "./payload.js";
 import { type Version, versionText } from "./preconditions.js";
 import type { Rejection } from "./rejection.js";
-import { RESOURCE_HEADER, ROUTE_HEADER } from "./replays.js";
+import { CHANGED_HEADER, RESOURCE_HEADER, ROUTE_HEADER } from "./replays.js";
 
 /** The value that a handler returns. */
 export interface WriteResult {
@@ -68,6 +68,13 @@ export function withPosition(response: GuardResponse, position: string | undefin
   if (position === undefined || response.status >= 400) return response;
   const others = response.headers.filter(([name]) => name !== POSITION_HEADER);
   return { ...response, headers: [...others, [POSITION_HEADER, position]] };
+}
+
+/** Gives a response the list of its write's changes, in place of one from a nested write. */
+export function withChanged(response: GuardResponse, changed?: string): GuardResponse {
+  const headers = response.headers.filter(([name]) => name !== CHANGED_HEADER);
+  if (changed) headers.push([CHANGED_HEADER, changed]);
+  return { ...response, headers };
 }
 
 /** Validates a handler's return value, and converts a `Response`. */

@@ -142,7 +142,8 @@ export class Execution {
     }
     await this.#checkEarlyRead(completion.response.headers);
     if (this.attempt.effect) return this.#claim(permit);
-    if (permit.tracked && !this.attempt.protection) await this.#record.settleWritten();
+    if (permit.tracked && !this.attempt.protection)
+      completion.response = await this.#record.settleWritten(completion.response);
     return this.#finish(completion);
   }
 

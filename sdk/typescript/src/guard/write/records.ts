@@ -3,7 +3,7 @@ import type { ClientBase } from "pg";
 import type { Subject } from "../cluster/receipts.js";
 import type { GrantClaims } from "../cluster/verifier.js";
 import { RESOURCE_HEADER, checkRoute, isConfidential, storedHeaders } from "../common/replays.js";
-import { type GuardResponse, withVersion } from "../common/response.js";
+import { type GuardResponse, withChanged, withVersion } from "../common/response.js";
 import { Batch, type Step } from "../database/batch.js";
 import { evaluate } from "../database/database.js";
 import type { Permit, Verdict } from "../database/verdict.js";
@@ -14,6 +14,8 @@ const ENTER = "SELECT ringfence.enter($1, $2, NULL)::text AS verdict, current_se
 const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";
 const FINISH = "ringfence.finish($1, $2, $3, $4, $5, $8, $9, $6, $7)";
 const CONCLUDE = "SELECT ringfence.conclude($1, $2, $3, $4, NULL, $5, $6, $7, $8)::text";
+const SETTLE = `SELECT CASE WHEN current_setting('ringfence.open_key', true) = $1::jsonb->>'key'
+  THEN ringfence.settle($1::jsonb)::text END`;
 const RESUME = "SELECT current_setting('role') AS role, ringfence.resume($1, $2)::text";
 const PREPARE_COMMIT = "SELECT ringfence.prepare_commit($1, $2)::text";
 const CONTINUE = "SELECT ringfence.continue_write($1)::text";
@@ -40,6 +42,8 @@ interface Conclusion {
   /** The new resource, if the version is that of a row whose ID the handler chose. */
   created?: string;
   written?: object | null;
+  /** The response's `Ringfence-Changed`. */
+  changed?: string;
 }
 
 /** The guard's options for stored responses and expiry. */
@@ -148,14 +152,16 @@ export class OperationRecord {
   }
 
   /** Does the same for a route that keeps its own version, in a database with protected tables. */
-  async settleWritten(): Promise<void> {
-    const settle: Step = ["SELECT ringfence.settle_written($1)::text", [this.#argument()]];
-    const rows = await new Batch([this.roleReset(), settle]).run(this.db);
-    this.written = JSON.parse(rows.at(-1)![0] ?? "null") as object | null;
+  async settleWritten(response: GuardResponse): Promise<GuardResponse> {
+    const rows = await new Batch([this.roleReset(), [SETTLE, [this.#argument()]]]).run(this.db);
+    const result = JSON.parse(rows.at(-1)![0] ?? "{}") as Partial<Conclusion>;
+    this.written = result.written;
+    return withChanged(response, result.changed);
   }
 
   /** Checks the changes in the same way, stores the record, and returns the response with the final version. */
   async conclude(ending: Ending & { response: GuardResponse }): Promise<GuardResponse> {
+    ending = { ...ending, response: withChanged(ending.response) };
     // The database replaces the resource by the one that the handler has created, if any.
     const [attempt, status, headers, body, , , fields] = this.#columns(ending, [
       [RESOURCE_HEADER, this.attempt.resource],
@@ -175,8 +181,9 @@ export class OperationRecord {
     if (!result.finished)
       throw new Error("the operation was claimed again or has ended while its handler ran");
     this.written = result.written;
-    if (!result.protected) return ending.response;
-    return withVersion(ending.response, result.version, result.created ?? this.attempt.resource);
+    const response = withChanged(ending.response, result.changed);
+    if (!result.protected) return response;
+    return withVersion(response, result.version, result.created ?? this.attempt.resource);
   }
 
   /** Returns to the role of `enter`. A handler may have set one that cannot even name the guard's functions. */
