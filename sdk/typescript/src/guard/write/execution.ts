@@ -64,7 +64,7 @@ type Completion = Ending & Usage & { response: GuardResponse };
 
 const OTHER_DRIVER =
   "the handler must take its database from `guard.db`, which supports `pg` and the libraries that run on it, such " +
-  "as Prisma, Drizzle, Kysely and Sequelize, but no other driver, such as postgres.js";
+  "as Prisma, Drizzle and Sequelize, but no other driver, such as postgres.js";
 
 export class Execution {
   /** Whether the handler's changes have been undone, and the transaction has only marks and a receipt. */
