@@ -62,13 +62,14 @@ impl Testbed {
     pub(super) async fn create_run(&mut self, name: &str, arguments: &mut Arguments) {
         let creator = self.token(arguments.option("--by").as_deref().unwrap_or("orchestrator")).await;
         let job_id = arguments.option("--takes");
+        let path = if arguments.flag("--joins") { "/v1/shared-runs" } else { "/v1/runs" };
         let mut body = arguments.optional().map_or(json!({}), |it| serde_json::from_slice(&it).unwrap());
         if job_id.is_none() {
             body.as_object_mut().unwrap().entry("name").or_insert(name.into());
         }
         let run = match job_id {
             Some(id) => self.create(&creator, &format!("/v1/assignments/{id}/take"), body).await,
-            None => self.create(&creator, "/v1/runs", body).await,
+            None => self.create(&creator, path, body).await,
         };
         let credential = run["token"].as_str().unwrap();
         self.variables.alias(name, run["id"].as_str().unwrap());

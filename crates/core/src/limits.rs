@@ -162,6 +162,9 @@ pub const JOINED_RUN_IDLE_MS: u64 = 12 * 3_600_000;
 /// Time after which a command that was killed on another machine no longer keeps its shared run busy, in milliseconds.
 pub const COMMAND_SILENCE_MS: u64 = 30 * 60_000;
 
+/// Maximum number of commands of one agent that run at once, each in its own run.
+pub const MAX_COMMANDS_PER_AGENT: usize = 256;
+
 /// Age from which a shared run is replaced before its next command, which could otherwise outlast it, in milliseconds.
 pub const MAX_COMMAND_RUN_AGE_MS: u64 = 15 * 24 * 3_600_000;
 

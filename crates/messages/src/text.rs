@@ -407,6 +407,12 @@ fn of_write(refusal: &WriteRefusal) -> String {
             of_change(change, "may be writing from a copy without that change"),
             reread(change)
         ),
+        WriteCause::OtherResponse(change) if !change.tools.is_empty() => format!(
+            "{resource} was changed outside ringfence, because this now has another result: {}; {}. If a tool's result \
+             changes by itself, the operator must set `unseen_changes = \"warn\"` for the server",
+            change.fields.join(", ").replace(char::is_control, " "),
+            reread(change)
+        ),
         WriteCause::OtherResponse(change) => format!(
             "{}; {REREAD}. If its content changes by itself, set `stale_check = false` on the route of this write",
             of_unseen(change)

@@ -115,7 +115,7 @@ impl ClientWrite {
             depth: InspectionDepth::State,
             objects: vec![InspectedObject { state, ..InspectedObject::default() }],
             pin: Some(validator.map(|validator| validator.to_string()).unwrap_or_default()),
-            skipped: Vec::new(),
+            ..Inspection::default()
         });
     }
 

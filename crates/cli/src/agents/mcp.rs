@@ -48,7 +48,7 @@ pub(crate) struct McpArgs {
     #[arg(long, value_name = "SCOPE", value_parser = flags::explained::<Scope>)]
     allow: Vec<Scope>,
     /// Name of the agent. Processes with the same --name and --allow share a run, one at a time, and one that finds it
-    /// busy gets its own. Default: the run is not shared, and is named mcp.
+    /// busy gets a further one, with the same reads and budgets. Default: the run is not shared, and is named mcp.
     #[arg(long)]
     name: Option<Reason>,
     /// File that keeps the new run's credential, so that later processes join the run and none ends it. Use it if the

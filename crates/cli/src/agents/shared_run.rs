@@ -1,7 +1,8 @@
 //! The run that an agent's commands use one after another.
 //!
-//! The cluster decides which command has the run, but learns only slowly that one was killed. So a command also locks a
-//! file with its ID. The next command on that machine finds the file unlocked, and takes over under the same ID.
+//! The cluster decides which command has the run, and gives each overlapping command a further one. But it learns only
+//! slowly that a command was killed. So a command also locks a file with its ID. The next command on that machine finds
+//! the file unlocked, and takes over under the same ID.
 use super::own_run::{self, LIFETIME_MS, REJOIN_INTERVAL, request_join};
 use crate::shared::{
     connection::ConnectionArgs,
@@ -26,7 +27,7 @@ use std::{
 };
 
 const BUSY: &str = "note: another command is using the shared run, so this one gets its own, and is not checked against \
-    earlier reads; if both belong to one agent, give them the same --join NAME";
+    earlier reads, because overlapping commands share their reads only from feature level 18";
 const UNSUPPORTED: &str = "note: this command gets its own run, and is not checked against earlier reads, because \
     commands share one only from feature level 17; until then, use --join NAME";
 /// The number of hexadecimal digits in a command's ID.
@@ -60,17 +61,27 @@ struct IdFile {
 }
 
 impl IdFile {
-    /// Fails with [`io::ErrorKind::WouldBlock`] if a command on this machine has the run.
+    /// Locks the first of the agent's files that no command on this machine has.
     fn lock(target: &ConnectionArgs, agent: &Agent, allow: &[Scope]) -> io::Result<Self> {
         let user = rustix::process::geteuid().as_raw();
         let name = (agent.label.as_str() == AGENT_BY_NAME).then_some(&agent.name);
         let dir = target.dir.as_ref().and_then(|dir| dir.canonicalize().ok());
         let allow = BTreeSet::from_iter(allow);
         let identity = format!("{:?}", (user, &target.url, dir, &target.token, &agent.label, name, allow));
-        // A host can give each command its own TMPDIR.
-        let path = PathBuf::from("/tmp")
-            .join(format!("ringfence.{}.lock", hex::encode(&Sha256::digest(identity)[..16])));
+        let digest = hex::encode(&Sha256::digest(identity)[..16]);
 
+        let mut number = 0_u32;
+        loop {
+            // A host can give each command its own TMPDIR.
+            match Self::lock_at(PathBuf::from(format!("/tmp/ringfence.{digest}.{number}.lock")), user) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => number += 1,
+                result => return result,
+            }
+        }
+    }
+
+    /// Fails with [`io::ErrorKind::WouldBlock`] if another command has the file.
+    fn lock_at(path: PathBuf, user: u32) -> io::Result<Self> {
         // Other users can write to the directory.
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
@@ -116,16 +127,10 @@ impl SharedRun {
         agent: &Agent,
         allow: &[Scope],
     ) -> Result<Option<Self>, Failure> {
-        let id_file = match IdFile::lock(target, agent, allow) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                output::note(BUSY);
-                return Ok(None);
-            }
-            // Without the file, the cluster still keeps commands apart.
-            result => {
-                result.inspect_err(|error| tracing::debug!(%error, "failed to store the command's ID")).ok()
-            }
-        };
+        // Without the file, the cluster still keeps commands apart.
+        let id_file = IdFile::lock(target, agent, allow)
+            .inspect_err(|error| tracing::debug!(%error, "failed to store the command's ID"))
+            .ok();
         let new_id = format!("{:0ID_DIGITS$x}", rand::random::<u64>());
         let id = id_file.as_ref().and_then(|file| file.id_or(&new_id).ok()).unwrap_or(new_id.clone());
 

@@ -1,7 +1,8 @@
 //! The run that an agent's commands use one after another, so that each is checked against the reads of the earlier ones.
 //!
 //! Two commands never use it at once, because the gateway could not protect them from each other, and their leases
-//! would not conflict. The run's label [`JoinRun::COMMAND_LABEL`] names the current one.
+//! would not conflict. The run's label [`JoinRun::COMMAND_LABEL`] names the current one. A command that finds it busy
+//! gets a further run of the agent, which later such commands reuse. All of these share their reads and budgets.
 use super::{RequestContext, done, runs::NewRun};
 use crate::{
     lease::lessor::records::RunRecord,
@@ -9,7 +10,11 @@ use crate::{
     outcome::{Refusal, Success},
     state::{ApplyContext, State, digest::Digest},
 };
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    vec::Vec,
+};
 use ringfence_protocol::{
     Principal, Reason, RunId, Scope, Tenant,
     api::{JoinRun, RunState},
@@ -41,7 +46,7 @@ impl State {
         JoinRun::command_in(&record.labels)
     }
 
-    /// Returns the agent's run, and gives it to the command unless another one uses it.
+    /// Gives a command a run of its agent that no other command uses.
     pub(super) fn start_command(
         &mut self,
         context: &RequestContext,
@@ -53,20 +58,53 @@ impl State {
         let agent = agent.unwrap_or_else(|| Reason::shortened(AGENT_BY_NAME));
         let key = key((context.subject.tenant()?, principal), &agent, &name, allow.as_deref());
 
-        if let Some(run) = self.shared_run(key)? {
-            if self.is_used_by_another(key, run, &command) {
-                return Ok(self.run_reply(run).map(done).expect("the run is active"));
-            }
-            self.end_unless_reusable(run, apply);
+        let first = self.shared_run(key)?;
+        let busy = first.filter(|run| self.is_used_by_another(key, *run, &command));
+        if let Some(run) = busy.filter(|_| !self.features().shares_parallel_commands()) {
+            return Ok(self.run_reply(run).map(done).expect("the run is active"));
         }
 
-        let run = self.access.joined_run(key).unwrap_or(id);
+        // A retried request, or the successor of a killed command, must get the run that its ID has already.
+        let further: Vec<_> =
+            self.gateway.commands().runs_of(key).filter(|run| Some(*run) != first).collect();
+        let own = further.iter().copied().find(|run| self.command_of(*run) == Some(command.as_str()));
+        let is_further = own.is_some() || busy.is_some();
+        let is_free = |run: &RunId| !self.is_used_by_another(Digest::of(run), *run, &command);
+        let found = if is_further { own.or_else(|| further.iter().copied().find(is_free)) } else { first };
+        if is_further && found.is_none() && further.len() + 1 >= limits::MAX_COMMANDS_PER_AGENT {
+            let detail = format!(
+                "{} commands of this agent are running; wait for one to end, or give this one another name",
+                limits::MAX_COMMANDS_PER_AGENT
+            );
+            return Err(Refusal::Forbidden(detail.into()));
+        }
+
+        if let Some(run) = found {
+            self.end_unless_reusable(run, apply);
+        }
+        let run = found.filter(|run| self.lessor.is_active(*run)).unwrap_or(id);
         if run == id {
             let labels = BTreeMap::from([(label(AGENT_LABEL), agent)]);
             self.create_shared_run(context, (id, name, allow), labels, apply)?;
         }
         self.lessor.label_run(run, label(JoinRun::COMMAND_LABEL), command);
-        Ok(self.restart_idle_time(key, run, limits::JOINED_RUN_IDLE_MS))
+        if self.features().shares_parallel_commands() {
+            self.record_command_start(key, run, busy);
+        }
+        let name = if is_further { Digest::of(&run) } else { key };
+        Ok(self.restart_idle_time(name, run, limits::JOINED_RUN_IDLE_MS))
+    }
+
+    /// `busy` is the agent's first run, if another command uses it.
+    fn record_command_start(&mut self, agent: Digest, run: RunId, busy: Option<RunId>) {
+        // That command may have started before the cluster recorded starts.
+        if let Some(first) = busy.filter(|first| self.gateway.commands().of(*first).is_none()) {
+            self.gateway.commands_mut().start(first, agent, 1);
+        }
+
+        let version = self.gateway.changes_mut().advance();
+        self.gateway.commands_mut().start(run, agent, version);
+        self.inherit_positions(run);
     }
 
     /// Records that a command still runs, or has ended. A command that has lost its run to another changes nothing.
@@ -82,11 +120,14 @@ impl State {
             return Err(Refusal::RunEnded(run));
         }
         let is_current = JoinRun::command_in(&record.labels) == Some(command.as_str());
-        let key = key_of(record).filter(|key| is_current && self.access.joined_run(*key) == Some(run));
+        let further = self.gateway.commands().of(run).map(|_| Digest::of(&run));
+        let mut keys = key_of(record).into_iter().chain(further);
+        let key = keys.find(|key| is_current && self.access.joined_run(*key) == Some(run));
 
         if let Some(key) = key {
             self.restart_idle_time(key, run, limits::JOINED_RUN_IDLE_MS);
             if has_ended {
+                self.gateway.commands_mut().end(run);
                 self.lessor.label_run(
                     run,
                     label(JoinRun::COMMAND_LABEL),

@@ -69,7 +69,7 @@ record_layout!(binary Basis {
         version, [read_version], state, state_version, serial, tool, is_informed, is_written, is_guess, is_rejected,
         follows_conflict, covers_parts
     }
-    tagged { 1 => copies since 17 }
+    tagged { 1 => copies since 17, 2 => tool_calls since 18 }
 });
 
 record_layout!(binary ChangeRecord {
@@ -292,6 +292,7 @@ tagged_tables! {
     38 => lessor.presence,
     39 => lessor.uncollected,
     40 => lessor.backlog,
+    41 => gateway.commands,
     50 => operations.permanent,
     51 => operations.earlier_keys,
     60 => freezes.tenants,

@@ -13,8 +13,9 @@ use ringfence_protocol::{
     gateway::{
         AttemptEffect, GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayLock,
         GatewayObservations, GatewayRead, GatewayReport, GatewaySession, GatewayStart, GatewayWrite,
-        GuardDemand, MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES, MAX_UPSTREAM_TEXT_BYTES,
-        MAX_WRITE_RESOURCES, ObjectState, Observation, OperationKind, ReadKind,
+        GuardDemand, Inspection, MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES,
+        MAX_TOOL_CALL_BYTES, MAX_TOOL_RESULTS, MAX_UPSTREAM_TEXT_BYTES, MAX_WRITE_RESOURCES, ObjectState,
+        Observation, OperationKind, ReadKind, ToolResult,
     },
     refusal::Violation,
 };
@@ -65,15 +66,23 @@ pub enum GatewayRequest {
 }
 
 impl GatewayRequest {
-    /// Returns the states of objects that the request reports.
-    pub fn states_mut(&mut self) -> Vec<&mut ObjectState> {
-        match self {
-            Self::Observe(observations) => observations.items.iter_mut().map(|it| &mut it.state).collect(),
+    /// Returns the digests of content that the request reports: those of fields, and of the results of MCP tools.
+    pub fn digests_mut(&mut self) -> Vec<&mut u64> {
+        let (states, results): (Vec<_>, Vec<_>) = match self {
+            Self::Observe(observations) => {
+                let (states, results): (_, Vec<_>) =
+                    observations.items.iter_mut().map(|it| (&mut it.state, it.tool_result.as_mut())).unzip();
+                (states, results.into_iter().flatten().collect())
+            }
             Self::Write(_, write, _) => {
-                write.inspection.iter_mut().flat_map(|it| &mut it.objects).map(|it| &mut it.state).collect()
+                let Some(Inspection { objects, tool_results, .. }) = &mut write.inspection else {
+                    return Vec::new();
+                };
+                (objects.iter_mut().map(|it| &mut it.state).collect(), tool_results.iter_mut().collect())
             }
             Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => {
-                written.states.iter_mut().chain(written.probes.iter_mut().map(|it| &mut it.state)).collect()
+                let probes = written.probes.iter_mut().map(|it| &mut it.state);
+                (written.states.iter_mut().chain(probes).collect(), written.tool_results.iter_mut().collect())
             }
             Self::Claim(..)
             | Self::Start(..)
@@ -85,8 +94,16 @@ impl GatewayRequest {
             | Self::Accept(..)
             | Self::Lock(..)
             | Self::Session(..)
-            | Self::Join(..) => Vec::new(),
+            | Self::Join(..) => return Vec::new(),
+        };
+
+        let mut digests: Vec<_> = results.into_iter().map(|result| &mut result.digest).collect();
+        for state in states {
+            if let ObjectState::Fields(object) = state {
+                digests.extend(object.fields.iter_mut().map(|field| &mut field.digest));
+            }
         }
+        digests
     }
 
     pub(crate) const fn required_permission(&self) -> Permission {
@@ -138,6 +155,7 @@ impl GatewayRequest {
                     .iter()
                     .flat_map(|it| &it.objects)
                     .try_for_each(|it| check_state(&it.state))?;
+                write.inspection.iter().try_for_each(|it| check_tool_results(&it.tool_results))?;
                 write
                     .rules
                     .settle_ms
@@ -164,7 +182,13 @@ fn check_observation(observation: &Observation) -> Result<(), Refusal> {
     if let ReadKind::Positions { header, .. } = &observation.kind {
         check_positions(header)?;
     }
+    check_tool_results(observation.tool_result.as_slice())?;
     check_state(&observation.state)
+}
+
+fn check_tool_results(results: &[ToolResult]) -> Result<(), Refusal> {
+    check_count("tool_results", results.len(), 0..=MAX_TOOL_RESULTS)?;
+    results.iter().try_for_each(|result| check_count("call", result.call.len(), 0..=MAX_TOOL_CALL_BYTES))
 }
 
 fn check_report(report: &GatewayReport) -> Result<(), Refusal> {
@@ -175,6 +199,7 @@ fn check_report(report: &GatewayReport) -> Result<(), Refusal> {
         None => {}
     }
     let Some(AttemptEffect::Written(written)) = &report.effect else { return Ok(()) };
+    check_tool_results(&written.tool_results)?;
     written.states.iter().chain(written.probes.iter().map(|it| &it.state)).try_for_each(check_state)
 }
 

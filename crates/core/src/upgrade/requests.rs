@@ -1,7 +1,7 @@
 //! The feature level that each request requires.
 use super::level::{
     ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, CONTINUATION, FIDELITY, GATEWAY, HANDOFF, HISTORY,
-    JOB_IDENTITY, JOBS, JOURNAL, OPERATIONS, POSITIONS, QUEUE, RECOVERY,
+    JOB_IDENTITY, JOBS, JOURNAL, OPERATIONS, POSITIONS, QUEUE, RECOVERY, SAFEGUARDS,
 };
 use crate::{
     command::{Request, RequestKind},
@@ -156,6 +156,9 @@ fn rule_level(rule: &PolicyRule) -> u32 {
 impl GatewayRequest {
     /// Removes the facts that a cluster cannot store while it holds its level, so that the request is checked as before.
     pub fn lower_to(&mut self, level: u32) {
+        if level < SAFEGUARDS {
+            self.remove_safeguards();
+        }
         if level >= HANDOFF {
             return;
         }
@@ -180,14 +183,36 @@ impl GatewayRequest {
         }
     }
 
-    fn level(&self) -> u32 {
-        GATEWAY.max(match self {
-            Self::Write(_, write, _) if write.check.as_ref().is_some_and(|it| !it.edit.is_empty()) => HANDOFF,
-            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. })
-                if written.is_pending =>
-            {
-                HANDOFF
+    /// A gateway reports the results of repeated reads only if the cluster has asked for them, so those need no removal.
+    fn remove_safeguards(&mut self) {
+        if let Self::Write(_, write, _) = self
+            && let Some(rules) = &mut write.check
+        {
+            (rules.repeats_reads, rules.may_follow_listing) = (false, false);
+        } else if let Self::Observe(all) = self {
+            for item in &mut all.items {
+                item.tool_result = None;
             }
+        }
+    }
+
+    /// Returns the level of the tagged fields in the messages of the check for lost updates.
+    fn level_of_check(&self) -> u32 {
+        let level = if let Self::Write(_, write, _) = self {
+            write.check.as_ref().map(Record::level).max(write.inspection.as_ref().map(Record::level))
+        } else if let Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) = self
+        {
+            written.probes.iter().map(Record::level).chain([written.level()]).max()
+        } else if let Self::Observe(all) = self {
+            all.items.iter().map(Record::level).max()
+        } else {
+            None
+        };
+        level.unwrap_or(0)
+    }
+
+    fn level(&self) -> u32 {
+        GATEWAY.max(self.level_of_check()).max(match self {
             Self::Observe(all) if all.items.iter().any(|it| it.kind == ReadKind::Reload) => HANDOFF,
             Self::Claim(_, claim, ..) => claim.level(),
             Self::Start(_, start) => start.level(),

@@ -13,6 +13,7 @@ pub(crate) mod reader;
 pub(crate) mod record;
 pub(crate) mod relations;
 pub(crate) mod routes;
+pub(crate) mod tool_result;
 
 pub(crate) use preview::Review;
 pub(crate) use reach::Reach;

@@ -162,6 +162,9 @@ pub(crate) fn rules(call: &Call<'_>) -> CheckRules {
         extent: if is_alone { Extent::Object } else { Extent::Nested },
         max_depth: if is_compared { InspectionDepth::State } else { InspectionDepth::None },
         tools: call.route.tool.as_ref().and_then(|name| call.upstream.tools[name].reads.clone()),
+        repeats_reads: call.route.tool.is_some(),
+        // WebDAV's listings have no content, and its clients synchronize without a read.
+        may_follow_listing: is_compared && call.upstream.routes.iter().all(|it| it.method != "PROPFIND"),
         ..CheckRules::default()
     }
 }

@@ -1,5 +1,6 @@
 //! The call of a read tool: authorized by the cluster, never altered, and recorded for the run's later writes.
 use crate::{
+    check::tool_result,
     cluster::rejection,
     read::{authorize, has_secret, needs_observations},
     request::Call,
@@ -41,6 +42,7 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     let (reply, mask) = (server.read(context).await?, secrets.mask());
     let (Reply::Result(text) | Reply::Error(text)) = &reply;
     let masked = mask.json(text).ok_or_else(|| has_secret(call.name))?;
+    let tool_result = tool_result::of(call, &reply);
     let Reply::Result(text) = reply else { return Ok(Reply::Error(masked)) };
     let result = Object::parse(&text).filter(is_complete).ok_or_else(|| {
         unavailable(
@@ -56,7 +58,12 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     }
     let records = reads.into_iter().flatten().filter_map(|sample| {
         let read = Observation::new(sample.resource.clone(), ReadKind::Read, ObjectState::Unknown);
-        let read = Observation { tool: call.route.tool.clone(), covers_parts: true, ..read };
+        let read = Observation {
+            tool: call.route.tool.clone(),
+            covers_parts: true,
+            tool_result: tool_result.clone(),
+            ..read
+        };
         let observations = needs_observations(call).then_some(read).into_iter().collect();
         sample.into_record(call, observations)
     });

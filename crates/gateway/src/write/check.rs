@@ -31,6 +31,8 @@ const USUAL_SPELLING: &str = "spelling";
 struct Progress {
     /// The first object before the first copy.
     before: Option<Found>,
+    /// The calls of MCP read tools that were repeated before the write, and the time at which that ended.
+    repeated: Option<(Vec<String>, Instant)>,
     sent_at: Option<Instant>,
     /// Whether a copy may have changed the object, so that a later inspection says nothing about its earlier state.
     is_in_doubt: bool,
@@ -187,9 +189,17 @@ impl<'a> Write<'a> {
     }
 
     /// Finds out what the cluster has asked for. Cancel safe.
-    pub(super) async fn inspect(&self, request: InspectionRequest) -> Result<Inspection, Problem> {
+    pub(super) async fn inspect(
+        &self,
+        request: InspectionRequest,
+        tool_calls: Vec<String>,
+    ) -> Result<Inspection, Problem> {
         let mut inspection =
             Inspection { version: Some(request.version), depth: request.depth, ..Inspection::default() };
+        inspection.tool_results = Box::pin(self.repeat_reads(&tool_calls)).await?;
+        if let Some(session) = self.session.filter(|_| !tool_calls.is_empty()) {
+            session.check.progress().repeated = Some((tool_calls, Instant::now()));
+        }
         let Some((check, reader)) = self.check_and_reader() else { return Ok(inspection) };
 
         let found = check.model.inspect(reader, &request).await?;
@@ -356,6 +366,12 @@ impl<'a> Write<'a> {
 
     /// Returns the states in which a successful write has left its objects.
     async fn written_objects(&self, response: &Buffered) -> Option<WrittenObjects> {
+        let repeated = self.session?.check.progress().repeated.clone();
+        if let Some((calls, start)) = repeated {
+            let tool_results = Box::pin(self.repeat_reads_after_write(calls, start)).await;
+            return Some(WrittenObjects { tool_results, ..WrittenObjects::default() });
+        }
+
         let (check, reader) = self.check_and_reader()?;
         let before = check.progress().before.clone();
         let written = check.model.written(reader, before.as_ref(), response).await;

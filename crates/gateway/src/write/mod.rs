@@ -7,7 +7,8 @@ mod guard;
 pub(crate) mod keys;
 mod recording;
 mod recover;
-pub(crate) mod responses;
+pub(crate) mod repeat;
+mod responses;
 mod transparent;
 mod verdict;
 

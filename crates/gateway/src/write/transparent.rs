@@ -282,7 +282,8 @@ impl Write<'_> {
 
             if let Some(CheckStatus::Inspect(request)) = status.check {
                 drop(connection);
-                let mut inspect = inspecting.take().unwrap_or_else(|| Box::pin(self.inspect(request)));
+                let mut inspect =
+                    inspecting.take().unwrap_or_else(|| Box::pin(self.inspect(request, status.tool_calls)));
                 match timeout(KEEPALIVE, &mut inspect).await {
                     Ok(Ok(_)) if inspections == MAX_INSPECTIONS => {
                         debug!("the write is not sent: the object changed during every inspection");

@@ -9,6 +9,12 @@ use serde::{Deserialize, Serialize};
 pub const MAX_FIELDS: usize = 1000;
 /// Maximum number of commits in one [`ObjectState`], and in a run's record of one repository.
 pub const MAX_COMMITS: usize = 4096;
+/// Maximum number of calls of MCP read tools that are repeated for one object of a write. The latest ones count.
+pub const MAX_REPEATED_CALLS: usize = 8;
+/// Maximum number of calls of MCP read tools that are repeated for all objects of a write.
+pub const MAX_TOOL_RESULTS: usize = 64;
+/// Maximum size of the name and arguments of a call that is repeated, in bytes.
+pub const MAX_TOOL_CALL_BYTES: usize = 4096;
 
 /// The state of an object at an upstream, as far as a response shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +58,17 @@ pub struct ObjectField {
     pub digest: u64,
 }
 
+/// The result of one call of an MCP read tool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ToolResult {
+    /// The tool's name, a space, and the arguments as JSON.
+    pub call: String,
+    /// The digest of the result. A node replaces it with a keyed one before it enters the log.
+    pub digest: u64,
+}
+
 /// The effect of a response on a run's basis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -90,7 +107,7 @@ pub enum ReadKind {
 /// A response that shows a run an object, and whose end is about to be sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct Observation {
     /// The object.
     pub resource: ResourceId,
@@ -106,13 +123,25 @@ pub struct Observation {
     pub covers_parts: bool,
     /// Whether a probe shows the user some content, as a listing does.
     pub is_shown: bool,
+    /// The call of the MCP tool, if a gateway can repeat it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tool_result: Option<ToolResult>,
 }
 
 impl Observation {
     /// Creates an observation of one whole object.
     #[must_use]
     pub const fn new(resource: ResourceId, kind: ReadKind, state: ObjectState) -> Self {
-        Self { resource, kind, state, tool: None, groups: Vec::new(), covers_parts: false, is_shown: false }
+        Self {
+            resource,
+            kind,
+            state,
+            tool: None,
+            groups: Vec::new(),
+            covers_parts: false,
+            is_shown: false,
+            tool_result: None,
+        }
     }
 }
 
@@ -187,6 +216,7 @@ pub enum InspectionDepth {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(remote = "Self", deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct CheckRules {
     /// The objects that change, if they are not the resources of the claim.
     pub objects: Option<Vec<ResourceId>>,
@@ -209,6 +239,12 @@ pub struct CheckRules {
     /// The relation between the request and a read of its object.
     #[serde(default, skip_serializing_if = "EditFacts::is_empty")]
     pub edit: EditFacts,
+    /// Whether the gateway can repeat the run's calls of MCP read tools.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub repeats_reads: bool,
+    /// Whether the body can come from a listing, which shows the content of objects but has no state to compare.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub may_follow_listing: bool,
 }
 
 /// The relation between a write and the copy of its object that a client has read.
@@ -252,7 +288,7 @@ pub struct InspectionRequest {
 /// The findings of a gateway at the upstream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct Inspection {
     /// The version of the cluster's request, or `null` if the write itself names the state that it replaces.
     pub version: Option<u64>,
@@ -264,6 +300,9 @@ pub struct Inspection {
     pub pin: Option<String>,
     /// The steps that the upstream did not allow.
     pub skipped: Vec<SkippedStep>,
+    /// The results of the calls that the cluster has asked to repeat.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tool_results: Vec<ToolResult>,
 }
 
 /// One object of an [`Inspection`].
@@ -340,4 +379,7 @@ pub struct WrittenObjects {
     /// Whether the upstream has only accepted the write, so that it has to settle.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_pending: bool,
+    /// The results, after the write, of the calls that were repeated before it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tool_results: Vec<ToolResult>,
 }

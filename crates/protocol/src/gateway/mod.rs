@@ -14,8 +14,9 @@ mod view;
 
 pub use check::{
     AttemptEffect, CheckRules, CheckStatus, EditFacts, Extent, GatewayObservations, InspectedObject,
-    Inspection, InspectionDepth, InspectionRequest, MAX_COMMITS, MAX_FIELDS, ObjectField, ObjectFields,
-    ObjectState, Observation, ReadKind, WriteKind, WrittenObjects,
+    Inspection, InspectionDepth, InspectionRequest, MAX_COMMITS, MAX_FIELDS, MAX_REPEATED_CALLS,
+    MAX_TOOL_CALL_BYTES, MAX_TOOL_RESULTS, ObjectField, ObjectFields, ObjectState, Observation, ReadKind,
+    ToolResult, WriteKind, WrittenObjects,
 };
 pub use commits::{AGENT_BY_NAME, AGENT_LABEL, GatewayCommits, PushedCommits};
 pub use guard::{GuardDemand, GuardRequest, GuardedAttempt, GuardedRoute};
@@ -344,6 +345,9 @@ pub struct GatewayStatus {
     /// The state of the check for lost updates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckStatus>,
+    /// The calls of MCP read tools that an inspection must repeat, in this order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tool_calls: Vec<String>,
     /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway checks no objects.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub checks_objects: bool,

@@ -23,7 +23,7 @@ use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
         DETAILS, ForRun, GatewayBegin, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
-        GatewayStatement, GatewayStatus, MARKER, ObjectState,
+        GatewayStatement, GatewayStatus, MARKER,
     },
     idempotency::IdempotencyKey,
 };
@@ -297,11 +297,8 @@ async fn write(call: &Call, mut request: GatewayRequest) -> Result<ApiResponse<G
     request.lower_to(call.app.consensus.read(|state, _| state.level()));
 
     // A field can be a short password, which a plain hash in the log or in a backup would reveal.
-    for state in request.states_mut() {
-        if let ObjectState::Fields(object) = state {
-            let key = call.app.consensus.journal().field_key();
-            object.fields.iter_mut().for_each(|field| field.digest = key.digest(field.digest));
-        }
+    for digest in request.digests_mut() {
+        *digest = call.app.consensus.journal().field_key().digest(*digest);
     }
     let is_explicit = matches!(request, GatewayRequest::Begin(..) | GatewayRequest::Start(..));
     let written = match call.write(RequestKind::Gateway(Box::new(request))).await.map_err(ApiError::of_run) {

@@ -79,14 +79,26 @@ def test_a_busy_run_is_not_shared_until_its_command_is_killed(launch, gateway, u
     first = Session(launch, tmp_path, gateway, is_named=False)
     [shared] = runs(tenant)
     assert first.curl(FILE).status == 200
-    second = unnamed(put(body="parallel"))
-    output(second)
-    assert "gets its own" in second.stderr and sorted(map(usage, runs(tenant))) == ["active", "ended"]
+    output(unnamed(put(body="parallel")))
+    assert sorted(map(usage, runs(tenant))) == ["active", "idle"]
     assert first.put().status == 412
 
     first.process.stop(signal.SIGKILL)
     output(unnamed(put(OTHER_FILE)))
     assert operations(tenant)[-1]["run"] == shared["id"]
+
+
+def test_a_command_beside_a_watcher_is_checked_against_earlier_reads(
+    launch, gateway, start, unnamed, upstream, tmp_path
+):
+    output(unnamed(READ))
+    Session(launch, tmp_path, gateway, is_named=False)
+    output(start(put(body="other")))
+    assert "stale_version" in output(unnamed(put(body="stale")), 22)
+
+    output(unnamed(READ))
+    output(unnamed(put(body="fresh")))
+    assert [request.body for request in upstream.writes] == [b"other", b"fresh"]
 
 
 def test_a_credential_ends_with_its_command(launch, gateway, tenant, tmp_path):

@@ -94,7 +94,8 @@ impl RetryOptions {
 ///
 /// The command stays in the run of RINGFENCE_TOKEN. Otherwise it shares a run with your earlier commands that had the
 /// same --name, or else the same working tree, and the same --allow, so that its writes are checked against their
-/// reads. If another command is using that run, it gets its own. A shared run ends after 12 hours without a command.
+/// reads. If another command is using that run, it gets a further one, with the same reads and budgets. A shared run
+/// ends after 12 hours without a command.
 ///
 /// With --scope, a lease is held and policy applies as for `lease exec`. With --once, the command runs at most once.
 /// The exit code is the command's.

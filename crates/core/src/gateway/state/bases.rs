@@ -1,5 +1,5 @@
 //! The states on which the next writes of active runs are assumed to build.
-use super::{copies::Copies, object_state::StoredState};
+use super::{copies::Copies, object_state::StoredState, tool_calls::ToolCalls};
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
@@ -37,6 +37,7 @@ pub(crate) struct Basis {
     pub(crate) follows_conflict: bool,
     pub(crate) covers_parts: bool,
     pub(crate) copies: Copies,
+    pub(crate) tool_calls: ToolCalls,
 }
 
 impl Basis {
@@ -71,7 +72,11 @@ impl BasisKey {
 
 pub(crate) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
     let names = key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len());
-    RECORD_BYTES + names + basis.state.bytes() + 8 * basis.copies.stale_bodies().len()
+    RECORD_BYTES
+        + names
+        + basis.state.bytes()
+        + 8 * basis.copies.stale_bodies().len()
+        + basis.tool_calls.bytes()
 }
 
 /// Orders records for eviction. A run's uploads must not displace its reads and listings.

@@ -2,13 +2,13 @@
 use super::object_state::StoredState;
 use crate::stored::digest::Digest;
 use alloc::{sync::Arc, vec::Vec};
-use serde::{Deserialize, Serialize};
+use ringfence_protocol::record_layout;
 
 /// The bodies of earlier rejections are dropped.
 const MAX_STALE_BODIES: usize = 8;
 
 /// No request names its task, so this follows from the order of the run's reads and writes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Copies {
     /// The version of the latest read, even if that has not advanced the basis. 0 if there was none.
     pub(crate) last_read: u64,
@@ -26,7 +26,15 @@ pub(crate) struct Copies {
     stale_bodies: Option<Arc<[u64]>>,
     /// The last body that was rejected after the run had seen the change, or 0. It has not seen any further one.
     informed_body: u64,
+    /// The version of the oldest copy that a task may still hold beside a later one, or 0. Only a read that follows a
+    /// rejection advances it, because any other can be that of a task which merely checks its own write.
+    pub(crate) oldest_read: u64,
 }
+
+record_layout!(binary Copies {
+    released { last_read, shown, overlapping_writes, reads, is_shared, has_action, [stale_bodies], informed_body }
+    tagged { 1 => oldest_read since 18 }
+});
 
 fn digest_of(state: &StoredState) -> u64 {
     let bytes = Digest::of(state).to_bytes();

@@ -60,6 +60,7 @@ impl Gateway {
     fn check_runs(&self, lessor: &Lessor) -> Result<(), String> {
         let mut runs = (self.run_histories.runs().map(|run| ("history", run)))
             .chain(self.bases.runs().map(|run| ("bases", run)))
+            .chain(self.commands.runs().map(|run| ("command", run)))
             .chain(self.origins.iter().map(|(run, _)| ("origins", *run)))
             .chain(self.read_positions.iter().map(|(run, _)| ("read positions", *run)))
             .chain(self.runs_without_positions.iter().map(|run| ("lack of positions", *run)))
@@ -76,16 +77,18 @@ impl Gateway {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stored::digest::Digest;
     use ringfence_protocol::RunId;
 
     #[test]
     fn an_entry_of_a_run_that_is_not_active_is_found_until_the_run_is_evicted() {
         let (tenant, run) = ("t".parse().unwrap(), RunId::from_bits(1));
-        let additions: [fn(&mut Gateway, RunId); 6] = [
+        let additions: [fn(&mut Gateway, RunId); 7] = [
             |gateway, run| _ = gateway.run_histories_mut().of(run),
             |gateway, run| _ = gateway.bases_mut().next_serial(run),
             |gateway, run| gateway.update_origin(run, &"a/b".parse().unwrap(), |_| {}),
             |gateway, run| _ = gateway.read_positions_mut(run),
+            |gateway, run| gateway.commands_mut().start(run, Digest::of(&"agent"), 1),
             |gateway, run| gateway.exclude_from_positions([run]),
             |gateway, run| gateway.set_upstream_session(run, &"notes".parse().unwrap(), Some("1".into())),
         ];

@@ -3,6 +3,7 @@ pub(crate) mod bases;
 pub(crate) mod calls;
 pub(crate) mod change_log;
 pub(crate) mod changes;
+pub(crate) mod commands;
 pub(crate) mod commit_owners;
 pub(crate) mod copies;
 mod invariants;
@@ -13,6 +14,7 @@ pub(crate) mod read_positions;
 pub(crate) mod records;
 pub(crate) mod run_history;
 pub(crate) mod runs;
+pub(crate) mod tool_calls;
 pub(crate) mod transparent_writes;
 pub(crate) mod upgrade;
 pub(crate) mod versions;
@@ -27,6 +29,7 @@ use bases::Bases;
 use calls::{CallRecord, Calls};
 use change_log::ChangeLog;
 use changes::Changes;
+use commands::Commands;
 use commit_owners::CommitOwners;
 use read_positions::PositionLog;
 use records::{LockRecord, Origin};
@@ -60,6 +63,8 @@ pub(crate) struct Gateway {
     run_histories: RunHistories,
     /// The states of objects that active runs have seen.
     bases: Bases,
+    /// The latest command of each active run that an agent's commands share.
+    commands: Commands,
     /// The objects that each active run has created or copied.
     origins: OrdMap<RunId, OrdMap<Digest, Origin>>,
     /// The read positions of each active run without a job.
@@ -85,6 +90,7 @@ stored_tables! {
         commit_owners: OrdMap<Tenant, CommitOwners>,
         run_histories: RunHistories,
         bases: Bases,
+        commands: Commands,
         origins: OrdMap<RunId, OrdMap<Digest, Origin>>,
         read_positions: OrdMap<RunId, PositionLog>,
         runs_without_positions: OrdSet<RunId>,

@@ -253,6 +253,15 @@ impl PositionLog {
         self.bytes -= before;
     }
 
+    /// Adds the reads of another run without a job. Its direct reads count only `with_direct_reads`.
+    pub(crate) fn merge(&mut self, other: &Self, with_direct_reads: bool, database_of: DatabaseOf) {
+        for ((upstream, _), period) in other.periods.iter() {
+            let read = period.positions.clone();
+            let read = if with_direct_reads { read } else { read.without_direct_reads() };
+            self.record(*upstream, &read, ReadTime::default(), database_of);
+        }
+    }
+
     fn between(&self, upstream: Digest, from: u64, to: u64) -> impl Iterator<Item = &Period> {
         let later = self.periods.range((upstream, from.saturating_add(1))..=(upstream, u64::MAX));
         later.take_while(move |((_, serial), _)| *serial <= to).map(|(_, period)| period)

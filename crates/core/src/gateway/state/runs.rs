@@ -1,5 +1,8 @@
 //! The tables with an entry for each active run. [`Gateway::end_run`] evicts a run from all of them.
-use super::{Gateway, bases::Bases, read_positions::PositionLog, records::Origin, run_history::RunHistories};
+use super::{
+    Gateway, bases::Bases, commands::Commands, read_positions::PositionLog, records::Origin,
+    run_history::RunHistories,
+};
 use crate::{operation::state::tables::Decision, stored::digest::Digest};
 use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{Reason, ResourceId, RunId, Tenant};
@@ -11,6 +14,7 @@ impl Gateway {
     pub(crate) fn end_run(&mut self, tenant: &Tenant, run: RunId) {
         self.run_histories.remove(run);
         self.bases.remove_run(tenant, run);
+        self.commands.remove_run(run);
         self.origins.remove(&run);
         self.read_positions.remove(&run);
         self.runs_without_positions.remove(&run);
@@ -33,6 +37,14 @@ impl Gateway {
 
     pub(crate) const fn bases_mut(&mut self) -> &mut Bases {
         &mut self.bases
+    }
+
+    pub(crate) const fn commands(&self) -> &Commands {
+        &self.commands
+    }
+
+    pub(crate) const fn commands_mut(&mut self) -> &mut Commands {
+        &mut self.commands
     }
 
     pub(crate) fn has_origins(&self, run: RunId) -> bool {

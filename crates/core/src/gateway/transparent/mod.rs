@@ -42,7 +42,7 @@ use ringfence_protocol::{
     api::{CancelReason, Json, Operation, OperationResult},
     gateway::{
         AttemptOutcome, CheckStatus, DETAILS, GatewayClaim, GatewayReport, GatewayStart, GatewayStatus,
-        GatewayWrite, InspectionRequest, WriteWait,
+        GatewayWrite, WriteWait,
     },
     refusal::{Cause, Detail, Violation, WriteCause, WriteRefusal},
     upgrade::sentences,
@@ -151,15 +151,14 @@ impl State {
         claim.key = self.key_of_write(run, write).into();
         claim.read_positions = claim.read_positions.or_else(|| self.positions_for_approval(step));
         self.attribute_job_write(run, &mut claim, apply)?;
-        let check = match self.review_write(step, &mut claim, ids.fingerprint)? {
-            Some(depth) => Some(CheckStatus::Review(depth)),
-            None => self.check_new_write(step, &claim)?.map(CheckStatus::Inspect),
+        let status = match self.review_write(step, &mut claim, ids.fingerprint)? {
+            Some(depth) => {
+                Some(GatewayStatus { check: Some(CheckStatus::Review(depth)), ..GatewayStatus::default() })
+            }
+            None => self.check_new_write(step, &claim)?.map(|it| it.into_status(GatewayStatus::default())),
         };
-        if check.is_some() {
-            return Ok(Success {
-                replayed: true,
-                ..reply(GatewayStatus { check, ..GatewayStatus::default() })
-            });
+        if let Some(status) = status {
+            return Ok(Success { replayed: true, ..reply(status) });
         }
         self.gateway.note_locked_write((context.subject.tenant()?, run), write, ids.operation);
         let own = RequestContext::new(context.subject.clone(), context.wall, None);
@@ -212,7 +211,7 @@ impl State {
         &mut self,
         step: &Step<'_>,
         claim: &GatewayClaim,
-    ) -> Result<Option<InspectionRequest>, Refusal> {
+    ) -> Result<Option<check::Inquiry>, Refusal> {
         let (tenant, owner) = (step.context.subject.tenant()?, owner_of(&step.context.subject));
         if claim.business_key.is_some()
             || self.operations.is_operation_key(&owner, KeyId::new(&owner, &claim.key), self.log_ms)
@@ -375,11 +374,10 @@ impl State {
             .then(|| self.check_write(step, operation, true))
             .transpose()?
         {
-            Some(ControlFlow::Break(request)) => {
+            Some(ControlFlow::Break(inquiry)) => {
                 // The queue position keeps every other gateway write from coming between the inspection and the start.
                 self.issue_ticket(id, step.new_lease);
-                let check = Some(CheckStatus::Inspect(request));
-                return Ok(reply(GatewayStatus { check, ..self.status_of(id, apply.wall) }));
+                return Ok(reply(inquiry.into_status(self.status_of(id, apply.wall))));
             }
             Some(ControlFlow::Continue(check)) => check,
             None => None,

@@ -27,7 +27,15 @@ impl State {
             .job_with_budgets(run, self.features())
             .and_then(|id| self.jobs.history(id))
             .and_then(|history| history.budgets.get(&key));
-        self.operations.spent(run, key) + of_job.copied().unwrap_or(0)
+        let owner = self.budget_owner(run);
+        let of_agent = if owner == run { 0 } else { self.operations.spent(owner, key) };
+        self.operations.spent(run, key) + of_agent + of_job.copied().unwrap_or(0)
+    }
+
+    /// Returns the run whose budgets a run spends. The overlapping commands of an agent all spend those of its first.
+    fn budget_owner(&self, run: RunId) -> RunId {
+        let first = self.gateway.commands().of(run).and_then(|command| self.access.joined_run(command.agent));
+        first.filter(|first| self.lessor.is_active(*first)).unwrap_or(run)
     }
 
     /// Returns the number of objects that a write counts as. Deleting what the run itself has created is free.
@@ -118,7 +126,7 @@ impl State {
                         *history.budgets.get_or_default(key) += u64::from(*objects);
                     });
                 }
-                None => self.operations.charge(run, *key, *objects),
+                None => self.operations.charge(self.budget_owner(run), *key, *objects),
             }
         }
         self.gateway.calls_mut().update(operation.id, |call| call.charges = charges);
@@ -157,7 +165,7 @@ impl State {
                         }
                     });
                 }
-                None => self.operations.refund(run, key, objects),
+                None => self.operations.refund(self.budget_owner(run), key, objects),
             }
         }
     }

@@ -14,7 +14,7 @@ use {
         api::{CreateOperation, Operation, Policies, PolicyRule},
         gateway::{
             CheckRules, GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite,
-            WriteRules, WrittenObjects,
+            Inspection, Observation, WriteRules, WrittenObjects,
         },
         upgrade::cancel_text::{stored_detail, stored_reason, with_typed_reason},
     },
@@ -163,6 +163,7 @@ record_layout!(with_json GatewayStatus {
         3 => check since 10,
         4 => read_positions since 15,
         5 => guard since 15,
+        6 => tool_calls since 18,
     }
     omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits, lookup_grant }
 });
@@ -193,13 +194,25 @@ record_layout!(with_json WriteRules {
 #[cfg(feature = "json")]
 record_layout!(with_json CheckRules {
     released { objects, extent, kind, max_depth, always_inspects, rejects_unseen, tools, repository, [undone_by] }
-    tagged { 1 => edit since 17 }
+    tagged { 1 => edit since 17, 2 => repeats_reads since 18, 3 => may_follow_listing since 18 }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json Observation {
+    released { resource, kind, state, [tool], groups, covers_parts, is_shown }
+    tagged { 1 => tool_result since 18 }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json Inspection {
+    released { [version], depth, objects, pin, skipped }
+    tagged { 1 => tool_results since 18 }
 });
 
 #[cfg(feature = "json")]
 record_layout!(with_json WrittenObjects {
     released { states, [altered], probes, is_final }
-    tagged { 1 => is_pending since 17 }
+    tagged { 1 => is_pending since 17, 2 => tool_results since 18 }
 });
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl Conflict {
     pub(super) const STRICT: Self =
         Self { origin: ChangeOrigin::Unknown, change: None, is_after_read: true, fields: Vec::new() };
 
-    const OUTSIDE: Self =
+    pub(super) const OUTSIDE: Self =
         Self { origin: ChangeOrigin::Outside, change: None, is_after_read: false, fields: Vec::new() };
 
     fn of_run(record: &ChangeRecord, read_version: Option<u64>) -> Self {

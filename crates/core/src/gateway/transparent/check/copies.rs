@@ -16,7 +16,7 @@ use crate::{
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     OperationState, ResourceId, RunId,
-    gateway::{Extent, ObjectState, WriteKind},
+    gateway::{Extent, ObjectState, ToolResult, WriteKind},
     refusal::Change,
 };
 
@@ -77,7 +77,7 @@ impl State {
         owner: Owner<'_>,
         resource: &ResourceId,
         old: &Basis,
-        new: &Basis,
+        (new, result): (&Basis, Option<&ToolResult>),
     ) -> bool {
         let run = owner.1;
         let has_copy = (old.read_version.is_some() || old.is_written) && !self.is_inherited(run, old);
@@ -102,7 +102,10 @@ impl State {
             return !old.is_blind()
                 || others.any(|record| record.is_informed || record.reach == Reach::Fields);
         }
-        differs(&old.state, &new.state) && !changes.iter().any(|record| is_missing_from(old, record))
+        let has_other_result =
+            old.tool_calls.iter().any(|call| call.differs_from(result.map_or(&[], core::slice::from_ref)));
+        (differs(&old.state, &new.state) || has_other_result)
+            && !changes.iter().any(|record| is_missing_from(old, record))
     }
 
     /// Returns the copies after a read. `new` is the basis that the response alone would set.
@@ -127,6 +130,10 @@ impl State {
             copies.outdate_informed_body();
         }
 
+        if self.features().doubts_shared_reads() && !self.is_sequential(run) {
+            copies.oldest_read = self.oldest_read_after(run, &copies, old, new);
+        }
+
         let has_action = copies.has_action;
         copies.add_read(new.version, &new.state, self.count_overlapping_writes(owner, resource, new.version));
 
@@ -138,6 +145,26 @@ impl State {
             (copies.reads, copies.is_shared) = (1, self.copies_of(run, old).is_shared);
         }
         copies
+    }
+
+    /// Returns [`Copies::oldest_read`] after a read. The tasks of an earlier command have ended, and hold no copy.
+    fn oldest_read_after(&self, run: RunId, copies: &Copies, old: &Basis, new: &Basis) -> u64 {
+        if self.has_parallel_copies(run, copies) {
+            return if old.is_rejected { copies.oldest_read.max(new.version) } else { copies.oldest_read };
+        }
+
+        if old.is_written && new.version < old.state_version {
+            new.version
+        } else if copies.reads > 0 && copies.last_read >= self.gateway.commands().start_version(run) {
+            copies.last_read.min(new.version)
+        } else {
+            0
+        }
+    }
+
+    /// Whether the run's present command has held two copies at once.
+    fn has_parallel_copies(&self, run: RunId, copies: &Copies) -> bool {
+        copies.oldest_read >= self.gateway.commands().start_version(run).max(1)
     }
 
     /// Counts the writes of other runs that have ended since a read began at `version`, or are still in progress.
@@ -154,6 +181,7 @@ impl State {
     pub(super) fn has_counted_copies(&self, owner: Owner<'_>, resource: &ResourceId, basis: &Basis) -> bool {
         let copies = self.copies_of(owner.1, basis);
         copies.reads > 1
+            && (!self.features().doubts_shared_reads() || self.has_parallel_copies(owner.1, &copies))
             && copies.has_shown(&basis.state)
             && !self.holds_lock(owner, resource)
             && self.changes_since(owner, resource, Extent::Nested, copies.last_read).is_empty()
@@ -197,6 +225,13 @@ impl State {
         let replaces_all = rules.edit.body.is_some() && !rules.edit.is_action;
 
         let is_outdated_by = |record: &ChangeRecord| {
+            let overlaps = altered.as_ref().is_none_or(|all| all.iter().any(|field| record.alters(*field)));
+            let is_parallel = copies.is_shared && rules.kind != WriteKind::Delete;
+            // The latest read has shown this change, but perhaps to another task.
+            if record.version <= copies.last_read {
+                return overlaps && is_parallel && record.reach != Reach::Below;
+            }
+
             // The gateway has not read the object since that write, which may be the cause of the difference.
             if has_changed_outside && rules.edit.is_partial_view && is_missing_from(basis, record) {
                 return true;
@@ -204,13 +239,14 @@ impl State {
             if record.reach == Reach::Below {
                 return replaces_all && record.version > basis.version && !is_unchanged;
             }
-
-            let overlaps = altered.as_ref().is_none_or(|all| all.iter().any(|field| record.alters(*field)));
-            let is_parallel = copies.is_shared && rules.kind != WriteKind::Delete;
             overlaps && (is_parallel || (replaces_all && copies.has_action))
         };
-        let changes = self.changes_since(write.owner, write.object(position), rules.extent, copies.last_read);
-        let mut own = changes.into_iter().filter(|record| record.change.run == write.owner.1);
+        let run = write.owner.1;
+        let since =
+            if self.has_parallel_copies(run, &copies) { copies.oldest_read } else { copies.last_read };
+        let changes = self.changes_since(write.owner, write.object(position), rules.extent, since);
+        let mut own =
+            changes.into_iter().filter(|it| self.gateway.commands().have_same_agent(run, it.change.run));
         own.find(is_outdated_by).map(|record| record.change)
     }
 

@@ -158,7 +158,8 @@ impl State {
                     if operation.is_settled && effect.is_none() {
                         basis_after_unknown_outcome(basis, version)
                     } else {
-                        basis_after_write(basis, &record, replaces_all)
+                        let tool_calls = basis.tool_calls.after_write(&written.tool_results);
+                        Basis { tool_calls, ..basis_after_write(basis, &record, replaces_all) }
                     }
                 };
                 if is_checked && !rules.kind.is_conditional() {

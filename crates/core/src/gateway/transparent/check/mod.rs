@@ -6,17 +6,20 @@
 mod conflicts;
 mod copies;
 mod effects;
+mod inheritance;
 mod jobs;
 mod lookup;
 mod observations;
 mod origins;
+mod tools;
 mod unread;
 mod verdict;
 
 use super::Step;
 use crate::{
     gateway::state::{
-        Gateway, bases::Basis, copies::Copies, object_state::StoredState, transparent_writes::CheckRecord,
+        Gateway, bases::Basis, copies::Copies, object_state::StoredState, tool_calls::ToolCalls,
+        transparent_writes::CheckRecord,
     },
     outcome::Refusal,
     state::State,
@@ -28,16 +31,16 @@ use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Tenant,
     api::{Operation, WriteCheck},
     gateway::{
-        CheckRules, CheckStatus, GatewayClaim, InspectionDepth, InspectionRequest, ObjectState, Observation,
-        ReadCheck, ReadKind,
+        CheckRules, CheckStatus, GatewayClaim, InspectionDepth, ObjectState, Observation, ReadCheck, ReadKind,
     },
     planted::{self, WriteBug},
     refusal::{WriteCause, WriteRefusal},
 };
+pub(super) use verdict::Inquiry;
 use verdict::{Candidate, Verdict};
 
 /// Continues with the findings to record, or breaks with what the gateway must find out first.
-pub(super) type Checked = ControlFlow<InspectionRequest, Option<Box<WriteCheck>>>;
+pub(super) type Checked = ControlFlow<Inquiry, Option<Box<WriteCheck>>>;
 
 /// Rejects a write without a read, if its route requires one.
 fn check_required_reads(
@@ -122,6 +125,7 @@ impl State {
     pub(super) fn capture_bases(&mut self, step: &Step<'_>, operation: &Operation) {
         let id = operation.id;
         let rules = step.check_rules();
+        self.inherit_for_write((&operation.tenant, step.run), &rules, operation.resources());
         let mut bases = self.current_bases(step.run, &objects_of(&rules, operation.resources()), &rules);
 
         let earlier = self
@@ -185,7 +189,7 @@ impl State {
             if operation.has_not_begun() {
                 basis.copies = self.copies_at_arrival(owner, object, captured, record.arrival_version);
             } else {
-                basis.copies = Copies::default();
+                (basis.copies, basis.tool_calls) = (Copies::default(), ToolCalls::default());
                 if rules.edit.is_partial_view {
                     basis.state = StoredState::Unknown;
                 }
@@ -218,13 +222,14 @@ impl State {
         &mut self,
         step: &Step<'_>,
         claim: &GatewayClaim,
-    ) -> Result<Option<InspectionRequest>, Refusal> {
+    ) -> Result<Option<Inquiry>, Refusal> {
         let rules = step.check_rules();
         let resources = once(&claim.resource).chain(&claim.other_resources);
         for resource in resources.clone() {
             self.check_allowed(&step.context.subject, resource, &[])?;
         }
 
+        self.inherit_for_write((step.context.subject.tenant()?, step.run), &rules, resources.clone());
         let objects = objects_of(&rules, resources);
         let bases = self.current_bases(step.run, &objects, &rules);
         let write = self.candidate(step, &rules, objects, bases)?;
@@ -234,7 +239,7 @@ impl State {
         }
 
         let is_unchanged = match self.decide(&write, true) {
-            Verdict::Inspect(request) => return Ok(Some(request)),
+            Verdict::Inspect(inquiry) => return Ok(Some(inquiry)),
             Verdict::Reject(resource, cause) => {
                 return Err(WriteRefusal { operation: None, resource, cause }.into());
             }
@@ -309,7 +314,7 @@ impl State {
                 ),
         ) {
             Verdict::Pass(check) => Ok(ControlFlow::Continue(Some(check))),
-            Verdict::Inspect(request) => Ok(ControlFlow::Break(request)),
+            Verdict::Inspect(inquiry) => Ok(ControlFlow::Break(inquiry)),
             Verdict::Reject(resource, cause) => {
                 self.gateway.update_check(id, |record| record.first_bases.clear());
                 Err(WriteRefusal { operation: Some(id), resource, cause }.into())

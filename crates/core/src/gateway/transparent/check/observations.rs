@@ -8,6 +8,7 @@ use crate::{
         copies::Copies,
         object_state::{FieldKey, StoredState},
         read_positions::Positions,
+        tool_calls::ToolCalls,
     },
     outcome::{Refusal, Success},
     state::{State, digest::Digest},
@@ -126,8 +127,19 @@ impl State {
 
     /// Applies one read, probe or listing to the bases of a run.
     pub(super) fn observe(&mut self, owner: Owner<'_>, version: u64, observation: &Observation) {
-        let Observation { resource, kind, state, tool, groups, covers_parts, is_shown } = observation;
+        let Observation { resource, kind, state, tool, groups, covers_parts, is_shown, tool_result } =
+            observation;
         let run = owner.1;
+        let listing = if let ReadKind::Listing { prefix, is_shallow } = kind {
+            Some(BasisKey::Listing(format!("{resource}/{prefix}").into(), *is_shallow))
+        } else {
+            None
+        };
+        match &listing {
+            Some(key) => self.inherit_listing(owner, key),
+            None => self.inherit_bases(owner, resource),
+        }
+
         let tool = tool.as_deref().map(Into::into);
         let mut new = Basis {
             tool: tool.clone(),
@@ -140,8 +152,7 @@ impl State {
         let Some(bases) = self.gateway.bases().of(run) else { return };
 
         // A listing is a probe, so a second one advances nothing.
-        if let ReadKind::Listing { prefix, is_shallow } = kind {
-            let key = BasisKey::Listing(format!("{resource}/{prefix}").into(), *is_shallow);
+        if let Some(key) = listing {
             self.drop_inherited_probes(owner, &key);
             if self.gateway.bases().of(run).is_some_and(|bases| bases.get(&key).is_none()) {
                 self.gateway.bases_mut().put(owner, key, Basis { is_informed: true, ..new });
@@ -169,10 +180,15 @@ impl State {
                 copies.add_read(version, &new.state, 0);
             } else {
                 copies = self.copies_after_read(owner, resource, &old, &new);
-                keeps_basis = bases.get(&key).is_some() && self.keeps_basis(owner, resource, &old, &new);
+                keeps_basis = bases.get(&key).is_some()
+                    && self.keeps_basis(owner, resource, &old, (&new, tool_result.as_ref()));
             }
         }
 
+        let tool_calls = match tool_result {
+            Some(result) => old.tool_calls.after_read(result, new.serial, keeps_basis),
+            None => ToolCalls::default(),
+        };
         let basis = if keeps_basis {
             basis_after_probe(old, new, &ReadKind::Range)
         } else if is_read {
@@ -182,7 +198,7 @@ impl State {
             old.is_informed |= is_shown;
             basis_after_probe(old, new, kind)
         };
-        let basis = Basis { copies, ..basis };
+        let basis = Basis { copies, tool_calls, ..basis };
         if found.as_ref() != Some(&basis) {
             self.gateway.bases_mut().put(owner, key, basis);
         }

@@ -4,10 +4,10 @@ use crate::{
     gateway::state::{Gateway, bases::Basis, object_state::StoredState},
     state::State,
 };
-use ringfence_protocol::gateway::{Extent, ObjectState, WriteKind};
+use ringfence_protocol::gateway::{CheckRules, Extent, InspectionDepth, ObjectState, WriteKind};
 
 impl Candidate<'_> {
-    fn bases_at(&self, position: u16) -> impl Iterator<Item = &Basis> {
+    pub(super) fn bases_at(&self, position: u16) -> impl Iterator<Item = &Basis> {
         self.bases.iter().filter(move |(own, _)| *own == position).map(|(_, basis)| basis)
     }
 
@@ -17,6 +17,11 @@ impl Candidate<'_> {
             found.state == ObjectState::Missing || found.altered.as_ref().is_some_and(|all| all.is_empty())
         });
         !self.is_undo && !is_harmless && self.bases_at(position).all(|basis| basis.read_version.is_none())
+    }
+
+    const fn replaces_readable_content(&self) -> bool {
+        let CheckRules { kind, edit, .. } = self.rules;
+        matches!(kind, WriteKind::Overwrite | WriteKind::Patch) && edit.is_readable && !edit.is_action
     }
 }
 
@@ -37,16 +42,29 @@ impl State {
 
     /// Whether the write comes from a conversation, which can remember the object from before its job.
     pub(super) fn must_read_first(&self, write: &Candidate<'_>, position: u16) -> bool {
-        let rules = write.rules;
-        let overwrites =
-            matches!(rules.kind, WriteKind::Overwrite | WriteKind::Patch) && !rules.edit.is_action;
-        let is_known = write.bases_at(position).any(|basis| basis.is_written)
-            || self.gateway.accepted_version(write, position).is_some();
-
-        overwrites
-            && rules.edit.is_readable
-            && !is_known
+        self.replaces_unknown_content(write, position)
             && self.job_of(write.owner.1).is_some_and(|(_, history)| history.reads.tool.is_some())
+    }
+
+    /// Whether the write may come from a listing, so that nothing would show a change of the object since then.
+    pub(super) fn follows_only_listing(&self, write: &Candidate<'_>, position: u16) -> bool {
+        let rules = write.rules;
+        let is_listed = |basis: &Basis| basis.is_informed && basis.state == StoredState::Unknown;
+        // If the gateway cannot read the object, it may be new, and the run's read would fail as well.
+        let may_exist = rules.max_depth > InspectionDepth::None
+            && write.inspected(position).is_none_or(|found| found.state != ObjectState::Unknown);
+
+        rules.may_follow_listing
+            && rules.rejects_unseen
+            && may_exist
+            && write.bases_at(position).any(is_listed)
+            && self.replaces_unknown_content(write, position)
+    }
+
+    fn replaces_unknown_content(&self, write: &Candidate<'_>, position: u16) -> bool {
+        write.replaces_readable_content()
+            && !write.bases_at(position).any(|basis| basis.is_written)
+            && self.gateway.accepted_version(write, position).is_none()
     }
 }
 

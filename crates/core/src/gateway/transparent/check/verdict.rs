@@ -15,7 +15,8 @@ use ringfence_protocol::{
     ResourceId, Timestamp,
     api::{ChangeOrigin, UnseenChange, WriteCheck},
     gateway::{
-        CheckRules, InspectedObject, Inspection, InspectionDepth, InspectionRequest, ObjectState, WriteKind,
+        CheckRules, CheckStatus, GatewayStatus, InspectedObject, Inspection, InspectionDepth,
+        InspectionRequest, ObjectState, WriteKind,
     },
     refusal::{Change, WriteCause},
 };
@@ -38,8 +39,24 @@ pub(super) struct Candidate<'a> {
 
 pub(super) enum Verdict {
     Pass(Box<WriteCheck>),
-    Inspect(InspectionRequest),
+    Inspect(Inquiry),
     Reject(ResourceId, WriteCause),
+}
+
+/// The facts that the gateway must find out before a verdict.
+pub(in crate::gateway::transparent) struct Inquiry {
+    request: InspectionRequest,
+    tool_calls: Vec<String>,
+}
+
+impl Inquiry {
+    pub(in crate::gateway::transparent) fn into_status(self, status: GatewayStatus) -> GatewayStatus {
+        GatewayStatus {
+            check: Some(CheckStatus::Inspect(self.request)),
+            tool_calls: self.tool_calls,
+            ..status
+        }
+    }
 }
 
 /// The rule that has found a conflict.
@@ -49,6 +66,9 @@ enum Rule {
     OwnChange(Change),
     UnreadEdit,
     ReadRequired,
+    OnlyListed,
+    /// A call of an MCP read tool has another result than the run got.
+    OtherResult,
 }
 
 struct Finding<'a> {
@@ -127,7 +147,16 @@ impl State {
         if !wanted.is_empty() && depth > inspected_depth {
             let version = self.gateway.sample_version(write.owner.0);
             let objects = wanted.into_iter().collect();
-            return Verdict::Inspect(InspectionRequest { version, depth, objects });
+            let request = InspectionRequest { version, depth, objects };
+            return Verdict::Inspect(Inquiry { request, tool_calls: Vec::new() });
+        }
+
+        // A repeated read can reveal an outside change, but cannot dismiss that of another run.
+        let is_decided = findings.iter().any(|it| rules.rejects_unseen || it.conflict.is_after_read);
+        if write.inspection.is_none() && !is_decided && write.bases_with_calls().next().is_some() {
+            let version = self.gateway.sample_version(write.owner.0);
+            let request = InspectionRequest { version, depth: InspectionDepth::State, objects: Vec::new() };
+            return Verdict::Inspect(Inquiry { request, tool_calls: write.calls_to_repeat() });
         }
 
         // Another run's change after a read is always rejected, so it comes first and is the one that is described.
@@ -138,7 +167,8 @@ impl State {
             rules.rejects_unseen || findings.first().is_some_and(|it| it.conflict.is_after_read);
         if is_rejected && let Some(change) = check.unseen_change.take() {
             let is_shown = self.has_shown_change(write, &findings[0]);
-            for finding in &findings {
+            // After a listing, no change is known, so the same body must pass once the run has read the object.
+            for finding in findings.iter().filter(|finding| finding.rule != Rule::OnlyListed) {
                 self.mark_rejected(write, finding);
                 self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
             }
@@ -153,7 +183,8 @@ impl State {
                 Rule::UnseenChange => WriteCause::Unseen(Box::new(change)),
                 Rule::OwnChange(change) => WriteCause::OwnChange(change),
                 Rule::UnreadEdit => WriteCause::NeverRead(Box::new(change), write.owner.1),
-                Rule::ReadRequired => WriteCause::Unread,
+                Rule::ReadRequired | Rule::OnlyListed => WriteCause::Unread,
+                Rule::OtherResult => WriteCause::OtherResponse(Box::new(change)),
             };
             return Verdict::Reject(resource, cause);
         }
@@ -208,6 +239,18 @@ impl State {
             let others = (0..).take(write.objects.len()).filter(|it| !found.contains(it) && !is_moved(*it));
             findings.extend(others.filter_map(|position| self.finding_without_read(write, position)));
         }
+
+        for (position, basis) in write.bases_with_calls() {
+            if write.changed_calls(basis).next().is_some() {
+                let (position, tool) = (*position, basis.tool.as_deref());
+                findings.push(Finding {
+                    position,
+                    tool,
+                    rule: Rule::OtherResult,
+                    conflict: Conflict::OUTSIDE,
+                });
+            }
+        }
         findings
     }
 
@@ -241,8 +284,12 @@ impl State {
 
         let (rule, conflict) = if self.must_read_first(write, position) {
             (Rule::ReadRequired, Conflict::STRICT)
+        } else if let Some(conflict) = self.find_unread_edit(write, position) {
+            (Rule::UnreadEdit, conflict)
+        } else if self.follows_only_listing(write, position) {
+            (Rule::OnlyListed, Conflict::STRICT)
         } else {
-            (Rule::UnreadEdit, self.find_unread_edit(write, position)?)
+            return None;
         };
         Some(Finding { position, tool: None, rule, conflict })
     }
@@ -253,7 +300,7 @@ impl State {
         write: &Candidate<'_>,
         findings: &[Finding<'_>],
     ) -> Option<UnseenChange> {
-        let Finding { position, conflict, .. } = findings.first()?;
+        let Finding { position, conflict, rule, .. } = findings.first()?;
         let resource = write.object(*position);
         let found = write.inspected(*position);
 
@@ -275,6 +322,11 @@ impl State {
             change.at = modified_s.map(|seconds| Timestamp::from_unix_ms(seconds * 1000));
         }
         change.fields = found.map(|found| field_names(found, &conflict.fields)).unwrap_or_default();
+        if *rule == Rule::OtherResult {
+            let changed = write.bases_with_calls().flat_map(|(_, basis)| write.changed_calls(basis));
+            let calls: BTreeSet<_> = changed.map(|call| &*call.text).collect();
+            change.fields = calls.into_iter().take(MAX_NAMED_FIELDS).map(Into::into).collect();
+        }
 
         let tools: BTreeSet<_> = findings.iter().filter_map(|finding| finding.tool).collect();
         change.tools = tools.into_iter().map(Into::into).collect();
@@ -309,7 +361,7 @@ impl State {
             Some(basis) => basis,
             // A push can be rejected even if the run has never fetched.
             None if is_push => Basis::default(),
-            None if finding.rule == Rule::UnseenChange => return,
+            None if matches!(finding.rule, Rule::UnseenChange | Rule::OtherResult) => return,
             None => {
                 let version = self.gateway.changes_mut().sample();
                 Basis::at(version, StoredState::Unknown, self.gateway.bases_mut().next_serial(run))
@@ -320,6 +372,10 @@ impl State {
         let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
         let has_seen = captured.any(|(own, it)| self.may_have_seen_current(write, *own, &it.copies));
         basis.copies.add_write();
+        // Another run's write may have changed the result of any call.
+        basis
+            .tool_calls
+            .outdate(|call| finding.rule != Rule::OtherResult || call.differs_from(write.tool_results()));
         match rules.edit.body {
             Some(body) if has_seen => basis.copies.add_informed_body(body),
             Some(body) => basis.copies.add_stale_body(body),

@@ -278,6 +278,7 @@ impl Model for Github {
 
         Ok(CheckRules {
             objects: Some(objects),
+            may_follow_listing: true,
             extent: Extent::Object,
             max_depth: InspectionDepth::Effect,
             ..CheckRules::default()

@@ -219,6 +219,8 @@ impl Model for Kubernetes {
 
         Ok(CheckRules {
             objects: is_ignored.then(Vec::new),
+            // `kubectl label --all` and a server-side apply send a PATCH without a read, and take nothing from a listing.
+            may_follow_listing: call.method == Method::PUT,
             extent: if deletes && has_members { Extent::Container } else { Extent::Object },
             kind: write_kind(call),
             max_depth: if deletes { InspectionDepth::State } else { InspectionDepth::Effect },
