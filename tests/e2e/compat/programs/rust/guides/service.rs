@@ -23,7 +23,7 @@ struct Price {
 pub(crate) async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_env_filter("warn").init();
 
-    let pool = PgPool::connect(&env::var("DATABASE_URL")?).await?;
+    let pool = postgres::sqlx::pool_options().connect(&env::var("DATABASE_URL")?).await?;
     postgres::sqlx::migrate(pool.begin().await?).await?;
     raw_sql("SELECT ringfence.protect_schema('shop')").execute(&pool).await?;
 

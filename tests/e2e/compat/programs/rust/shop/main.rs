@@ -1,7 +1,4 @@
-//! A protected shop, an orchestrator that assigns a discount, and the worker that applies it.
-//!
-//! `docs/guides/rust-jobs.md` runs all three, and `docs/guides/job-approvals.md` adds a takeover and an approval.
-mod orchestrator;
+//! A protected shop whose routes compare versions, and a worker that applies a discount.
 mod service;
 mod worker;
 
@@ -24,9 +21,7 @@ enum Command {
         #[arg(long, default_value = "127.0.0.1:8080")]
         listen: String,
     },
-    /// Assign the job of discounting a product, with an `orchestrator` token, and print its ID.
-    Assign { sale: String, product: i32 },
-    /// Work on that job, with an `orchestrator` token.
+    /// Discount a product in a job from `ringfence job assign`, with an `orchestrator` token.
     Work {
         job: RunId,
         /// URL of the product.
@@ -49,9 +44,6 @@ async fn main() -> Result<()> {
                 (service::start(&database, client).await?, TcpListener::bind(listen).await?);
             writeln!(io::stdout(), "listening on http://{}", listener.local_addr()?)?;
             axum::serve(listener, app).await?;
-        }
-        Command::Assign { sale, product } => {
-            writeln!(io::stdout(), "{}", orchestrator::assign(&Client::from_env()?, &sale, product).await?)?;
         }
         Command::Work { job, url, ttl } => {
             worker::work(&Client::from_env()?, job, &url, Duration::from_secs(ttl)).await?;

@@ -23,7 +23,7 @@ pub(crate) struct Price {
 }
 
 pub(crate) async fn start(database: &str, client: Client) -> anyhow::Result<Router> {
-    let pool = PgPool::connect(database).await?;
+    let pool = postgres::sqlx::pool_options().connect(database).await?;
     raw_sql(TABLE).execute(&pool).await?;
 
     postgres::sqlx::migrate(pool.begin().await?).await?;
