@@ -38,7 +38,7 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// 15 s.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 /// The feature level of the previous release.
-const PREVIOUS_LEVEL: u64 = 16;
+const PREVIOUS_LEVEL: u64 = 17;
 
 /// Configuration of a test run.
 #[derive(Debug, Clone)]
