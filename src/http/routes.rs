@@ -448,7 +448,9 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/observations", Permission::UseGateway)
         .errors(&[InvalidResource, InvalidTransition]),
     write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
-    write("POST", "/v1/gateway/freeze", Permission::Freeze).for_sessions().errors(&[InvalidTransition]),
+    write("POST", "/v1/gateway/freeze", Permission::Freeze)
+        .for_sessions()
+        .errors(&[InvalidTransition, LimitExceeded]),
     read("/v1/gateway/freeze", Permission::ReadTenant).for_sessions(),
     write("POST", "/v1/freeze", Permission::Freeze).for_sessions().errors(&[
         InvalidResource,

@@ -151,7 +151,10 @@ impl State {
             RequestKind::Session(session) => self.apply_session_request(&context, request.actor, *session),
 
             // The features that are built on leases.
-            RequestKind::Freeze(request) => self.set_freeze(context.subject.tenant()?, &request, apply),
+            RequestKind::Freeze(request) => self.set_freeze(&context.subject, &request, apply),
+            RequestKind::Unfreeze(request) => {
+                Ok(self.unfreeze(context.subject.tenant()?, request.number, apply))
+            }
             RequestKind::Operation(request) => self.apply_operation_request(&context, *request, apply),
             RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
             RequestKind::Job(request) => self.apply_job_request(&context, *request, apply),

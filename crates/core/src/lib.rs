@@ -67,6 +67,7 @@ pub use collections::accesses::map_accesses;
 pub use command::{Actor, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind};
 pub use fields::choosable_members;
 pub use format::DecodeError;
+pub use freeze::command::{FreezeExtent, FreezeRequest, UnfreezeRequest};
 pub use gateway::command::{GatewayRequest, WriteIds};
 pub use gateway::{
     operation_request,

@@ -10,6 +10,7 @@
 use crate::{
     access::state::Access,
     collections::OrdSet,
+    freeze::state::Origin,
     limits,
     state::{ApplyContext, State},
     stored::text,
@@ -171,11 +172,21 @@ impl State {
     pub fn freeze_all(&mut self, reason: &Reason, wall: Timestamp) {
         let of_tokens = self.access.tokens().values().map(|token| &token.tenant);
         for tenant in self.lessor.tenants().iter().map(|(tenant, _)| tenant).chain(of_tokens) {
+            if self.features().keeps_each_freeze() {
+                // That of an earlier restore is replaced, because only a new number stops the grants from after the backup.
+                let origin = Origin { reason, created_by: None, since: wall };
+                self.freezes.lift(tenant, |it| {
+                    it.scope.is_none() && origin.repeats(&it.reason, it.created_by.as_ref())
+                });
+                self.freezes.begin(tenant, None, origin);
+                continue;
+            }
+
             let reason = self.freeze_reason(tenant).unwrap_or(reason).clone();
             if self.features().freezes_agents() {
                 // The freeze needs a new number, or it would not stop the grants from after the backup.
                 self.freezes.lift(tenant, |freeze| freeze.scope.is_none());
-                self.freezes.begin(tenant, None, reason, wall);
+                self.freezes.begin(tenant, None, Origin { reason: &reason, created_by: None, since: wall });
             } else if self.features().has_gateway() {
                 self.gateway.freeze(tenant.clone(), reason);
             }

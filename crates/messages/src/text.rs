@@ -110,7 +110,8 @@ pub fn of_refusal(refusal: &Refusal) -> String {
 }
 
 fn of_freeze(freeze: &ringfence_protocol::api::Freeze) -> String {
-    format!("agents are frozen ({}); an admin or approver can run `{}`", freeze.reason, freeze.remedy())
+    let (origin, remedy) = (freeze.origin(), freeze.remedy());
+    format!("agents are frozen ({}) {origin}; an admin or approver can run `{remedy}`", freeze.reason)
 }
 
 fn of_ended_run(run: RunId) -> String {

@@ -153,6 +153,12 @@ impl Scope {
         self.0.strip_suffix(SUBTREE_SUFFIX).unwrap_or(&self.0)
     }
 
+    /// Returns the scope of this resource with all its descendants.
+    #[must_use]
+    pub fn to_subtree(&self) -> Self {
+        Self([self.resource(), SUBTREE_SUFFIX].concat().into())
+    }
+
     /// Returns the number of segments in the resource ID.
     #[must_use]
     pub fn segments(&self) -> usize {

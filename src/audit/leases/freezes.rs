@@ -4,7 +4,6 @@ use ringfence_protocol::{
     Mode, Scope, Tenant, Timestamp,
     api::{AuditRecord, LeaseSpan, Stage},
 };
-use std::collections::BTreeSet;
 
 /// A freeze that began longer than this before the first lease is not found.
 const LOOKBACK_MS: u64 = 86_400_000;
@@ -49,19 +48,35 @@ fn frozen_ms(span: &LeaseSpan, changes: &[AuditRecord], now: Timestamp) -> u64 {
     let stops =
         |frozen: &Option<&Scope>| written().any(|held| frozen.is_none_or(|it| it.overlaps(&held.scope)));
 
-    // `None` stands for the whole tenant.
-    let (mut frozen, mut total_ms) = (BTreeSet::<Option<&Scope>>::new(), 0);
+    let (mut in_force, mut total_ms) = (Vec::new(), 0);
     for (position, change) in changes.iter().enumerate() {
-        match (change.event == "freeze", change.scopes()) {
-            (true, []) => frozen.extend([None]),
-            (true, scopes) => frozen.extend(scopes.iter().map(Some)),
-            (false, []) => frozen.clear(),
-            (false, scopes) => frozen.retain(|it| it.is_none_or(|scope| !scopes.contains(scope))),
-        }
-        if frozen.iter().any(stops) {
+        replay(&mut in_force, change);
+        if in_force.iter().any(|(scope, _)| stops(scope)) {
             let until = changes.get(position + 1).map_or(end, |next| next.at.min(end));
             total_ms += until.unix_ms().saturating_sub(change.at.max(start).unix_ms());
         }
     }
     total_ms
+}
+
+/// Applies a record to the freezes in force, each of which has the record that began it. `None` stands for the whole tenant.
+fn replay<'a>(in_force: &mut Vec<(Option<&'a Scope>, &'a AuditRecord)>, change: &'a AuditRecord) {
+    let scopes = change.scopes();
+    if change.event == "freeze" {
+        for scope in scopes.iter().map(Some).chain(scopes.is_empty().then_some(None)) {
+            let is_retry = in_force.iter().any(|(known, first)| {
+                *known == scope && first.principal == change.principal && first.reason == change.reason
+            });
+            if !is_retry {
+                in_force.push((scope, change));
+            }
+        }
+    } else if change.precondition.is_some() {
+        // The request has named one freeze, and its scope can have others.
+        if let Some(position) = in_force.iter().position(|(scope, _)| *scope == scopes.first()) {
+            in_force.remove(position);
+        }
+    } else {
+        in_force.retain(|(scope, _)| !scopes.is_empty() && scope.is_none_or(|it| !scopes.contains(it)));
+    }
 }

@@ -544,12 +544,25 @@ fn version_etag(version: u64) -> Option<Reason> {
     version.to_string().parse().ok()
 }
 
-fn freeze_record(at: Timestamp, request: &ringfence_protocol::api::SetFreeze) -> AuditRecord {
+fn freeze_record(at: Timestamp, request: &ringfence_core::FreezeRequest) -> AuditRecord {
     let event = if request.frozen { "freeze" } else { "unfreeze" };
     let reason = Some(request.reason.to_string());
     let mut record = AuditRecord { reason, ..http_record(at, event, "POST", "/v1/freeze") };
     set_scopes(&mut record, request.scopes.clone());
     record
+}
+
+/// The record's `precondition` is the number of the freeze.
+fn unfreeze_record(at: Timestamp, request: ringfence_core::UnfreezeRequest) -> AuditRecord {
+    use ringfence_core::FreezeExtent;
+
+    let (event, resource) = match request.extent {
+        FreezeExtent::Tenant => ("unfreeze", None),
+        FreezeExtent::Scope(scope) => ("unfreeze", Some(scope)),
+        FreezeExtent::Gateway => ("gateway.unfreeze", None),
+    };
+    let (reason, precondition) = (reason_text(Some(request.reason)), version_etag(request.number));
+    AuditRecord { resource, reason, precondition, ..http_record(at, event, "POST", "/v1/freeze") }
 }
 
 fn reason_text(text: Option<Reason>) -> Option<String> {
@@ -588,6 +601,7 @@ fn request_record(
             AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..asked(event, "POST", route) }
         }
         RequestKind::Freeze(request) => freeze_record(at, &request),
+        RequestKind::Unfreeze(request) => unfreeze_record(at, *request),
         RequestKind::ExtendRun { run, by_ms } => AuditRecord {
             run: Some(run),
             reason: Some(format!("by {by_ms} ms")),

@@ -16,7 +16,7 @@ use crate::{
 };
 use ringfence_core::{Now, Renewed, Reply, RequestKind};
 use ringfence_protocol::{
-    LeaseId, RunId,
+    LeaseId, Reason, RunId,
     api::{
         EndedLease, Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, RenewalResult, RenewedLease,
         RenewedLeases,
@@ -55,7 +55,9 @@ pub(crate) async fn renew_many(
     let written = call.write(RequestKind::RenewMany { leases }).await?;
     let Reply::Renewals(renewals) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     let renewed = renewals.iter().filter(|(_, result)| result.is_ok()).map(|(lease, _)| *lease);
-    let mut grants = grants(&call, body.grants, renewed.collect(), written.index).await?;
+    let renewed: Vec<_> = renewed.collect();
+    let mut frozen = freeze_reasons(&call, &renewed, written.index).await?;
+    let mut grants = grants(&call, body.grants, renewed).await?;
     let items = (!body.grants).then_some(renewals.len());
     let results = renewals.into_iter().map(|(lease, result)| match result {
         Ok(Renewed { fence, expires_in_ms }) => RenewalResult {
@@ -65,11 +67,20 @@ pub(crate) async fn renew_many(
             grant: grants.remove(&lease),
             error: None,
             reason: None,
+            frozen: frozen.remove(&lease),
         },
         Err(refusal) => {
             let problem = ringfence_messages::problem(refusal);
             let (error, reason) = (Some(problem.error), problem.reason);
-            RenewalResult { lease, fence: None, expires_in_ms: None, grant: None, error, reason }
+            RenewalResult {
+                lease,
+                fence: None,
+                expires_in_ms: None,
+                grant: None,
+                error,
+                reason,
+                frozen: None,
+            }
         }
     });
     EncodedResponse::encode_items(RenewedLeases { results: results.collect() }, items, written.index).await
@@ -87,13 +98,16 @@ pub(crate) async fn heartbeat(
     let written = call.write(RequestKind::Heartbeat { run, progress: body.progress }).await?;
     let Reply::Beats(beats) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     let prolonged = beats.renewed.iter().chain(&beats.stalling).map(|(lease, _)| *lease);
-    let mut grants = grants(&call, body.grants, prolonged.collect(), written.index).await?;
+    let prolonged: Vec<_> = prolonged.collect();
+    let mut frozen = freeze_reasons(&call, &prolonged, written.index).await?;
+    let mut grants = grants(&call, body.grants, prolonged).await?;
     let mut list = |leases: Vec<(LeaseId, Renewed)>| {
         let renewed = |(lease, Renewed { fence, expires_in_ms })| RenewedLease {
             lease,
             fence,
             expires_in_ms,
             grant: grants.remove(&lease),
+            frozen: frozen.remove(&lease),
         };
         leases.into_iter().map(renewed).collect()
     };
@@ -110,19 +124,43 @@ pub(crate) async fn heartbeat(
 /// Number of leases looked up per batch, which limits how long the state is locked.
 const CHUNK: usize = 256;
 
+/// Waits until this node has applied the renewals, and returns the reason for the freeze of each lease that has one. A
+/// holder without grants learns of a freeze only in this way.
+async fn freeze_reasons(
+    call: &Call,
+    leases: &[LeaseId],
+    index: u64,
+) -> Result<BTreeMap<LeaseId, Reason>, ApiError> {
+    let mut reasons = BTreeMap::new();
+    if leases.is_empty() {
+        return Ok(reasons);
+    }
+    // The renewals are committed, even if this node has not applied them yet.
+    call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
+    if call.app.consensus.read(|state, _| state.all_freezes().next().is_none()) {
+        return Ok(reasons);
+    }
+
+    for chunk in leases.chunks(CHUNK) {
+        call.app.consensus.read(|state, _| {
+            let frozen = |lease: &LeaseId| Some((*lease, state.freeze_of_lease(*lease)?.reason.clone()));
+            reasons.extend(chunk.iter().filter_map(frozen));
+        });
+        tokio::task::yield_now().await;
+    }
+    Ok(reasons)
+}
+
 /// Signs new grants for the renewed leases, if requested. Signing runs on the blocking pool, because 10,000
-/// grants take a fraction of a second.
+/// grants take a fraction of a second. This node must have applied the renewals.
 async fn grants(
     call: &Call,
     wanted: bool,
     leases: Vec<LeaseId>,
-    index: u64,
 ) -> Result<BTreeMap<LeaseId, String>, ApiError> {
     if !wanted || leases.is_empty() {
         return Ok(BTreeMap::new());
     }
-    // The renewals are committed, even if this node has not applied them yet.
-    call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
     let mut granted = Vec::with_capacity(leases.len());
     for chunk in leases.chunks(CHUNK) {
         let wall = clock::wall();

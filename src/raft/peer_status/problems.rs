@@ -152,11 +152,6 @@ impl<'a> Survey<'a> {
             let next = "find them with `ringfence op list --state unknown`, check each target, and run `ringfence op resolve`";
             HealthProblem { tenant: Some(tenant.clone()), ..failure("operations", message, next) }
         });
-        let frozen = state.frozen_tenants().map(|tenant| {
-            let message = format!("the gateway calls of tenant `{tenant}` are frozen");
-            let next = "see `ringfence gateway status`, then run `ringfence gateway unfreeze`";
-            HealthProblem { tenant: Some(tenant.clone()), ..warning("gateways", message, next) }
-        });
         let now = Now { log_ms: state.log_ms(), wall: self.now };
         let stuck = state.stuck_jobs(now).into_iter().map(|(tenant, count)| {
             let message = format!("stuck jobs of tenant `{tenant}`: {count}");
@@ -164,18 +159,11 @@ impl<'a> Survey<'a> {
                 "find them with `ringfence job list --state stuck`, and run `ringfence why JOB` for each";
             HealthProblem { tenant: Some(tenant), ..warning("jobs", message, next) }
         });
-        let frozen_agents = state.all_freezes().map(|(tenant, freeze)| {
-            let extent = freeze.scope.as_ref().map_or_else(String::new, |scope| format!(" on {scope}"));
-            let message = format!("the agents of tenant `{tenant}` are frozen{extent} ({})", freeze.reason);
-            let next = format!("when the incident has ended, run `{}`", freeze.remedy());
-            HealthProblem { tenant: Some(tenant.clone()), ..warning("freeze", message, &next) }
-        });
         let of_nodes = self.reports.iter().flat_map(|(node, report)| self.of_node(*node, report));
         of_nodes
             .chain(self.slow_links())
             .chain(self.of_gateways())
-            .chain(frozen)
-            .chain(frozen_agents)
+            .chain(freezes(state))
             .chain(unknown)
             .chain(stuck)
             .chain(upgrade::open_work(state))
@@ -344,4 +332,31 @@ impl<'a> Survey<'a> {
         }
         problems
     }
+}
+
+fn freezes(state: &State) -> Vec<HealthProblem> {
+    let mut problems = Vec::new();
+    for tenant in state.frozen_tenants() {
+        for freeze in state.gateway_freezes(tenant) {
+            let message = format!(
+                "the gateway calls of tenant `{tenant}` are frozen ({}) {}",
+                freeze.reason,
+                freeze.origin()
+            );
+            let next = format!("when calls may continue, run `{}`", freeze.remedy());
+            problems
+                .push(HealthProblem { tenant: Some(tenant.clone()), ..warning("gateways", message, &next) });
+        }
+    }
+    for (tenant, freeze) in state.all_freezes() {
+        let extent = freeze.scope.as_ref().map_or_else(String::new, |scope| format!(" on {scope}"));
+        let message = format!(
+            "the agents of tenant `{tenant}` are frozen{extent} ({}) {}",
+            freeze.reason,
+            freeze.origin()
+        );
+        let next = format!("when the incident has ended, run `{}`", freeze.remedy());
+        problems.push(HealthProblem { tenant: Some(tenant.clone()), ..warning("freeze", message, &next) });
+    }
+    problems
 }

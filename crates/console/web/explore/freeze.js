@@ -9,11 +9,13 @@ import { useConnection } from "../lib/connection.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
-import { html, useId } from "../lib/ui.js";
+import { html, useId, useState } from "../lib/ui.js";
 import { closeDialog, openDialog } from "./dialog-host.js";
 
-/** @typedef {{number: number, scope: string | null, reason: string, since: string}} Freeze */
-/** @typedef {{freezes: Freeze[], gateway: string | null}} Freezes */
+/** @import { Children } from "../lib/ui.js" */
+
+/** @typedef {{number: number, scope?: string | null, reason: string, since: string | null, created_by?: string | null}} Freeze */
+/** @typedef {{freezes: Freeze[], gateway_freezes: Freeze[]}} Freezes */
 
 /** @returns {Freezes | undefined} */
 function useFreezes() {
@@ -22,39 +24,53 @@ function useFreezes() {
 }
 
 /** @param {Freezes | undefined} state */
-const isFrozen = (state) => Boolean(state && (state.freezes.length > 0 || state.gateway !== null));
+const isFrozen = (state) => Boolean(state && state.freezes.length + state.gateway_freezes.length > 0);
 
-/** @param {Freeze} freeze */
-const showFreeze = ({ number, scope, reason, since }) => html`<p key=${number}>
-  <strong>Agents are frozen${scope && html` on <${Text} mono value=${scope} />`}</strong> since${" "}
-  <${Time} value=${since} />: <${Text} value=${reason} />
-</p>`;
-
-/** @param {Freezes} props */
-const FreezeList = ({ freezes, gateway }) => html`${freezes.map(showFreeze)}
-  ${gateway !== null && html`<p><strong>The gateway is frozen</strong> and rejects new calls: <${Text} value=${gateway} /></p>`}`;
+/**
+ * Returns the number and the description of each freeze.
+ * @param {Freezes} state
+ */
+function describeFreezes({ freezes, gateway_freezes: gatewayFreezes }) {
+  /** @type {(headline: Children, freeze: Freeze) => {number: number, text: Children}} */
+  const describe = (headline, { number, reason, since, created_by: principal }) => ({
+    number,
+    text: html`<strong>${headline}</strong>${since && html` since <${Time} value=${since} />`}${
+      principal && html`, by <${Text} value=${principal} />`
+    }: <${Text} value=${reason} />`,
+  });
+  return [
+    ...freezes.map((it) =>
+      describe(html`Agents are frozen${it.scope && html` on <${Text} mono value=${it.scope} />`}`, it),
+    ),
+    ...gatewayFreezes.map((it) => describe("Gateway calls are frozen", it)),
+  ];
+}
 
 export function FreezeBanner() {
   const state = useFreezes();
-  if (!isFrozen(state)) return null;
+  if (!state || !isFrozen(state)) return null;
 
   return html`<${Notice} tone="warning" role="status">
-    <${FreezeList} ...${state} />
+    ${describeFreezes(state).map(({ number, text }) => html`<p key=${number}>${text}</p>`)}
     <p>An admin or approver can lift a freeze under <a href=${urls.leases()}>Leases</a>.</p>
   <//>`;
 }
 
-/** @param {boolean} frozen */
-const setFreeze = (frozen) => (/** @type {string} */ reason, /** @type {FormData} */ form) => {
+/** @param {string} reason @param {FormData} form */
+function freeze(reason, form) {
   const scope = String(form.get("scope") ?? "").trim();
-  return write("POST", "/v1/freeze", { frozen, reason, scopes: scope ? [scope] : [] });
-};
+  return write("POST", "/v1/freeze", { frozen: true, reason, scopes: scope ? [scope] : [] });
+}
+
+/** @param {string} reason @param {FormData} form */
+const unfreeze = (reason, form) =>
+  write("POST", "/v1/freeze", { frozen: false, reason, numbers: form.getAll("number").map(Number) });
 
 function FreezeDialog() {
   const id = useId();
-  return html`<${ConfirmDialog} title="Freeze the agents?" confirmLabel="Freeze" onConfirm=${setFreeze(true)}
+  return html`<${ConfirmDialog} title="Freeze the agents?" confirmLabel="Freeze" onConfirm=${freeze}
     reasonHint="Shown to agents and recorded in the audit journal." onClose=${closeDialog}>
-    <p>Guards and gateways stop the writes of agents until the freeze is lifted. People's writes continue.</p>
+    <p>Guards and gateways stop the writes of agents until the freeze is lifted, and no command starts under a lease. People's writes continue.</p>
     <p>Jobs keep their leases and their queue positions. Open approvals are canceled, and are requested again afterwards.</p>
     <div class="field">
       <label for=${id}>Scope</label>
@@ -63,24 +79,25 @@ function FreezeDialog() {
   <//>`;
 }
 
-/** @param {Freezes} state */
+/**
+ * Lifts only freezes that it shows, so one that begins while it is open stays in force.
+ * @param {Freezes} state
+ */
 function UnfreezeDialog(state) {
-  const id = useId();
-  const scopes = state.freezes.flatMap(({ scope }) => scope ?? []);
-  return html`<${ConfirmDialog} title="Lift the freeze?" confirmLabel="Unfreeze" tone="primary"
-    onConfirm=${setFreeze(false)} onClose=${closeDialog}>
-    <${FreezeList} ...${state} />
+  const freezes = describeFreezes(state);
+  const [isEmpty, setIsEmpty] = useState(false);
+  /** @param {{currentTarget: HTMLInputElement}} event */
+  const onChange = ({ currentTarget: { form } }) =>
+    setIsEmpty(!new FormData(form ?? undefined).has("number"));
+
+  return html`<${ConfirmDialog} title="Lift the selected freezes?" confirmLabel="Unfreeze" tone="primary"
+    blocked=${isEmpty && "Select a freeze to lift."} onConfirm=${unfreeze} onClose=${closeDialog}>
+    ${freezes.map(
+      ({ number, text }) => html`<label key=${number}>
+        <input type="checkbox" name="number" value=${number} defaultChecked onChange=${onChange} /> ${text}
+      </label>`,
+    )}
     <p>Agents continue immediately. First cancel the jobs and revoke the runs that must not.</p>
-    ${
-      scopes.length > 0 &&
-      html`<div class="field">
-        <label for=${id}>Freeze to lift</label>
-        <select id=${id} name="scope">
-          <option value="">Every freeze</option>
-          ${scopes.map((scope) => html`<option value=${scope}>${scope}</option>`)}
-        </select>
-      </div>`
-    }
   <//>`;
 }
 
@@ -88,8 +105,7 @@ export function FreezeButtons() {
   const state = useFreezes();
   if (!state || !hasRole("admin", "approver")) return null;
 
-  const isWholeTenant = state.freezes.some(({ scope }) => scope === null);
   return html`
-    ${!isWholeTenant && html`<${ActionButton} tone="danger" onClick=${() => openDialog(html`<${FreezeDialog} />`)}>Freeze agents<//>`}
+    <${ActionButton} tone="danger" onClick=${() => openDialog(html`<${FreezeDialog} />`)}>Freeze agents<//>
     ${isFrozen(state) && html`<${ActionButton} onClick=${() => openDialog(html`<${UnfreezeDialog} ...${state} />`)}>Unfreeze agents<//>`}`;
 }

@@ -97,7 +97,7 @@ impl RequestKind {
             Self::CreateRun { .. } => Permission::CreateRun,
             Self::EndRun { revoke: false, .. } => Permission::EndRun,
             Self::EndRun { revoke: true, .. } => Permission::RevokeRun,
-            Self::Freeze(_) => Permission::Freeze,
+            Self::Freeze(_) | Self::Unfreeze(_) => Permission::Freeze,
             Self::ExtendRun { .. } => Permission::ExtendRun,
             Self::Acquire { break_glass: Some(_), .. } => Permission::BreakGlass,
             Self::Acquire { break_glass: None, .. }

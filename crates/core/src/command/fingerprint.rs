@@ -40,6 +40,7 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
         RequestKind::EndRun { .. }
         | RequestKind::ExtendRun { .. }
         | RequestKind::Freeze(_)
+        | RequestKind::Unfreeze(_)
         | RequestKind::Renew { .. }
         | RequestKind::RenewMany { .. }
         | RequestKind::Heartbeat { .. }

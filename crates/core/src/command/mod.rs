@@ -5,6 +5,7 @@ mod validation;
 use crate::{
     ArchiveLookup, ExpiredEntries,
     access::command::SessionRequest,
+    freeze::command::{FreezeRequest, UnfreezeRequest},
     gateway::command::GatewayRequest,
     job::command::JobRequest,
     lease::command::{BreakGlassRequest, DeadlockReport, LeaseAttributes, Terms, presence::PresenceReport},
@@ -225,7 +226,9 @@ pub enum RequestKind {
         reason: Reason,
     },
     /// Begins or lifts a freeze.
-    Freeze(Box<ringfence_protocol::api::SetFreeze>),
+    Freeze(Box<FreezeRequest>),
+    /// Lifts one freeze.
+    Unfreeze(Box<UnfreezeRequest>),
     /// Adds to the lifetime of a run, or of a job with its worker's run.
     ExtendRun {
         /// The run to extend.
@@ -331,6 +334,7 @@ impl RequestKind {
             Self::EndRun { .. }
             | Self::ExtendRun { .. }
             | Self::Freeze(_)
+            | Self::Unfreeze(_)
             | Self::Renew { .. }
             | Self::RenewMany { .. }
             | Self::Heartbeat { .. }

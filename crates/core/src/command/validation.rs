@@ -103,6 +103,7 @@ impl RequestKind {
                 check_count("changed_fields", receipt.changed_fields.len(), 0..=MAX_CHANGED_FIELDS)
             }
             Self::EndRun { .. }
+            | Self::Unfreeze(_)
             | Self::Renew { .. }
             | Self::Cancel { .. }
             | Self::RevokeLease { .. }

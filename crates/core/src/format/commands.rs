@@ -58,6 +58,7 @@ variant_layout! {
         15 => Job(request),
         16 => ExtendRun { run, by_ms },
         17 => Freeze(request),
+        18 => Unfreeze(request),
     }
     write {
         CreateToken { id, tenant, role, name, secret_hash } => v0_1_1::write_create_token,

@@ -297,4 +297,5 @@ tagged_tables! {
     51 => operations.earlier_keys,
     60 => freezes.tenants,
     61 => freezes.paused_runs,
+    62 => freezes.gateway_only,
 }

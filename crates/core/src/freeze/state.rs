@@ -1,7 +1,10 @@
 //! The freezes in force, and the runs whose limits they pause.
 use crate::{collections::OrdMap, lease::lessor::Lessor, stored::tables::stored_tables};
 use alloc::{format, string::String, vec::Vec};
-use ringfence_protocol::{Reason, RunId, Scope, Tenant, Timestamp, api::Freeze};
+use ringfence_protocol::{
+    Principal, Reason, RunId, Scope, Tenant, Timestamp,
+    api::{Freeze, GatewayOnlyFreeze},
+};
 use serde::{Deserialize, Serialize};
 
 /// A tenant's freezes. The record outlasts them, so that no number is used twice.
@@ -16,12 +19,30 @@ pub(crate) struct Freezes {
     tenants: OrdMap<Tenant, TenantFreezes>,
     /// The active runs whose limits are paused, each with the log time up to which they have been postponed.
     paused_runs: OrdMap<RunId, u64>,
+    /// The freezes of gateway calls alone, oldest first. No list is empty.
+    gateway_only: OrdMap<Tenant, Vec<GatewayOnlyFreeze>>,
+}
+
+/// The reason, the principal and the time of a new freeze.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Origin<'a> {
+    pub(crate) reason: &'a Reason,
+    pub(crate) created_by: Option<&'a Principal>,
+    pub(crate) since: Timestamp,
+}
+
+impl Origin<'_> {
+    /// Returns whether an earlier request had this reason and principal, so that this one is its retry.
+    pub(crate) fn repeats(self, reason: &Reason, created_by: Option<&Principal>) -> bool {
+        self.reason == reason && self.created_by == created_by
+    }
 }
 
 stored_tables! {
     Freezes {
         tenants: OrdMap<Tenant, TenantFreezes>,
         paused_runs: OrdMap<RunId, u64>,
+        gateway_only: OrdMap<Tenant, Vec<GatewayOnlyFreeze>>,
     }
     derived {}
 }
@@ -39,21 +60,59 @@ impl Freezes {
         self.tenants.get(tenant).map_or(0, |record| record.last_number)
     }
 
-    /// Freezes a scope or the tenant. If that is frozen already, only the reason changes.
-    pub(crate) fn begin(&mut self, tenant: &Tenant, scope: Option<Scope>, reason: Reason, wall: Timestamp) {
+    fn take_number(&mut self, tenant: &Tenant, wall: Timestamp) -> u64 {
         let record = self.tenants.get_or_default(tenant);
-        if let Some(known) = record.in_force.iter_mut().find(|it| it.scope == scope) {
-            known.reason = reason;
-            return;
-        }
         // A restore rewinds the last number, but not the clock, so its freeze also stops the grants of the lost interval.
         record.last_number = wall.unix_ms().max(record.last_number + 1);
-        record.in_force.push(Freeze::new(record.last_number, scope, reason, wall));
+        record.last_number
+    }
+
+    /// Adds a freeze of a scope or of the tenant.
+    pub(crate) fn begin(&mut self, tenant: &Tenant, scope: Option<Scope>, origin: Origin<'_>) {
+        let number = self.take_number(tenant, origin.since);
+        let mut freeze = Freeze::new(number, scope, origin.reason.clone(), origin.since);
+        freeze.created_by = origin.created_by.cloned();
+        self.tenants.get_or_default(tenant).in_force.push(freeze);
+    }
+
+    /// Changes the reason for the freeze of a scope or of the tenant. Returns whether there is such a freeze.
+    pub(crate) fn replace_reason(&mut self, tenant: &Tenant, scope: Option<&Scope>, reason: &Reason) -> bool {
+        let in_force = &mut self.tenants.get_or_default(tenant).in_force;
+        let Some(known) = in_force.iter_mut().find(|it| it.scope.as_ref() == scope) else { return false };
+        known.reason = reason.clone();
+        true
     }
 
     pub(crate) fn lift(&mut self, tenant: &Tenant, is_lifted: impl Fn(&Freeze) -> bool) {
         if let Some(record) = self.tenants.get_mut(tenant) {
             record.in_force.retain(|it| !is_lifted(it));
+        }
+    }
+
+    pub(crate) fn gateway_only(&self, tenant: &Tenant) -> &[GatewayOnlyFreeze] {
+        self.gateway_only.get(tenant).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn tenants_with_gateway_only(&self) -> impl Iterator<Item = &Tenant> {
+        self.gateway_only.iter().map(|(tenant, _)| tenant)
+    }
+
+    /// Freezes gateway calls alone, unless the request is a retry.
+    pub(crate) fn begin_gateway_only(&mut self, tenant: &Tenant, origin: Origin<'_>) {
+        if self.gateway_only(tenant).iter().any(|it| origin.repeats(&it.reason, it.created_by.as_ref())) {
+            return;
+        }
+        let mut freeze =
+            GatewayOnlyFreeze::new(self.take_number(tenant, origin.since), origin.reason.clone());
+        (freeze.since, freeze.created_by) = (Some(origin.since), origin.created_by.cloned());
+        self.gateway_only.get_or_default(tenant).push(freeze);
+    }
+
+    pub(crate) fn lift_gateway_only(&mut self, tenant: &Tenant, is_lifted: impl Fn(u64) -> bool) {
+        let Some(mut freezes) = self.gateway_only.remove(tenant) else { return };
+        freezes.retain(|it| !is_lifted(it.number));
+        if !freezes.is_empty() {
+            self.gateway_only.insert(tenant.clone(), freezes);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::{
     access::{RequestContext, Subject},
     command::Actor,
     fields::invalid,
-    freeze::check_unfrozen,
+    freeze::{check_unfrozen, state::Origin},
     operation::state::tables::ApprovalIndex,
     outcome::{Refusal, Success},
     permission::Caller,
@@ -102,8 +102,9 @@ impl State {
                         "all agents are frozen, and not only gateway calls; run `ringfence unfreeze`".into(),
                     ));
                 }
-                let was_so = self.gateway.freezes().get(tenant) == freeze.frozen.then_some(&freeze.reason);
-                self.freeze(tenant, freeze, apply);
+                let before = self.gateway_freezes(tenant);
+                self.freeze(&context.subject, &freeze, apply)?;
+                let was_so = self.gateway_freezes(tenant) == before;
                 // The request has no key, so a retry is recognized by having no effect.
                 let replayed =
                     self.features().recognizes_retried_freeze() && was_so && apply.events.len() == events;
@@ -126,12 +127,21 @@ impl State {
         Ok(RequestContext::new(subject, gateway.wall, None))
     }
 
-    fn freeze(&mut self, tenant: &Tenant, freeze: GatewayFreeze, apply: &mut ApplyContext) {
+    fn freeze(
+        &mut self,
+        subject: &Subject,
+        freeze: &GatewayFreeze,
+        apply: &mut ApplyContext,
+    ) -> Result<(), Refusal> {
+        let tenant = subject.tenant()?;
         if !freeze.frozen {
-            self.gateway.unfreeze(tenant);
-            return;
+            self.lift_gateway_freezes(tenant, |_| true);
+            return Ok(());
         }
-        self.gateway.freeze(tenant.clone(), freeze.reason);
+
+        let origin =
+            Origin { reason: &freeze.reason, created_by: subject.principal.as_ref(), since: apply.wall };
+        self.begin_gateway_freeze(tenant, origin)?;
         self.void_undo_approvals(tenant);
         for state in [ApprovalState::Pending, ApprovalState::Approved] {
             let open = self.operations.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
@@ -139,6 +149,7 @@ impl State {
                 self.expire_approval(id, apply);
             }
         }
+        Ok(())
     }
 
     /// Returns the hashes of a tenant's valid gateway tokens.
@@ -155,12 +166,7 @@ impl State {
         self.freezes
             .of_tenant(tenant)
             .map(|freeze| &freeze.reason)
-            .or_else(|| self.gateway.freezes().get(tenant))
-    }
-
-    /// Returns the tenants that have a freeze of gateway calls alone.
-    pub fn frozen_tenants(&self) -> impl Iterator<Item = &Tenant> {
-        self.gateway.freezes().iter().map(|(tenant, _)| tenant)
+            .or_else(|| self.gateway_freeze_reason(tenant))
     }
 
     /// Whether an operation belongs to a gateway and has not finished.

@@ -76,7 +76,7 @@ impl State {
     /// Returns a started operation to the queue, and makes its approval usable again unless a freeze voids it.
     pub(crate) fn return_to_queue(&mut self, mut operation: Operation, apply: &mut ApplyContext) {
         let (approval, is_frozen) =
-            (operation.approval, self.gateway.freezes().contains_key(&operation.tenant));
+            (operation.approval, self.gateway_freeze_reason(&operation.tenant).is_some());
         (operation.state, operation.executor, operation.started_at) = (OperationState::Queued, None, None);
         self.store_operation(operation, apply);
         if let Some(id) = approval

@@ -224,6 +224,8 @@ predicates! {
         fn audits_job_names;
     }
     SAFEGUARDS {
+        /// A freeze has its principal, and a further one does not replace it.
+        fn keeps_each_freeze;
         /// A command that finds its agent's run busy gets a further one, which shares the reads and the budgets.
         fn shares_parallel_commands;
         /// A read of a shared object counts only after a rejection.

@@ -5,6 +5,7 @@ use super::level::{
 };
 use crate::{
     command::{Request, RequestKind},
+    freeze::command::{FreezeExtent, FreezeRequest, UnfreezeRequest},
     gateway::command::GatewayRequest,
     job::command::JobRequest,
     limits,
@@ -12,11 +13,15 @@ use crate::{
     outcome::Refusal,
     state::State,
 };
+use alloc::{boxed::Box, vec, vec::Vec};
 use ringfence_protocol::{
     Mode,
     api::{AuditReceipt, HistoryEvent, PolicyRule, StatementRule, TokenRole, WriteSetEntry},
     format::record::Record,
-    gateway::{AttemptEffect, GatewayReport, InspectionDepth, ReadAccess, ReadCheck, ReadKind, WriteKind},
+    gateway::{
+        AttemptEffect, GatewayFreeze, GatewayReport, InspectionDepth, ReadAccess, ReadCheck, ReadKind,
+        WriteKind,
+    },
     refusal::Violation,
 };
 
@@ -77,6 +82,7 @@ impl RequestKind {
         match self {
             _ if !self.pool().is_empty() => QUEUE,
             Self::Freeze(_) | Self::CreateToken { role: TokenRole::Worker, .. } => HANDOFF,
+            Self::Unfreeze(_) => SAFEGUARDS,
             Self::ExtendRun { .. } => QUEUE,
             _ if self.write_set().iter().any(is_collection) => JOB_IDENTITY,
             Self::Acquire { attributes, .. } => attributes.level(),
@@ -118,6 +124,29 @@ impl RequestKind {
             (receipt.change_count, receipt.writer, receipt.transaction) = (None, None, None);
         }
         Self::Receipt(receipt.into())
+    }
+
+    /// Makes the request that lifts one freeze. While a cluster holds its level, a scope has at most one, so the scope
+    /// identifies it. The tenant's freeze can then be lifted only together with all others, which `lifts_all` permits.
+    #[must_use]
+    pub fn unfreeze_at(level: u32, request: UnfreezeRequest, lifts_all: bool) -> Self {
+        if level >= SAFEGUARDS {
+            return Self::Unfreeze(Box::new(request));
+        }
+
+        let reason = request.reason.clone();
+        let scopes = match &request.extent {
+            FreezeExtent::Scope(scope) => vec![scope.clone()],
+            FreezeExtent::Tenant if lifts_all => Vec::new(),
+            FreezeExtent::Tenant => return Self::Unfreeze(Box::new(request)),
+            FreezeExtent::Gateway => {
+                return Self::Gateway(Box::new(GatewayRequest::Freeze(GatewayFreeze {
+                    frozen: false,
+                    reason,
+                })));
+            }
+        };
+        Self::Freeze(Box::new(FreezeRequest { frozen: false, reason, scopes }))
     }
 }
 

@@ -366,6 +366,9 @@ pub struct RenewalResult {
     pub error: Option<ErrorCode>,
     /// The end reason, for `lease_ended`.
     pub reason: Option<EndReason>,
+    /// The reason for the freeze that keeps the lease from writing, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<Reason>,
 }
 
 /// Request body of `POST /v1/runs/{run}/heartbeat`, which renews all leases of the run.
@@ -408,6 +411,9 @@ pub struct RenewedLease {
     pub expires_in_ms: u64,
     /// The new signed grant, if requested.
     pub grant: Option<String>,
+    /// The reason for the freeze that keeps the lease from writing, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<Reason>,
 }
 
 /// A lease that has ended.

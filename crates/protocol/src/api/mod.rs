@@ -49,7 +49,7 @@ pub use approval::{
 };
 pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
 pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
-pub use freeze::{Freeze, FreezeStatus, MAX_FREEZES, SetFreeze};
+pub use freeze::{Freeze, FreezeStatus, GatewayOnlyFreeze, MAX_FREEZES, SetFreeze};
 pub use health::{
     ClusterDiagnosis, ClusterHealth, DifferingSettings, DiskStatus, NodeHealth, TableUsage, WebhookHealth,
 };

@@ -244,6 +244,9 @@ pub(crate) async fn statement(
 }
 
 /// Freeze or unfreeze the tenant's gateway calls. A freeze also voids all open approvals.
+///
+/// `GET /v1/freeze` lists each of these freezes. An unfreeze here lifts all of them, and `POST /v1/freeze` the ones
+/// that it names.
 #[utoipa::path(post, path = "/v1/gateway/freeze", operation_id = "gateway_freeze", tag = "gateway",
     request_body = GatewayFreeze,
     responses((status = 200, body = GatewayFreeze, description = "The current state.")))]

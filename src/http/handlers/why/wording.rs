@@ -112,7 +112,11 @@ fn of_cause(cause: &WaitCause, name: &str) -> String {
     }
 
     match cause.kind {
-        WaitCauseKind::Freeze => format!("A freeze{reason} stops the writes of {name}."),
+        WaitCauseKind::Freeze => {
+            let origin =
+                part(cause.freeze.as_ref(), |freeze| format!(" It is in force {}.", freeze.origin()));
+            format!("A freeze{reason} stops the writes of {name}.{origin}")
+        }
         WaitCauseKind::Approval => format!("{name} has waited {time} for an approver to decide {approval}."),
         WaitCauseKind::Denied => format!(
             "{approver} has denied {approval}{reason}, and {name} still reserves its write set. A retry gets the same denial."

@@ -77,6 +77,7 @@ impl Cluster {
                 grant: lease.filter(|_| renewals.grants).and_then(|lease| lease.grant.clone()),
                 error: problem.map(|problem| problem.error),
                 reason: problem.and_then(|problem| problem.reason),
+                frozen: None,
             }
         });
         RenewedLeases { results: each.collect() }
@@ -90,7 +91,13 @@ impl Cluster {
             let list = if renewed.moved { &mut beats.renewed } else { &mut beats.stalling };
             let grant = renewed.lease.grant.filter(|_| heartbeat.grants);
             let fence = renewed.lease.fence.unwrap();
-            list.push(RenewedLease { lease: id, fence, expires_in_ms: renewed.lease.expires_in_ms, grant });
+            list.push(RenewedLease {
+                lease: id,
+                fence,
+                expires_in_ms: renewed.lease.expires_in_ms,
+                grant,
+                frozen: None,
+            });
         }
         let ended = table.ended_uncleanly().into_iter();
         beats.ended = ended.map(|(lease, reason)| EndedLease { lease, reason: Some(reason) }).collect();

@@ -1,10 +1,10 @@
 //! Operations and their approvals during a freeze.
 use super::{HOUR, Stage, deploy, operation_spec};
 use crate::world::World;
-use ringfence_core::{Actor, Refusal, Request, RequestKind, level};
+use ringfence_core::{Actor, FreezeRequest, Refusal, Request, RequestKind, level};
 use ringfence_protocol::{
     OperationState::{AwaitingApproval, Canceled, Running},
-    api::{Operation, SetFreeze},
+    api::Operation,
 };
 use serde_json::json;
 
@@ -15,8 +15,11 @@ fn stage() -> Stage {
 }
 
 fn set_freeze(stage: &mut Stage, frozen: bool) {
-    let request =
-        SetFreeze::new(frozen, "incident".parse().unwrap(), vec!["release/prod-eu".parse().unwrap()]);
+    let request = FreezeRequest {
+        frozen,
+        reason: "incident".parse().unwrap(),
+        scopes: vec!["release/prod-eu".parse().unwrap()],
+    };
     stage.world.ask(stage.admin, None, RequestKind::Freeze(Box::new(request))).reply.unwrap();
     stage.world.state.check_invariants().unwrap();
 }

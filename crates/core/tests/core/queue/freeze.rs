@@ -1,14 +1,41 @@
 //! Leases, waits and jobs during a freeze.
 use super::{support::*, *};
-use ringfence_core::{GatewayRequest, NewJob, level};
-use ringfence_protocol::{ErrorCode, api::SetFreeze};
+use ringfence_core::{FreezeExtent, FreezeRequest, GatewayRequest, NewJob, UnfreezeRequest, level};
+use ringfence_protocol::{
+    ErrorCode,
+    api::{FreezeStatus, MAX_FREEZES},
+    gateway::GatewayFreeze,
+};
 
 fn freeze_request(frozen: bool, scopes: &[&str]) -> RequestKind {
+    freeze_for("incident", frozen, scopes)
+}
+
+fn gateway_freeze_for(reason: &str) -> RequestKind {
+    let freeze = GatewayFreeze { frozen: true, reason: reason.parse().unwrap() };
+    RequestKind::Gateway(Box::new(GatewayRequest::Freeze(freeze)))
+}
+
+fn freeze_for(reason: &str, frozen: bool, scopes: &[&str]) -> RequestKind {
     let scopes = scopes.iter().map(|scope| scope.parse().unwrap()).collect();
-    RequestKind::Freeze(Box::new(SetFreeze::new(frozen, "incident".parse().unwrap(), scopes)))
+    RequestKind::Freeze(Box::new(FreezeRequest { frozen, reason: reason.parse().unwrap(), scopes }))
 }
 
 impl Stage {
+    fn ask_as_admin(&mut self, request: RequestKind) -> Result<Success, Refusal> {
+        self.world.ask(self.admin, None, request).reply
+    }
+
+    fn freeze_status(&self) -> FreezeStatus {
+        let tenant = self.world.state.subject(&self.admin).unwrap().tenant.unwrap();
+        self.world.state.freeze_status(&tenant)
+    }
+
+    fn unfreeze(&mut self, number: u64, extent: FreezeExtent) -> Result<Success, Refusal> {
+        let request = UnfreezeRequest { number, reason: "over".parse().unwrap(), extent };
+        self.ask_as_admin(RequestKind::unfreeze_at(self.world.state.level(), request, false))
+    }
+
     fn set_freeze(&mut self, frozen: bool, scopes: &[&str]) -> Success {
         let reply = self.world.ask(self.admin, None, freeze_request(frozen, scopes)).reply.unwrap();
         self.world.state.check_invariants().unwrap();
@@ -62,6 +89,73 @@ fn a_retried_freeze_changes_nothing_and_needs_its_level() {
     let mut stage = stage_at(level::QUEUE, 0);
     let refusal = stage.world.ask(stage.admin, None, freeze_request(true, &[])).reply.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::InvalidTransition);
+}
+
+#[test]
+fn a_second_freeze_of_a_scope_has_its_own_reason_and_outlasts_the_first() {
+    let mut stage = current_stage(1);
+    let lease = stage.holds(0, &["shop/a"], Terms::ttl(HOUR)).id;
+    for reason in ["refunds", "prices", "refunds"] {
+        stage.ask_as_admin(freeze_for(reason, true, &["shop/**", "shop/**"])).unwrap();
+    }
+    let [first, second] = <[_; 2]>::try_from(stage.freeze_status().freezes).unwrap();
+    assert_eq!([first.reason.as_str(), second.reason.as_str()], ["refunds", "prices"]);
+    assert_eq!(first.created_by, stage.world.state.subject(&stage.admin).unwrap().principal);
+
+    let extent = FreezeExtent::Scope("shop/**".parse().unwrap());
+    assert_eq!(
+        [(); 2].map(|()| stage.unfreeze(first.number, extent.clone()).unwrap().replayed),
+        [false, true]
+    );
+    assert_eq!(stage.read(lease).frozen, Some(second.reason));
+    stage.unfreeze(second.number, extent).unwrap();
+    assert!(!stage.is_frozen(lease));
+    stage.world.state.check_invariants().unwrap();
+}
+
+#[test]
+fn at_the_earlier_level_a_second_freeze_replaces_the_reason_and_can_be_lifted() {
+    let mut stage = stage_at(level::HANDOFF, 0);
+    for reason in ["refunds", "prices"] {
+        stage.ask_as_admin(freeze_for(reason, true, &["shop/**"])).unwrap();
+    }
+    let [only] = <[_; 1]>::try_from(stage.freeze_status().freezes).unwrap();
+    assert_eq!((only.reason.as_str(), only.created_by), ("prices", None));
+
+    stage.unfreeze(only.number, FreezeExtent::Scope(only.scope.unwrap())).unwrap();
+    assert_eq!(stage.freeze_status(), FreezeStatus::default());
+}
+
+#[test]
+fn each_freeze_of_gateway_calls_is_lifted_by_its_number_also_one_from_before_the_upgrade() {
+    let mut stage = stage_at(level::HANDOFF, 0);
+    stage.ask_as_admin(gateway_freeze_for("maintenance")).unwrap();
+    stage.world.apply(Request::RaiseLevel(level::supported()));
+    assert_eq!(
+        [(); 2].map(|()| stage.ask_as_admin(gateway_freeze_for("leak")).unwrap().replayed),
+        [false, true]
+    );
+
+    let [old, new] = <[_; 2]>::try_from(stage.freeze_status().gateway_freezes).unwrap();
+    assert_eq!((old.reason.as_str(), old.since, old.created_by), ("maintenance", None, None));
+    assert!(new.since.is_some() && new.created_by.is_some());
+
+    stage.unfreeze(old.number, FreezeExtent::Gateway).unwrap();
+    assert_eq!(stage.freeze_status().gateway, Some(new.reason));
+    stage.unfreeze(new.number, FreezeExtent::Gateway).unwrap();
+    assert_eq!(stage.freeze_status(), FreezeStatus::default());
+}
+
+#[test]
+fn the_limit_of_freezes_never_keeps_the_tenant_from_being_frozen() {
+    let mut stage = current_stage(0);
+    let scopes: Vec<_> = (0..MAX_FREEZES).map(|index| format!("shop/{index}")).collect();
+    stage.set_freeze(true, &scopes.iter().map(String::as_str).collect::<Vec<_>>());
+
+    let refusal = stage.ask_as_admin(freeze_for("another", true, &["shop/0"])).unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::LimitExceeded);
+    assert!(stage.set_freeze(true, &["shop/0"]).replayed);
+    assert!(!stage.set_freeze(true, &[]).replayed);
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod audit;
 mod jobs;
 
 use crate::{
-    api::{JoinRun, Lease, Token},
+    api::{Freeze, JoinRun, Lease, Token},
     record_layout,
 };
 #[cfg(feature = "json")]
@@ -27,6 +27,11 @@ record_layout!(with_json Lease {
         granted_at, queue_position, [purpose], grant, previous
     }
     tagged { 1 => pool since 16, 2 => chosen since 16, 3 => abandoned since 17, 4 => frozen since 17 }
+});
+
+record_layout!(with_json Freeze {
+    released { number, [scope], reason, since }
+    tagged { 1 => created_by since 18 }
 });
 
 record_layout!(with_json JoinRun {
