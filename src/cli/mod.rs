@@ -101,7 +101,8 @@ pub fn main() -> ExitCode {
 /// Logs go to standard error. `RINGFENCE_LOG` takes the directives of tracing's filter.
 fn init_log() {
     // openraft warns about every failed RPC; the transport logs peer outages instead. Its `raft_inner` reports each call
-    // that meets a stopped Raft, which is normal in a shutdown. The node itself reports why Raft has stopped.
+    // that meets a stopped Raft, which is normal in a shutdown. The node itself reports why Raft has stopped. A command
+    // prints its own note about a freeze.
     let filter = std::env::var("RINGFENCE_LOG")
         .ok()
         .filter(|filter| !filter.trim().is_empty())
@@ -112,7 +113,7 @@ fn init_log() {
         })
         .unwrap_or_else(|| {
             tracing_subscriber::EnvFilter::new(
-                "info,openraft=error,openraft::raft::raft_inner=off,ringfence_client=warn",
+                "info,openraft=error,openraft::raft::raft_inner=off,ringfence_client=warn,ringfence_client::hold::freeze=off",
             )
         });
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| output::Log).with_ansi(false).init();

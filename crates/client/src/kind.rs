@@ -41,6 +41,8 @@ pub enum ErrorKind {
     JobCanceled,
     /// No worker took the job in time, or its lifetime has passed. It can be [continued](crate::Client::continue_job).
     JobExpired,
+    /// A freeze stops the lease, which is still held. [Wait](crate::LeaseView::wait_while_frozen) for its end.
+    Frozen,
     /// Any other error.
     Other,
 }
@@ -65,11 +67,15 @@ impl ErrorKind {
         if let Some(kind) = crate::guarded::kind_of(error) {
             return Some(kind);
         }
-        if error.is::<Lost>() {
-            return Some(Self::LeaseLost);
+        if let Some(lost) = error.downcast_ref::<Lost>() {
+            return Some(Self::of_lost(lost));
         }
         let of_job = error.downcast_ref::<JobError>().map(JobError::kind);
         of_job.or_else(|| error.downcast_ref::<Error>().map(Error::kind))
+    }
+
+    pub(crate) const fn of_lost(lost: &Lost) -> Self {
+        if matches!(lost, Lost::Frozen(_)) { Self::Frozen } else { Self::LeaseLost }
     }
 
     pub(crate) fn of_problem(problem: &Problem) -> Self {
@@ -121,7 +127,7 @@ impl Error {
                 ErrorKind::OutcomeUnknown
             }
             Self::Unreachable { .. } | Self::TooLate { .. } => ErrorKind::Unavailable,
-            Self::Lost(_) => ErrorKind::LeaseLost,
+            Self::Lost(lost) => ErrorKind::of_lost(lost),
             Self::Invalid(_) => ErrorKind::Other,
         }
     }

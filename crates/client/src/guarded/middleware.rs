@@ -187,7 +187,8 @@ impl Authorize {
 
         loop {
             if let Some(lease) = &self.lease {
-                lease.wait_while_frozen().await;
+                // The check of the grant reports a loss.
+                lease.wait_while_frozen().await.ok();
             }
             positions.set_header(request.headers_mut());
             let grant = self.grant().inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
@@ -217,7 +218,7 @@ impl Authorize {
                 "a job must record its writes; pass the request to `write.send` in a step".to_owned(),
             )
         })?;
-        let mut grant = HeaderValue::from_str(&lease.check()?.grant)
+        let mut grant = HeaderValue::from_str(&lease.authority()?.grant)
             .map_err(|error| Error::Invalid(error.to_string()))?;
         grant.set_sensitive(true);
         Ok(grant)

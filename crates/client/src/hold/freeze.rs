@@ -1,8 +1,9 @@
 //! Waiting for a grant that permits writes. During a freeze, renewals keep a lease, but bring no such grant.
-use super::LeaseView;
+use super::{LeaseView, Lost, view::TICK};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::Deserialize;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// With a long TTL, the next renewal can be minutes away, so a waiting write asks for one at this interval.
 pub(crate) const FREEZE_POLL: Duration = Duration::from_secs(1);
@@ -13,7 +14,7 @@ struct FreezeClaim {
 }
 
 /// Returns the reason for the freeze during which a grant was signed.
-fn freeze_of(grant: &str) -> Option<String> {
+pub(super) fn freeze_of(grant: &str) -> Option<String> {
     let claims = URL_SAFE_NO_PAD.decode(grant.split('.').nth(1)?).ok()?;
     serde_json::from_slice::<FreezeClaim>(&claims).ok()?.frozen
 }
@@ -21,21 +22,29 @@ fn freeze_of(grant: &str) -> Option<String> {
 impl LeaseView {
     /// Returns whether the lease is held, but a freeze keeps it from writing.
     pub(crate) fn is_frozen(&self) -> bool {
-        self.check().is_ok_and(|authority| freeze_of(&authority.grant).is_some())
+        self.freeze_reason().is_some()
     }
 
-    /// Waits until the lease can write, or is lost.
-    pub(crate) async fn wait_while_frozen(&self) {
-        let Some(reason) = self.check().ok().and_then(|authority| freeze_of(&authority.grant)) else {
-            return;
-        };
-        tracing::warn!(lease = %self.id(), reason, "agents are frozen, so a write waits for `ringfence unfreeze`");
-
-        while let Ok(authority) = self.check()
-            && freeze_of(&authority.grant).is_some()
-        {
-            tokio::time::sleep(FREEZE_POLL).await;
-            self.renew_grant(&authority.grant).await;
+    /// Waits until no freeze stops the lease, which is renewed meanwhile.
+    ///
+    /// # Errors
+    /// [`Lost`] if the lease is lost, as when an admin revokes it during the freeze.
+    ///
+    /// # Cancel safety
+    /// The future can be dropped at any time.
+    pub async fn wait_while_frozen(&self) -> Result<(), Lost> {
+        if let Some(reason) = self.freeze_reason() {
+            tracing::warn!(lease = %self.id(), reason, "agents are frozen, so the work waits for `ringfence unfreeze`");
         }
+
+        let mut renew_at = Instant::now();
+        while self.is_frozen() {
+            if Instant::now() >= renew_at {
+                self.request_renewal();
+                renew_at = Instant::now() + FREEZE_POLL;
+            }
+            sleep(TICK).await;
+        }
+        self.authority().map(drop)
     }
 }

@@ -137,7 +137,7 @@ impl Client {
             Arc::clone(&outcome),
         ));
         let lease = HeldLease::new(view, owner, task);
-        lease.check().map_err(|_| Error::TooLate { lease: lease.id() })?;
+        lease.authority().map_err(|_| Error::TooLate { lease: lease.id() })?;
         Ok(TakenJob { id, attempt, run, client, lease, outcome })
     }
 }

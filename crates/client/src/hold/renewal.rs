@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use ringfence_protocol::{
-    ErrorCode, LeaseId, Problem, RunId,
+    ErrorCode, LeaseId, Problem, Reason, RunId,
     api::{Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, Renewal, RenewedLeases},
     problem::{Category, EndReason},
 };
@@ -43,7 +43,7 @@ pub(super) struct RenewalAck {
 /// Renewal outcome for one lease.
 #[derive(Debug)]
 enum RenewalOutcome {
-    Renewed { expires_in: Duration, grant: Option<String> },
+    Renewed { expires_in: Duration, grant: Option<String>, frozen: Option<Reason> },
     Over(Lost),
 }
 
@@ -143,10 +143,11 @@ impl Batch {
         let mut acknowledged = Acknowledgements::new();
         for (view, progress) in &self.members {
             match said.remove(&view.id()) {
-                Some((fence, RenewalOutcome::Renewed { expires_in, grant }))
+                Some((fence, RenewalOutcome::Renewed { expires_in, grant, frozen }))
                     if fence == Some(view.fence().get()) =>
                 {
-                    view.renewed(LeaseExtension { expires_in, grant, progress: *progress }, sent);
+                    let frozen = frozen.map(|reason| reason.to_string());
+                    view.renewed(LeaseExtension { expires_in, grant, frozen, progress: *progress }, sent);
                     acknowledged.insert(view.id(), RenewalAck { sent, expires_in });
                 }
                 Some((_, RenewalOutcome::Over(lost))) => view.end(lost),
@@ -211,7 +212,7 @@ type RenewalOutcomes = BTreeMap<LeaseId, (Option<u64>, RenewalOutcome)>;
 fn parse_single(reply: Reply) -> Result<RenewalOutcomes, Error> {
     let lease: Lease = decode(reply.response)?.body;
     let fence = lease.fence.map(ringfence_protocol::Fence::get);
-    let renewed = renewed_outcome(lease.expires_in_ms, lease.grant);
+    let renewed = renewed_outcome(lease.expires_in_ms, lease.grant, lease.frozen);
     Ok(RenewalOutcomes::from([(lease.id, (fence, renewed))]))
 }
 
@@ -219,7 +220,7 @@ fn parse_batch(reply: Reply) -> Result<RenewalOutcomes, Error> {
     let results: RenewedLeases = decode_newer(reply.response)?;
     let said = results.results.into_iter().filter_map(|result| {
         let said = match (result.error, result.expires_in_ms) {
-            (None, Some(expires_in_ms)) => renewed_outcome(expires_in_ms, result.grant),
+            (None, Some(expires_in_ms)) => renewed_outcome(expires_in_ms, result.grant, result.frozen),
             (None, None) => return None,
             (Some(error), _) => {
                 let mut problem = Problem::new(error, "the lease was not renewed");
@@ -236,7 +237,7 @@ fn parse_heartbeat(reply: Reply) -> Result<RenewalOutcomes, Error> {
     let beats: Heartbeats = decode_newer(reply.response)?;
     let living = beats.renewed.into_iter().chain(beats.stalling).map(|renewed| {
         let fence = Some(renewed.fence.get());
-        (renewed.lease, (fence, renewed_outcome(renewed.expires_in_ms, renewed.grant)))
+        (renewed.lease, (fence, renewed_outcome(renewed.expires_in_ms, renewed.grant, renewed.frozen)))
     });
     let ended = beats.ended.into_iter().map(|ended| {
         let lost = ended.reason.map_or(Lost::NotFound, |reason| Lost::Ended(Some(reason)));
@@ -270,8 +271,12 @@ fn clear_unknown_codes(said: &mut Map<String, Value>) {
     }
 }
 
-const fn renewed_outcome(expires_in_ms: u64, grant: Option<String>) -> RenewalOutcome {
-    RenewalOutcome::Renewed { expires_in: Duration::from_millis(expires_in_ms), grant }
+const fn renewed_outcome(
+    expires_in_ms: u64,
+    grant: Option<String>,
+    frozen: Option<Reason>,
+) -> RenewalOutcome {
+    RenewalOutcome::Renewed { expires_in: Duration::from_millis(expires_in_ms), grant, frozen }
 }
 
 #[cfg(test)]

@@ -172,7 +172,7 @@ impl Renewer {
         let mut batches: BTreeMap<BatchKey, (bool, Vec<LeaseView>)> = BTreeMap::new();
         for member in self.members.values_mut().filter(|member| !member.in_progress && member.early <= now) {
             // Check before sending: the lease may have expired during a suspend or process pause.
-            if member.view.check().is_err() {
+            if member.view.authority().is_err() {
                 // The lease's own task will remove it.
                 member.due = now.plus(TICK);
                 continue;

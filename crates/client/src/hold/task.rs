@@ -88,7 +88,7 @@ impl Task {
             status: 201,
             detail: "the lease has no grant or fence".to_owned(),
         })?;
-        if view.check().is_ok() { Ok(view) } else { Err(Error::TooLate { lease: lease.id }) }
+        if view.authority().is_ok() { Ok(view) } else { Err(Error::TooLate { lease: lease.id }) }
     }
 
     /// Cancels an abandoned request by key, because it may be granted, queued or in transit. Retries for the

@@ -2,7 +2,7 @@
 //!
 //! [`Shared`] guarantees that a lease is lost at its deadline regardless of the network, and that the loss
 //! happens once and is final. This module sends no requests.
-use super::deadline::local_deadline;
+use super::{deadline::local_deadline, freeze::freeze_of};
 use crate::clock::{BootInstant, Clock};
 use ringfence_protocol::{Fence, LeaseId, Problem, RunId, Scope, api::Lease, problem::EndReason};
 use std::{
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const TICK: Duration = Duration::from_millis(200);
 const MAX_GRANT_WAIT: Duration = Duration::from_secs(5);
 
-/// Reason a lease is no longer usable. Every reason is final: work under the lease must stop.
+/// Reason a lease is not usable, so that work under it must stop. Every reason is final, except for [`Self::Frozen`].
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Lost {
@@ -51,6 +51,9 @@ pub enum Lost {
     /// The local owner released the lease.
     #[error("the lease was released")]
     Released,
+    /// A freeze with this reason stops the lease, which is still held. Only [`LeaseView::check`] returns this.
+    #[error("agents are frozen ({0}); wait until an admin or approver has run `ringfence unfreeze`")]
+    Frozen(String),
 }
 
 /// Local status of a lease.
@@ -117,7 +120,13 @@ impl DeadlineCause {
 
 #[derive(Debug)]
 enum LocalState {
-    Held { deadline: BootInstant, bound: DeadlineCause, authority: Authority, grant_requested: BootInstant },
+    Held {
+        deadline: BootInstant,
+        bound: DeadlineCause,
+        authority: Authority,
+        grant_requested: BootInstant,
+        frozen: Option<String>,
+    },
     Over(Lost),
 }
 
@@ -137,6 +146,8 @@ struct Progress {
 pub(crate) struct LeaseExtension {
     pub(crate) expires_in: Duration,
     pub(crate) grant: Option<String>,
+    /// The reason for a freeze, if the response states one beside the grant.
+    pub(crate) frozen: Option<String>,
     /// Progress sent in the request.
     pub(crate) progress: Option<u64>,
 }
@@ -192,17 +203,30 @@ impl LeaseView {
         self.0.chosen.as_ref()
     }
 
-    /// Returns the grant to present to a target, if the lease is still valid.
+    /// Returns the grant to present to a target, if the lease is still valid and is not frozen.
     ///
-    /// This reads the clock directly, so it is correct even if the runtime is delayed. After one failure it
-    /// always fails.
+    /// This reads the clock directly, so it is correct even if the runtime is delayed. After a loss it
+    /// always fails. A freeze shows with the next renewal.
     ///
     /// The lease can still end before a write arrives. Only the target's fence check rejects a late write.
     ///
     /// # Errors
-    /// [`Lost`] with the reason.
+    /// [`Lost`] with the reason. After [`Lost::Frozen`], call [`wait_while_frozen`](Self::wait_while_frozen) to continue.
     pub fn check(&self) -> Result<Authority, Lost> {
+        let authority = self.authority()?;
+        self.freeze_reason().map_or(Ok(authority), |reason| Err(Lost::Frozen(reason)))
+    }
+
+    /// Like [`Self::check`], for the client's own requests, which a freeze only delays.
+    pub(crate) fn authority(&self) -> Result<Authority, Lost> {
         self.current_authority().map(|(authority, _)| authority)
+    }
+
+    /// Returns the reason for the freeze that keeps a held lease from writing.
+    pub(super) fn freeze_reason(&self) -> Option<String> {
+        let mut state = self.lock();
+        self.end_if_due(&mut state);
+        if let LocalState::Held { frozen, .. } = &*state { frozen.clone() } else { None }
     }
 
     /// Returns the time until the local deadline, or zero if the lease is lost.
@@ -214,7 +238,7 @@ impl LeaseView {
     /// Returns the reason the lease was lost, if any.
     #[must_use]
     pub fn lost(&self) -> Option<Lost> {
-        self.check().err()
+        self.authority().err()
     }
 
     /// Waits until the lease is no longer usable.
@@ -273,7 +297,12 @@ impl LeaseView {
         }
     }
 
-    /// Returns whether [`Self::renew_grant`] has been called since the last call of this.
+    /// Makes the next renewal due now.
+    pub(super) fn request_renewal(&self) {
+        self.0.wants_renewal.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether a renewal has been requested since the last call of this.
     pub(super) fn take_renewal_request(&self) -> bool {
         self.0.wants_renewal.swap(false, Ordering::Relaxed)
     }
@@ -301,6 +330,7 @@ impl LeaseView {
             bound: DeadlineCause::Renewal,
             authority: authority.clone(),
             grant_requested: sent,
+            frozen: freeze_of(&authority.grant),
         };
         Some(Self(Arc::new(Shared {
             id: lease.id,
@@ -327,15 +357,19 @@ impl LeaseView {
         let now_bound = self.deadline_cause(&prolonged, sent);
         let mut state = self.lock();
         self.end_if_due(&mut state);
-        let LocalState::Held { deadline, bound, authority, grant_requested } = &mut *state else {
+        let LocalState::Held { deadline, bound, authority, grant_requested, frozen } = &mut *state else {
             return;
         };
         *bound = now_bound;
         // Acknowledgements can arrive out of order. Each is valid independently, so keep the latest deadline.
         // Near the end of its run, a renewal brings a newer grant but no later deadline.
-        if let Some(grant) = prolonged.grant.filter(|_| renewed > *deadline || sent > *grant_requested) {
-            (authority.grant, *grant_requested) = (grant.into(), sent);
-            self.0.grants.send_replace(authority.clone());
+        if renewed > *deadline || sent > *grant_requested {
+            *grant_requested = sent;
+            *frozen = prolonged.grant.as_deref().map_or(prolonged.frozen, freeze_of);
+            if let Some(grant) = prolonged.grant {
+                authority.grant = grant.into();
+                self.0.grants.send_replace(authority.clone());
+            }
         }
         *deadline = renewed.max(*deadline);
         self.publish_status(now_bound.status());

@@ -147,7 +147,7 @@ impl StrictJob {
     ) -> Result<ApprovalState, JobError> {
         while started.elapsed() < wait {
             sleep(POLL_INTERVAL).await;
-            self.taken.check()?;
+            self.taken.authority()?;
             let state = self.taken.client().approval(approval).await?.body.state;
             if state != ApprovalState::Pending {
                 return Ok(state);

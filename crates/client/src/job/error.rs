@@ -53,7 +53,7 @@ impl JobError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Cluster(error) => error.kind(),
-            Self::Lost(_) => ErrorKind::LeaseLost,
+            Self::Lost(lost) => ErrorKind::of_lost(lost),
             Self::Send(SendError::NotSent(_)) => ErrorKind::Unavailable,
             Self::Send(SendError::NoAnswer(_)) => ErrorKind::OutcomeUnknown,
             Self::Status(response) => diagnose(response).0,

@@ -35,7 +35,7 @@ impl StrictJob {
     pub(super) async fn wait_until_lifted(&self, problem: &Problem) -> Result<(), JobError> {
         tracing::warn!("waiting, because {}", problem.detail);
         loop {
-            self.taken.check()?;
+            self.taken.authority()?;
             let status: Value = self.taken.client().ask(Call::get("/v1/freeze")).await?.body;
             let mut freezes = status["freezes"].as_array().into_iter().flatten();
             if !freezes.any(|freeze| freeze["scope"].as_str() == problem.resource.as_deref()) {

@@ -162,7 +162,7 @@ impl StrictJob {
             return Ok(None);
         };
         // A guard accepts no lookup with the grant of a frozen lease.
-        Box::pin(self.taken.wait_while_frozen()).await;
+        Box::pin(self.taken.wait_while_frozen()).await?;
         let lookup = Lookup {
             method: method.to_owned(),
             keys: entries.iter().map(|it| it.key.clone()).collect(),
@@ -175,7 +175,7 @@ impl StrictJob {
             .filter(|part| part.pair().is_none())
             .fold(request, |request, part| request.header(&part.name, &part.value))
             .header(Lookup::HEADER, serde_json::to_string(&lookup).map_err(invalid)?)
-            .header(GRANT_HEADER, &*self.taken.check()?.grant)
+            .header(GRANT_HEADER, &*self.taken.authority()?.grant)
             .header("cache-control", "no-cache, no-store");
 
         let response = (self.http)(request.body(Bytes::new()).map_err(invalid)?).await?;

@@ -167,6 +167,7 @@ impl Client {
             invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
         })?;
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
+        Box::pin(taken.wait_while_frozen()).await?;
 
         let mut job = StrictJob {
             id,
@@ -287,6 +288,10 @@ impl StrictJob {
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         let (step, is_rerunnable) = (call.begin.step.clone(), call.begin.rerunnable);
+        // The function can have an effect that no guard sees.
+        if self.taken.is_frozen() {
+            Box::pin(self.taken.wait_while_frozen()).await.map_err(JobError::from)?;
+        }
         self.refusals.note_call(&step);
         let HistoryUpdate { entry, result, read_positions, .. } = self.begin_step(call).await?;
         let Some(entry) = entry else {
@@ -350,7 +355,7 @@ impl StrictJob {
         }
 
         // A renewal replaces the grant, but all grants have the same header.
-        let grant = self.taken.check()?.grant;
+        let grant = self.taken.authority()?.grant;
         let secrets = [grant.split('.').next(), self.taken.run().token.as_deref()];
         if secrets.into_iter().flatten().any(|secret| text.contains(secret)) {
             return Err(invalid(

@@ -425,7 +425,7 @@ impl<'a> JobWrite<'a> {
             // The write is not announced yet, so its outcome stays known if the worker dies meanwhile.
             if self.job.taken.is_frozen() {
                 self.report().await?;
-                Box::pin(self.job.taken.wait_while_frozen()).await;
+                Box::pin(self.job.taken.wait_while_frozen()).await?;
             }
             if let Some(positions) = &self.positions {
                 positions.set_header(request.headers_mut());
@@ -606,7 +606,7 @@ impl<'a> JobWrite<'a> {
     }
 
     fn authorized(&self, request: &Request<Bytes>) -> Result<Request<Bytes>, JobError> {
-        let (mut request, grant) = (request.clone(), self.job.taken.check()?.grant);
+        let (mut request, grant) = (request.clone(), self.job.taken.authority()?.grant);
         let (name, value) = match self.announcement.target {
             Some(_) => (GRANT_HEADER, grant.to_string()),
             None => (

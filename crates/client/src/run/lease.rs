@@ -12,6 +12,8 @@ use std::{ops::Deref, time::Duration};
 
 /// A lease that is acquired when it is awaited. [`RunHandle::lease`] returns it.
 ///
+/// During a freeze of the write set, it holds the lease, and waits for the end of the freeze.
+///
 /// # Errors
 /// The error has the kind [`Conflict`](crate::ErrorKind::Conflict) if the write set is not free within
 /// [`wait`](Self::wait). An invalid scope or duration is rejected, and changes nothing.
@@ -84,7 +86,9 @@ impl LeaseBuilder {
                 Problem::new(ErrorCode::RunEnded, "this process has ended the run; start a new one");
             return Err(Error::Refused { problem: Box::new(problem), unanswered: None });
         }
-        Ok(RunLease { held: result?, run })
+        let held = result?;
+        held.wait_while_frozen().await?;
+        Ok(RunLease { held, run })
     }
 }
 

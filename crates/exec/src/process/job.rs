@@ -143,7 +143,7 @@ impl<'a> RunningJob<'a> {
             ));
         }
         let limit = left.map_or(Duration::MAX, |left| left + Duration::from_millis(10));
-        self.tree.suspend(by, limit, || lease.is_none_or(|lease| lease.check().is_ok())).await;
+        self.tree.suspend(by, limit, || lease.is_none_or(|lease| lease.lost().is_none())).await;
     }
 
     /// A shell ends at once on an interrupt, while its child may need the proxy and the lease to save its work.

@@ -4,7 +4,7 @@
 //! operation for each scope, and the cluster decides on that. The grant shows which actions have such a rule.
 use super::once::{self, CONFLICT, NOT_ALLOWED, Once};
 use crate::shared::{failure::Failure, output};
-use ringfence_client::{Client, LeaseView};
+use ringfence_client::{Client, Error, LeaseView};
 use ringfence_exec::Gateway;
 use ringfence_protocol::{
     Action, Mode, OperationId, OperationState, Scope,
@@ -49,7 +49,7 @@ impl Approvals {
         once: Option<&Operation>,
         gateway: Option<&Gateway>,
     ) -> Result<Vec<(Scope, Vec<Action>)>, Failure> {
-        let authority = lease.check().map_err(|lost| Failure::Lost { lease: lease.id(), lost })?;
+        let authority = lease.grants().borrow().clone();
         let claims = unverified::<GrantPayload>(&authority.grant).and_then(|claims| claims.expanded().ok());
         let claims =
             claims.ok_or_else(|| Failure::Local(format!("the grant of {} is unreadable", lease.id())))?;
@@ -91,7 +91,8 @@ impl Approvals {
         for claimed in &self.0[known..] {
             let Operation { id, state, cancel_reason, detail, .. } =
                 once::await_decision(client, claimed.clone(), console).await?;
-            if state != OperationState::Queued {
+            // If a freeze has voided the approval, the command asks again before it starts.
+            if !matches!(state, OperationState::Queued | OperationState::AwaitingApproval) {
                 let why = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
                 output::note(&format!(
                     "ringfence: the command was not run: {id} is {state}{why}; to ask again, repeat the command"
@@ -101,6 +102,19 @@ impl Approvals {
             }
         }
         Ok(None)
+    }
+
+    /// Cancels the operations whose approval a freeze has voided, so that they are missing again. Returns whether there
+    /// were any.
+    pub(super) async fn discard_voided(&mut self, client: &Client) -> Result<bool, Error> {
+        let count = self.0.len();
+        for id in self.ids() {
+            if client.api().operation(id).await?.body.state == OperationState::AwaitingApproval {
+                client.api().cancel_operation(id).await?;
+                self.0.retain(|operation| operation.id != id);
+            }
+        }
+        Ok(self.0.len() < count)
     }
 
     pub(super) fn ids(&self) -> Vec<OperationId> {

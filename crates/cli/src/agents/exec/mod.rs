@@ -1,6 +1,7 @@
 //! `ringfence exec` and `ringfence lease exec`: a command in a run, with a lease, a proxy and an operation as asked.
 mod approvals;
 pub(crate) mod args;
+mod freeze;
 mod job;
 mod once;
 mod once_keys;
@@ -198,7 +199,7 @@ impl Session<'_> {
         let Ready { gateway, operation, lease } = tokio::select! {
             // Dropping the request leaves the queue, or releases the lease if it was granted.
             signal = signals.next() => return Ok(signal_exit_code(signal)),
-            ready = self.prepare(approvals) => match ready? {
+            ready = Box::pin(self.prepare_unfrozen(approvals)) => match ready? {
                 ControlFlow::Continue(ready) => ready,
                 ControlFlow::Break(code) => return Ok(code),
             },

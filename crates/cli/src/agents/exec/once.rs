@@ -5,7 +5,10 @@ use ringfence_client::{Client, Error, OperationFilter};
 use ringfence_core::limits::MAX_FURTHER_ACTIONS;
 use ringfence_protocol::{
     Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Scope,
-    api::{CancelReason, CompleteOperation, DoubtOperation, Ending, Json, Operation, OperationResult},
+    api::{
+        ApprovalState, CancelReason, CompleteOperation, DoubtOperation, Ending, Json, Operation,
+        OperationResult,
+    },
     gateway::EXEC_MARKER,
     idempotency::IdempotencyKey,
 };
@@ -155,7 +158,7 @@ impl Once {
     }
 }
 
-/// Waits until an operation no longer awaits approval.
+/// Waits until an operation no longer awaits approval, or a freeze has voided its request.
 pub(super) async fn await_decision(
     client: &Client,
     mut operation: Operation,
@@ -173,6 +176,9 @@ pub(super) async fn await_decision(
             Ok(found) => operation = found.body,
             Err(error) if error.problem().is_none_or(|problem| problem.retryable) => {}
             Err(error) => return Err(error),
+        }
+        if client.approval(approval).await.is_ok_and(|found| found.body.state == ApprovalState::Superseded) {
+            break;
         }
     }
     Ok(operation)

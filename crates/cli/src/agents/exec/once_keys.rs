@@ -4,15 +4,17 @@
 //! own key derives from it. Every invocation walks the same chain, so the command still runs at most once.
 use super::once::{CONFLICT, Once};
 use crate::shared::output;
-use ringfence_client::{Client, Error, OperationFilter};
+use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{
-    ErrorCode, OperationState,
-    api::{CancelReason, CreateOperation, Json, Operation},
+    ErrorCode, OperationState, Problem, Scope,
+    api::{CancelReason, CreateOperation, FreezeStatus, Json, Operation},
     gateway::EXEC_MARKER,
     idempotency::IdempotencyKey,
 };
 use serde_json::Value;
-use std::{collections::BTreeMap, process::ExitCode};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+
+const FREEZE_POLL: Duration = Duration::from_secs(1);
 
 /// Returns the arguments and the files of a command, with its directory left out of their paths.
 fn portable(command: Option<&Json>) -> (Vec<String>, BTreeMap<String, Value>) {
@@ -65,6 +67,23 @@ async fn find(client: &Client, key: &IdempotencyKey) -> Result<Option<Operation>
         .pop())
 }
 
+/// Waits for the end of the freeze that has stopped a claim. This polls with a read, because the audit journal records
+/// each rejection.
+async fn wait_until_lifted(client: &Client, problem: &Problem) -> Result<(), Error> {
+    output::note(&format!("note: the command waits, because {}", problem.detail));
+    loop {
+        tokio::time::sleep(FREEZE_POLL).await;
+        let freezes = match client.ask::<FreezeStatus>(Call::get("/v1/freeze")).await {
+            Ok(status) => status.body.freezes,
+            Err(error) if error.problem().is_none_or(|problem| problem.retryable) => continue,
+            Err(error) => return Err(error),
+        };
+        if !freezes.iter().any(|it| it.scope.as_ref().map(Scope::as_str) == problem.resource.as_deref()) {
+            return Ok(());
+        }
+    }
+}
+
 impl Once {
     /// Returns the operation that has the key now. It can start only if it has exactly this command.
     pub(super) async fn claim(&self, client: &Client, command: &Json) -> Result<Operation, Error> {
@@ -76,6 +95,10 @@ impl Once {
         loop {
             let (operation, is_moved) = match client.api().create_operation(&request, key.clone()).await {
                 Ok(claimed) => (claimed.body, false),
+                Err(Error::Refused { problem, .. }) if problem.field.as_deref() == Some("freeze") => {
+                    wait_until_lifted(client, &problem).await?;
+                    continue;
+                }
                 Err(error) if error.code() == Some(ErrorCode::FingerprintConflict) => {
                     let first = find(client, &key)
                         .await?

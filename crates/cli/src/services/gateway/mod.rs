@@ -10,7 +10,7 @@ mod tools;
 mod working_directory;
 
 use crate::{
-    access::policy,
+    access::{freeze, policy},
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
@@ -22,9 +22,9 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
-use ringfence_client::{Call, Error};
+use ringfence_client::Error;
 use ringfence_gateway::{Preset, Server, Verdict};
-use ringfence_protocol::{Reason, Role, gateway::GatewayFreeze};
+use ringfence_protocol::{Reason, Role};
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
@@ -76,13 +76,13 @@ enum GatewayCommand {
         #[arg(long, default_value = "emergency")]
         reason: Reason,
     },
-    /// Lift the freeze of gateway calls.
+    /// Lift the freeze of gateway calls. If there are several, lift each with `ringfence unfreeze NUMBER`.
     Unfreeze {
         /// Reason, recorded in the audit journal.
         #[arg(long, default_value = "lifted")]
         reason: Reason,
     },
-    /// Show whether the tenant's gateway calls are frozen.
+    /// Show the freezes that stop the tenant's gateway calls.
     Status,
 }
 
@@ -116,7 +116,6 @@ pub(crate) async fn run(
     connection: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    const FREEZE: &str = "/v1/gateway/freeze";
     let mut connection = connection.clone();
     if args.global {
         let Global { config, dir } = Global::paths()?;
@@ -132,12 +131,6 @@ pub(crate) async fn run(
     }
     let connection = &connection;
 
-    let send = async |call| {
-        let state: GatewayFreeze = connection.client(Role::Admin)?.ask(call).await?.body;
-        print_result(how, &state, || {
-            if state.frozen { format!("frozen: {}", state.reason) } else { "not frozen".to_owned() }
-        })
-    };
     if args.config == Path::new(store::DEFAULT_CONFIG) && !args.config.exists() {
         args.config = store::nearest_config().unwrap_or(args.config);
     }
@@ -148,13 +141,9 @@ pub(crate) async fn run(
         Some(GatewayCommand::Init(args)) => print(init::for_output(&init::run(&args).await?).trim_end()),
         Some(GatewayCommand::Tools { name }) => tools::run(&args.config, &name, how).await,
         Some(GatewayCommand::Check(request)) => check(&args.config, request, how).await,
-        Some(GatewayCommand::Freeze { reason }) => {
-            send(Call::renewal(FREEZE, &GatewayFreeze { frozen: true, reason })).await
-        }
-        Some(GatewayCommand::Unfreeze { reason }) => {
-            send(Call::renewal(FREEZE, &GatewayFreeze { frozen: false, reason })).await
-        }
-        Some(GatewayCommand::Status) => send(Call::get(FREEZE)).await,
+        Some(GatewayCommand::Freeze { reason }) => freeze::gateway::freeze(reason, connection, how).await,
+        Some(GatewayCommand::Unfreeze { reason }) => freeze::gateway::unfreeze(reason, connection, how).await,
+        Some(GatewayCommand::Status) => freeze::gateway::status(connection, how).await,
     }
     .map(|()| ExitCode::SUCCESS)
 }
