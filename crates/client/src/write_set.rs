@@ -1,7 +1,7 @@
 //! Write sets whose scopes are given as text.
 use crate::error::Error;
 use ringfence_protocol::{
-    Mode,
+    Mode, Scope,
     api::{Actions, WriteSetEntry},
 };
 use std::{fmt::Display, str::FromStr};
@@ -75,7 +75,7 @@ impl WriteSet {
 fn entries_of(scopes: &[(String, Mode)]) -> Result<Vec<WriteSetEntry>, Error> {
     let mut entries = Vec::new();
     for (scope, mode) in scopes {
-        entries.push(WriteSetEntry { scope: parse("scope", scope)?, mode: *mode, actions: Actions::ANY });
+        entries.push(WriteSetEntry { scope: parse_scope(scope)?, mode: *mode, actions: Actions::ANY });
     }
     Ok(entries)
 }
@@ -83,6 +83,12 @@ fn entries_of(scopes: &[(String, Mode)]) -> Result<Vec<WriteSetEntry>, Error> {
 /// Parses text that was given to a builder.
 pub(crate) fn parse<T: FromStr<Err: Display>>(what: &str, text: &str) -> Result<T, Error> {
     text.parse().map_err(|error| Error::Invalid(format!("the {what} {text:?} is invalid: {error}")))
+}
+
+/// Parses a scope that was given to a builder. The error has the advice that a node would give.
+pub(crate) fn parse_scope(text: &str) -> Result<Scope, Error> {
+    let scope = text.parse::<Scope>();
+    scope.map_err(|error| Error::Invalid(format!("the scope {text:?} is invalid: {}", error.explain(text))))
 }
 
 impl From<&str> for WriteSet {
@@ -112,5 +118,16 @@ impl<S: Into<String>, const N: usize> From<[S; N]> for WriteSet {
 impl<S: Into<String>> FromIterator<S> for WriteSet {
     fn from_iter<I: IntoIterator<Item = S>>(scopes: I) -> Self {
         scopes.into_iter().fold(Self::new(), |set, scope| set.exclusive(scope))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_scope_comes_with_the_one_to_use() {
+        let error = WriteSet::from("repo/./src/").entries().unwrap_err().to_string();
+        assert!(error.contains("`repo/src/**`"), "{error}");
     }
 }

@@ -40,9 +40,15 @@ impl Scope {
     /// [`ResourceId::from_name`], except that a final `/**` keeps its meaning.
     ///
     /// # Errors
-    /// As [`ResourceId::from_name`].
+    /// As [`ResourceId::from_name`], and [`ResourceError::Pattern`] for any other `*`. A pattern such as `src/*.rs`
+    /// would become one ID, and cover none of the files that it matches.
     pub fn from_name(name: &str) -> Result<Self, ResourceError> {
-        match name.strip_suffix("/**") {
+        let parent = name.strip_suffix("/**");
+        if let Some(index) = parent.unwrap_or(name).split('/').position(|segment| segment.contains('*')) {
+            return Err(ResourceError::Pattern(index + 1));
+        }
+
+        match parent {
             Some(parent) => format!("{}/**", ResourceId::from_name(parent)?).parse(),
             None => Ok(ResourceId::from_name(name)?.scope()),
         }
@@ -71,25 +77,56 @@ impl ResourceError {
     /// Describes the error, and what to send instead of the rejected `text`.
     #[must_use]
     pub fn explain(&self, text: &str) -> String {
-        match (text.len() <= MAX_RESOURCE_BYTES).then(|| suggestion(text)).flatten() {
+        match (text.len() <= MAX_RESOURCE_BYTES).then(|| suggestion(*self, text)).flatten() {
             Some(suggestion) => format!("{self}; {suggestion}"),
             None => self.to_string(),
         }
     }
 }
 
-fn suggestion(text: &str) -> Option<String> {
+/// Resolves `.`, `..` and repeated slashes, as a file system without links does. A URL stays as it is.
+fn normalized(path: &str) -> String {
+    if path.contains("://") {
+        return path.trim_end_matches('/').into();
+    }
+    let mut segments: Vec<&str> = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." if segments.last().is_some_and(|last| *last != "..") => {
+                segments.pop();
+            }
+            _ => segments.push(segment),
+        }
+    }
+    segments.join("/")
+}
+
+/// Returns the ID under which others hold a path. One that is valid needs no escaping, which would change its `~`.
+fn id_of_path(path: &str) -> Option<ResourceId> {
+    let path = normalized(path);
+    path.parse::<ResourceId>().or_else(|_| ResourceId::from_name(&path)).ok()
+}
+
+fn suggestion(error: ResourceError, text: &str) -> Option<String> {
     if text.parse::<Scope>().is_ok() {
         return Some("use a single resource ID, not a scope".into());
     }
     if let Some((literal, _)) = text.split_once('*') {
-        let parent = literal.rsplit_once('/').map_or("", |(parent, _)| parent);
+        let parent = normalized(literal.rsplit_once('/').map_or("", |(parent, _)| parent));
         if parent.is_empty() {
             return Some("start a scope with the prefix of your resources, as in `shop/**`".into());
         }
-        let parent = ResourceId::from_name(parent).ok()?;
-        return Some(format!("the scope that covers this pattern is `{parent}/**`"));
+        // Only the conversion of a name returns this error.
+        if matches!(error, ResourceError::Pattern(_)) {
+            let (parent, id) = (ResourceId::from_name(&parent).ok()?, ResourceId::from_name(text).ok()?);
+            return Some(format!(
+                "that scope is `{parent}/**`, and the ID for a name with this `*` is `{id}`"
+            ));
+        }
+        return Some(format!("the scope that covers this pattern is `{}/**`", id_of_path(&parent)?));
     }
+
     let doubts = [
         (
             text.contains(['$', '{']) || text.replace("://", "").contains("//"),
@@ -100,7 +137,20 @@ fn suggestion(text: &str) -> Option<String> {
         (text.trim() != text, "remove the surrounding whitespace; otherwise "),
     ];
     let doubt = doubts.iter().find(|(applies, _)| *applies).map_or("", |(_, advice)| advice);
-    Some(format!("{doubt}the ID for this name is `{}`", ResourceId::from_name(text).ok()?))
+
+    let (id, literal) = (id_of_path(text)?, ResourceId::from_name(text).ok());
+    if matches!(text.rsplit('/').next(), Some("" | "." | "..")) {
+        return Some(format!(
+            "{doubt}the scope for this directory is `{id}/**`, because `{id}` covers nothing in it"
+        ));
+    }
+    // The escaped spelling is another resource, which would be granted beside the holder of the file.
+    Some(match literal.filter(|literal| *literal != id) {
+        Some(literal) => {
+            format!("{doubt}the ID for this path is `{id}`, and for a name that is not a path `{literal}`")
+        }
+        None => format!("{doubt}the ID for this name is `{id}`"),
+    })
 }
 
 pub(crate) fn parse_explained<T: core::str::FromStr<Err = ResourceError>>(text: &str) -> Result<T, String> {
@@ -131,11 +181,32 @@ mod tests {
         for (text, expected) in [
             ("env/eu staging", "`env/eu~20staging`"),
             ("repo/src/**/*.py", "`repo/src/**`"),
-            ("./a/b/", "`a/b`"),
+            ("repo/./src/*.rs", "`repo/src/**`"),
+            ("./src/app.rs", "is `src/app.rs`"),
+            (
+                "repo/./src/app.rs",
+                "is `repo/src/app.rs`, and for a name that is not a path `repo/~2e/src/app.rs`",
+            ),
+            ("repo/lib/../src//app.rs", "path is `repo/src/app.rs`"),
+            ("repo/./a~20b", "path is `repo/a~20b`"),
+            ("s3://logs/day.csv", "name is `s3:/~/logs/day.csv`"),
+            ("src/", "is `src/**`"),
+            ("./repo/my src/.", "is `repo/my~20src/**`"),
             ("**", "as in `shop/**`"),
             ("/**", "as in `shop/**`"),
         ] {
-            assert!(parse_explained::<Scope>(text).unwrap_err().ends_with(expected));
+            let advice = parse_explained::<Scope>(text).unwrap_err();
+            assert!(advice.contains(expected), "{advice}");
         }
+    }
+
+    #[test]
+    fn a_pattern_is_not_converted_to_a_scope() {
+        for name in ["src/*.rs", "src/**/app.rs", "src/*/**"] {
+            let error = Scope::from_name(name).unwrap_err();
+            assert_eq!(error, ResourceError::Pattern(2));
+            assert!(error.explain(name).contains("is `src/**`"));
+        }
+        assert_eq!(Scope::from_name("src/[id].rs").unwrap().as_str(), "src/~5bid~5d.rs");
     }
 }

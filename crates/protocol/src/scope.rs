@@ -26,6 +26,8 @@ pub enum ResourceError {
     BadSegment(usize),
     /// A segment (counted from 1) has a character that is not allowed.
     BadCharacter(usize),
+    /// A segment (counted from 1) of the name for [`Scope::from_name`] has a `*` that is not in a final `/**`.
+    Pattern(usize),
 }
 
 impl fmt::Display for ResourceError {
@@ -48,6 +50,11 @@ impl fmt::Display for ResourceError {
             Self::BadCharacter(at) => write!(
                 f,
                 "segment {at} has a character outside `A-Z a-z 0-9 . _ ~ : @ + -` (only a scope may end in `/**`)"
+            ),
+            Self::Pattern(at) => write!(
+                f,
+                "segment {at} has a `*`, but only a final `/**` is a wildcard; use the scope that ends in `**` at that \
+                 segment"
             ),
         }
     }

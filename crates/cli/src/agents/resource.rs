@@ -49,7 +49,7 @@ pub(crate) async fn run(
                 .await
         }
         ResourceCommand::Id { name } => {
-            let id = Scope::from_name(&name).map_err(|error| Failure::Usage(error.to_string()))?;
+            let id = Scope::from_name(&name).map_err(|error| Failure::Usage(error.explain(&name)))?;
             print_result(how, &serde_json::json!({"resource": id}), || id.to_string())
                 .map(|()| ExitCode::SUCCESS)
         }

@@ -1,5 +1,9 @@
 //! A builder for a job whose scopes are given as text.
-use crate::{Client, Error, WriteSet, wait::millis, write_set::parse};
+use crate::{
+    Client, Error, WriteSet,
+    wait::millis,
+    write_set::{parse, parse_scope},
+};
 use futures_util::future::BoxFuture;
 use ringfence_protocol::{RunId, api::CreateAssignment};
 use std::time::Duration;
@@ -87,7 +91,7 @@ impl JobBuilder {
         (request.wait_ms, request.lifetime_ms) = (self.wait.map(millis), self.lifetime.map(millis));
         request.expires_in_ms = self.expires_in.map(millis);
         if let Some(scopes) = &self.allow {
-            request.allow = Some(scopes.iter().map(|scope| parse("scope", scope)).collect::<Result<_, _>>()?);
+            request.allow = Some(scopes.iter().map(|scope| parse_scope(scope)).collect::<Result<_, _>>()?);
         }
         Ok(self.client.assign_job(&request).await?.body.id)
     }

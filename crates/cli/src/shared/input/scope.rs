@@ -66,7 +66,7 @@ fn reject_ambiguity(text: &str, head: &str, actions: Option<&str>) -> Result<(),
     {
         let name = split_mode(text).0;
 
-        let id = Scope::from_name(name).map_err(|error| error.to_string())?;
+        let id = Scope::from_name(name).map_err(|error| error.explain(name))?;
         let mode = mode.unwrap_or(Mode::Exclusive);
         return Err(format!(
             "`=` is ambiguous here; write `{id}:{mode}` if it is part of the name, or `{head}:{mode}={actions}` if `{actions}` is an action"
