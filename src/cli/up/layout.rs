@@ -6,6 +6,7 @@ use ringfence_cli::{
     shared::{
         failure::Failure,
         local::{LocalNode, write_private},
+        token_access,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,7 @@ impl Layout {
         write_private(&dir.join(AUDIT_KEY_FILE), audit::new_key().as_bytes())?;
         let token = keygen::new_operator_token();
         write_private(&dir.join(TOKEN_FILE), token.as_bytes())?;
+        token_access::record_creator(dir)?;
         // Written last, because this file marks the directory as complete.
         write_private(&dir.join(LAYOUT_FILE), &serde_json::to_vec_pretty(&layout)?)?;
         Ok(layout)

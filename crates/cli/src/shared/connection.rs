@@ -1,5 +1,5 @@
 //! Connection options: cluster addresses, credentials and TLS.
-use super::failure::Failure;
+use super::{failure::Failure, token_access};
 use clap::Args;
 use ringfence_client::{
     BuildError, Call, Client, ClientBuilder,
@@ -78,9 +78,6 @@ pub struct ConnectionArgs {
     /// A second local cluster, above the one that was discovered.
     #[arg(skip)]
     pub shadowed_dir: Option<PathBuf>,
-    /// Whether `dir` was found, and not given.
-    #[arg(skip)]
-    pub is_discovered: bool,
     /// Whether `dir` is that of the user's global cluster, which starts when it is first needed.
     #[arg(skip)]
     pub is_global: bool,
@@ -140,10 +137,10 @@ impl ConnectionArgs {
     /// Returns the directory's token for a role, unless a token was given.
     ///
     /// # Errors
-    /// Fails if the directory or the profile's token file cannot be read.
+    /// Fails if the directory or the profile's token file cannot be read, or [`token_access::check`] refuses it.
     pub(crate) fn stored_token(&self, role: Role) -> Result<Option<String>, Failure> {
-        if self.token.is_none() {
-            self.check_token_access()?;
+        if let (None, Some(dir)) = (&self.token, &self.dir) {
+            token_access::check(dir)?;
         }
         self.start_global()?;
         Ok(self.settings().stored_token(role)?)
@@ -162,10 +159,9 @@ impl ConnectionArgs {
     pub fn client_with_any_role(&self, preferred: Role) -> Result<Client, Failure> {
         let role = self.available_role(&[&[preferred], &Role::ALL[..]].concat());
         // The gateway's role is not a `Role`.
-        let only_gateway = self
-            .dir
-            .as_ref()
-            .filter(|_| !self.is_discovered && self.role.is_none() && self.stored_token(role).is_err());
+        let only_gateway = self.dir.as_ref().filter(|dir| {
+            self.role.is_none() && self.stored_token(role).is_err() && token_access::check(dir).is_ok()
+        });
         match only_gateway.and_then(|dir| settings::read_token(dir, "gateway").ok()) {
             Some(token) => Self { token: Some(token), ..self.clone() }.client(role),
             None => self.client(role),

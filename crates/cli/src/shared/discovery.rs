@@ -1,10 +1,7 @@
 //! The search for a local cluster from the working directory upwards.
 use super::{connection::ConnectionArgs, failure::Failure, global::Global};
 use crate::services::gateway::store;
-use ringfence_exec::{
-    git::{linked_worktree, working_tree},
-    process::supervisor::is_supervised,
-};
+use ringfence_exec::git::{linked_worktree, working_tree};
 use std::{fs::Metadata, os::unix::fs::MetadataExt, path::PathBuf, sync::OnceLock};
 
 /// The directory of a local cluster, if no other is given.
@@ -43,24 +40,9 @@ impl ConnectionArgs {
             if self.dir.is_none() && store::nearest_config().is_none() {
                 self.dir = Global::existing().map(|global| global.dir);
             }
-            self.is_discovered = self.dir.is_some();
         }
         self.is_global =
             self.url.is_empty() && Global::paths().is_ok_and(|global| self.dir == Some(global.dir));
-    }
-
-    /// Fails if the directory was only discovered, and this process runs below an `exec`.
-    ///
-    /// Many tools clear the environment of their commands. One that calls the CLI would then become an admin, and could
-    /// approve its own write.
-    pub(crate) fn check_token_access(&self) -> Result<(), Failure> {
-        static IS_SUPERVISED: OnceLock<bool> = OnceLock::new();
-        if self.is_discovered && *IS_SUPERVISED.get_or_init(is_supervised) {
-            let problem = "a command under `ringfence exec` has only its run's credential, and not the local cluster's \
-                tokens; pass RINGFENCE_TOKEN and RINGFENCE_URL on to it, or have a person run it outside `exec`";
-            return Err(Failure::Usage(problem.to_owned()));
-        }
-        Ok(())
     }
 
     /// Starts the global cluster, if it is the selected one and does not run.

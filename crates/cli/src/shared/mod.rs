@@ -18,3 +18,4 @@ pub(crate) mod published_routes;
 pub(crate) mod runs;
 pub mod show;
 pub mod signals;
+pub mod token_access;

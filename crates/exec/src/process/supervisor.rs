@@ -77,19 +77,18 @@ pub struct OwnRun {
     pub is_shared: bool,
 }
 
-/// Whether this process descends from the command of an `exec` or a `lease exec`, whatever its environment.
+/// Identifies the nearest `exec` or `lease exec` from whose command this process descends, whatever its environment.
 #[must_use]
-pub fn is_supervised() -> bool {
-    ancestor_commands().iter().any(|command| is_supervisor(command))
+pub fn enclosing_exec() -> Option<String> {
+    ancestor_commands().iter().find_map(|command| supervisor_id(command)).map(str::to_owned)
 }
 
 /// The program can have any name, but its directory's name is random.
-fn is_supervisor(command: &str) -> bool {
-    let arguments = command.split(" -- ").next().and_then(|own| own.split_once(" supervise "));
-    arguments.is_some_and(|(_, arguments)| {
-        let mut names = arguments.split(['/', ' ']).filter_map(|word| word.strip_prefix(PREFIX));
-        names.any(|name| name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
-    })
+fn supervisor_id(command: &str) -> Option<&str> {
+    let (_, arguments) = command.split(" -- ").next()?.split_once(" supervise ")?;
+    let mut names = arguments.split(['/', ' ']).filter_map(|word| word.strip_prefix(PREFIX));
+    // The directory of an outer `exec` can be an earlier part of the path.
+    names.rfind(|name| name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// The arguments of the hidden command `supervise`.

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     access::policy::file::{PolicyFile, reported_upstreams},
-    shared::{connection::ConnectionArgs, failure::Failure, output, prompt, signals},
+    shared::{connection::ConnectionArgs, failure::Failure, output, prompt, signals, token_access},
 };
 use clap::Args;
 use ringfence_exec::confine::GATEWAY_PATH_FILE;
@@ -264,12 +264,8 @@ fn reject_connection_options() -> Result<(), Failure> {
 }
 
 /// This takes the admin's token from the cluster's directory.
-async fn install_policy(
-    connection: &ConnectionArgs,
-    entry: &NewEntry<'_>,
-    dir: &Path,
-) -> Result<(), Failure> {
-    connection.check_token_access()?;
+async fn install_policy(entry: &NewEntry<'_>, dir: &Path) -> Result<(), Failure> {
+    token_access::check(dir)?;
     store::install_policies(&[entry.file(SECRET)], dir).await
 }
 
@@ -329,7 +325,7 @@ async fn add(
     // The rules must be in force before the gateway serves the upstream.
     let running = connection.dir.as_deref().filter(|dir| runs_gateway(dir, &store));
     if let Some(dir) = running {
-        install_policy(connection, &entry, dir).await?;
+        install_policy(&entry, dir).await?;
     }
     store.rewrite(&old, &text).map_err(unwritable)?;
     super::print(&format!(

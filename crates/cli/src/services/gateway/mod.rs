@@ -18,6 +18,7 @@ use crate::{
         local::TOKEN_FILE,
         output,
         show::{Output, print_result},
+        token_access,
     },
 };
 use clap::{Args, Subcommand};
@@ -120,14 +121,8 @@ pub(crate) async fn run(
     if args.global {
         let Global { config, dir } = Global::paths()?;
         args.config = config;
-        connection = ConnectionArgs {
-            dir: Some(dir),
-            is_discovered: true,
-            is_global: true,
-            url: Vec::new(),
-            token: None,
-            ..connection
-        };
+        connection =
+            ConnectionArgs { dir: Some(dir), is_global: true, url: Vec::new(), token: None, ..connection };
     }
     let connection = &connection;
 
@@ -156,6 +151,7 @@ fn client(connection: &ConnectionArgs) -> Result<ringfence_client::Client, Failu
     let (None, Some(dir)) = (&connection.token, &connection.dir) else {
         return connection.client(Role::Target);
     };
+    token_access::check(dir)?;
     let file = dir.join(TOKEN_FILE);
     let token = ringfence_input::file::read_config(&file).map_err(|error| {
         Failure::Usage(format!(

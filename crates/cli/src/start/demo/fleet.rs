@@ -44,6 +44,7 @@ pub(crate) async fn run(args: FleetArgs, cluster: &ConnectionArgs) -> Result<Exi
         .dir
         .as_ref()
         .ok_or_else(|| Failure::Usage("run `ringfence demo --keep` instead".to_owned()))?;
+    crate::shared::token_access::check(dir)?;
     let mut file = ClusterFile::read(dir)?;
     file.nodes.retain(|node| cluster.url.contains(&node.api));
     let fleet = Fleet {
