@@ -1,7 +1,10 @@
 //! `ringfence adoption`: reports the write endpoints of a service that are not guarded.
 use crate::shared::{
     failure::Failure,
-    input::document::read_openapi,
+    input::{
+        document::read_discovery,
+        openapi::{self, Depth},
+    },
     show::{Output, columns, optional, print_result, wire_name},
 };
 use clap::Args;
@@ -31,10 +34,10 @@ pub(crate) struct AdoptionArgs {
 }
 
 pub(crate) fn run(args: &AdoptionArgs, how: Output) -> Result<ExitCode, Failure> {
-    let openapi: Value = read_openapi(&args.openapi)?;
-    let discovery: Option<Value> = args.discovery.as_deref().map(read_openapi).transpose()?;
+    let document: Value = openapi::read(&args.openapi, Depth::Operations)?;
+    let discovery: Option<Value> = args.discovery.as_deref().map(read_discovery).transpose()?;
     let failed = |error| Failure::local(&args.openapi.display().to_string(), error);
-    let mut adoption = Adoption::of(&openapi, discovery.as_ref()).map_err(failed)?;
+    let mut adoption = Adoption::of(&document, discovery.as_ref()).map_err(failed)?;
     for write in &args.except {
         adoption.except(write).map_err(failed)?;
     }

@@ -1,5 +1,5 @@
 //! The upstream's authentication, from the document's security schemes.
-use super::{Endpoint, guess, quoted, resolve};
+use super::{Endpoint, guess, quoted};
 use serde_json::Value;
 
 /// Returns the text before the key in an example such as `Authorization: Token token=<KEY>`.
@@ -68,7 +68,7 @@ pub(super) fn infer(document: &Value, endpoints: &[Endpoint<'_>], name: &str) ->
         required.filter(|choices| choices.iter().any(|choice| choice.get(name).is_some())).count()
     };
     let supported = schemes.into_iter().flatten().filter_map(|(name, scheme)| {
-        let (text, header) = setting(resolve(document, scheme), &secret)?;
+        let (text, header) = setting(scheme, &secret)?;
         // Another header may only add to a credential, as a one-time password does.
         let rank = match header.as_deref() {
             None if text.starts_with("auth") => 0,

@@ -1,5 +1,5 @@
 //! The effect of an endpoint: read, create, update or another action, and the object that it concerns.
-use super::{Endpoint, guess, resolve};
+use super::{Endpoint, guess};
 use crate::syntax::verbs::{is_effect, is_verb, last_words, names_an_effect, words};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -39,10 +39,10 @@ impl Endpoint<'_> {
 
     /// Whether a response has the boolean `ok`, with which some APIs report failure under status 200.
     fn has_ok_flag(&self) -> bool {
-        let responses = self.operation["responses"].as_object().into_iter().flatten();
-        responses.map(|(_, response)| resolve(self.document, response)).any(|response| {
+        let mut responses = self.operation["responses"].as_object().into_iter().flatten();
+        responses.any(|(_, response)| {
             let schema = response.get("schema").unwrap_or(&response["content"]["application/json"]["schema"]);
-            resolve(self.document, schema)["properties"].get("ok").is_some()
+            schema["properties"].get("ok").is_some()
         })
     }
 

@@ -57,12 +57,6 @@ fn guess(reason: &str, setting: &str) -> String {
     format!("{GUESS} {}\n{setting}\n", reason.replace(char::is_control, " "))
 }
 
-/// Follows references within the document.
-fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
-    let target = |value: &&'a Value| document.pointer(value["$ref"].as_str()?.strip_prefix('#')?);
-    std::iter::successors(Some(value), target).take(16).last().unwrap_or(value)
-}
-
 fn server(document: &Value) -> Option<String> {
     let first = &document["servers"][0];
     let current = first["url"].as_str().and_then(|url| {
@@ -165,13 +159,12 @@ fn vendor_headers(url: &str) -> Option<String> {
 fn endpoints(document: &Value) -> Vec<Endpoint<'_>> {
     let paths = document["paths"].as_object().into_iter().flatten().filter(|(path, _)| path.starts_with('/'));
     let all = paths.flat_map(|(path, item)| {
-        let item = resolve(document, item);
         METHODS.map(|method| Endpoint { document, method, path, item, operation: &item[method] })
     });
     all.filter(|endpoint| endpoint.operation.is_object()).collect()
 }
 
-/// Drafts `gateway.toml` with one transparent upstream.
+/// Drafts `gateway.toml` with one transparent upstream. The caller has replaced the document's references.
 ///
 /// # Errors
 /// If the document has no operations, a path or tag selects none, or neither it nor the options name a server.

@@ -1,5 +1,5 @@
 //! The types of path parameters, and the headers that a route forwards.
-use super::{Endpoint, guess, quoted, resolve};
+use super::{Endpoint, guess, quoted};
 use crate::syntax::{
     headers::{METHOD_OVERRIDES, NEVER_FORWARDED, STANDARD, is_listed},
     template::split_parameter,
@@ -23,9 +23,8 @@ pub(super) struct Parameters {
 }
 
 fn declared<'a>(endpoint: &Endpoint<'a>, location: &'a str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    let (document, lists) =
-        (endpoint.document, [&endpoint.operation["parameters"], &endpoint.item["parameters"]]);
-    let all = lists.into_iter().filter_map(Value::as_array).flatten().map(move |it| resolve(document, it));
+    let lists = [&endpoint.operation["parameters"], &endpoint.item["parameters"]];
+    let all = lists.into_iter().filter_map(Value::as_array).flatten();
     all.filter(move |parameter| parameter["in"] == location)
 }
 
@@ -68,8 +67,7 @@ impl Parameters {
         let (mut path, mut settings) = (line(endpoint.path) + "\n", String::new());
         for (name, position, parameter) in in_path(endpoint) {
             let set = |kind: &str| format!("params.{} = \"{kind}\"", quoted(name));
-            let is_integer = parameter["type"] == "integer"
-                || resolve(endpoint.document, &parameter["schema"])["type"] == "integer";
+            let is_integer = parameter["type"] == "integer" || parameter["schema"]["type"] == "integer";
             let is_stated = parameter["x-multi-segment"] == true || parameter["allowReserved"] == true;
             let has_slashes =
                 is_stated || words(name).last().is_some_and(|word| PATH_WORDS.contains(&word.as_str()));

@@ -31,9 +31,8 @@ fn names_that_ignore_case_or_have_slashes_get_one_resource() {
     let owner = json!({"name": "owner", "in": "path", "description": "The name is not case sensitive."});
     let file = json!({"name": "file", "in": "path", "x-multi-segment": true});
     let (text, config) = load(json!({
-        "components": {"parameters": {"owner": owner}},
         "paths": {
-            "/repos/{owner}/{repo}/contents/{file}": {"put": {"parameters": [{"$ref": "#/components/parameters/owner"}, file]}},
+            "/repos/{owner}/{repo}/contents/{file}": {"put": {"parameters": [owner, file]}},
             "/repos/{account}/{name}/issues": {"post": {"responses": {"201": {}}}},
             "/repos/{owner}/{repo}/compare/{base}...{head}": {"get": {}},
         },

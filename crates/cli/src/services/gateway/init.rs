@@ -2,7 +2,10 @@
 use super::tools::until_signal;
 use crate::shared::{
     failure::Failure,
-    input::{document::read_openapi, flags::duration_ms},
+    input::{
+        flags::duration_ms,
+        openapi::{self, Depth},
+    },
     output, published_routes,
 };
 use clap::Args;
@@ -29,7 +32,7 @@ pub(super) struct InitArgs {
     /// Derive the routes from the guard of the service at --upstream-url.
     #[arg(long, requires = "upstream_url", conflicts_with_all = ["routes", "policy", "tag", "start_timeout_ms"])]
     guarded: bool,
-    /// OpenAPI 2 or 3 document, YAML or JSON.
+    /// OpenAPI 2 or 3 document, YAML or JSON. It may refer to other local files.
     #[arg(long, value_name = "FILE")]
     openapi: Option<PathBuf>,
     /// List the tools of an MCP server: the command after `--`, or the one at --upstream-url.
@@ -96,7 +99,7 @@ pub(super) async fn run(args: &InitArgs) -> Result<String, Failure> {
     }
 
     let (source, document) = match (&args.openapi, url) {
-        (Some(file), _) => (file.display().to_string(), read_openapi(file)?),
+        (Some(file), _) => (file.display().to_string(), openapi::read(file, Depth::Details)?),
         (None, url) => {
             let url = url.expect("--guarded requires it");
             let token_file = args.token_file.as_deref();

@@ -27,13 +27,17 @@ pub(crate) fn read_operation(path: &Path) -> Result<CreateOperation, Failure> {
     Ok(operation)
 }
 
-/// Reads another service's OpenAPI or discovery document.
-pub(crate) fn read_openapi(path: &Path) -> Result<Value, Failure> {
-    let text = read_text(path, MAX_OPENAPI_BYTES)?;
-    if is_json(path, &text) {
+/// Reads a service's discovery document.
+pub(crate) fn read_discovery(path: &Path) -> Result<Value, Failure> {
+    parse_lenient(path, &read_text(path, MAX_OPENAPI_BYTES)?)
+}
+
+/// Parses another service's document, whose values are neither stored nor sent.
+pub(super) fn parse_lenient(path: &Path, text: &str) -> Result<Value, Failure> {
+    if is_json(path, text) {
         json::from_slice(text.as_bytes()).map_err(|problem| rejected(path, &problem))
     } else {
-        yaml::lenient(&text).map_err(|error| failed(path, error))
+        yaml::lenient(text).map_err(|error| failed(path, error))
     }
 }
 

@@ -6,7 +6,7 @@ mod template;
 mod tests;
 
 use super::file::PolicyFile;
-use crate::shared::{failure::Failure, input::document::read_openapi, output, published_routes};
+use crate::shared::{failure::Failure, input::document::read_discovery, output, published_routes};
 use clap::Args;
 use published::Writes;
 use ringfence_protocol::{Scope, api::PolicyRule, gateway::ADMISSION_PREFIX};
@@ -73,7 +73,7 @@ impl ServiceArgs {
             let document = if is_url(source) {
                 published_routes::fetch(source, self.token_file.as_deref()).await?
             } else {
-                read_openapi(Path::new(source))?
+                read_discovery(Path::new(source))?
             };
             writes.extend(published::writes_of(document).map_err(|error| Failure::local(source, error))?);
         }
