@@ -520,6 +520,7 @@ mod tests {
     fn invalid_values_are_rejected_with_the_key_name() {
         for (from, to, named) in [
             ("id = 1", "id = 0", "node.id"),
+            ("id = 1", "id =\u{a0}1", "line 3: column 13 has a no-break space"),
             ("id = 1", "id = 1\nidd = 2", "idd"),
             ("127.0.0.1:7101", "0.0.0.0:7101", "api.listen"),
             ("listen = \"127.0.0.1:7201\"", "listen = \"192.168.0.1:7201\"", "peer.listen"),

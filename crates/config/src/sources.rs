@@ -5,7 +5,10 @@ use figment::{
     providers::{Env, Format, Serialized, Toml},
     value::{Dict, Map, Value},
 };
-use ringfence_input::file::{read_config, resolve};
+use ringfence_input::{
+    file::{read_config, resolve},
+    look_alike::LookAlike,
+};
 use std::path::Path;
 
 const SECTIONS: [&str; 15] = [
@@ -141,7 +144,12 @@ impl Config {
             }
         }
         let mut config: Self =
-            figment.extract_lossy().map_err(|error| ConfigError::Unreadable(Box::new(error)))?;
+            figment.extract_lossy().map_err(|error| match LookAlike::in_toml_or_json(&text) {
+                Some(found) => {
+                    ConfigError::File { key: "--config", file: file.to_owned(), reason: found.to_string() }
+                }
+                None => ConfigError::Unreadable(Box::new(error)),
+            })?;
         config
             .resolve_paths(file.parent().unwrap_or(Path::new("")))
             .map_err(|error| ConfigError::Invalid(error.to_string()))?;

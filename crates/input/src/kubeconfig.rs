@@ -59,7 +59,9 @@ fn with_absolute_paths(mut config: Value, file: &Path) -> Value {
 pub fn read(file: &Path) -> Result<Value, String> {
     let parsed = match read_config(file) {
         Ok(text) if !text.trim().is_empty() => {
-            yaml::lenient(&text).map(|config| with_absolute_paths(config, file))
+            let parsed =
+                yaml::lenient(&text).map_err(|error| yaml::check_characters(&text).err().unwrap_or(error));
+            parsed.map(|config| with_absolute_paths(config, file))
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
         Ok(_) | Err(_) => Ok(Value::Null),

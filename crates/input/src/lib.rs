@@ -3,5 +3,6 @@
 //! Input with one plain meaning is accepted. Ambiguous input is rejected with its location.
 pub mod file;
 pub mod kubeconfig;
+pub mod look_alike;
 pub mod oauth;
 pub mod yaml;

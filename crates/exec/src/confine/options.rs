@@ -1,7 +1,10 @@
 //! The options of `exec --confine`, and the file that can hold them.
 use crate::{Error, proxy::Host};
 use clap::Args;
-use ringfence_input::file::{read_config, resolve};
+use ringfence_input::{
+    file::{read_config, resolve},
+    look_alike,
+};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -71,7 +74,7 @@ impl ConfineOptions {
                 }
                 other => other,
             };
-            format!("line {line}: {}", message.replace('\n', "; "))
+            look_alike::explain(&text, format!("line {line}: {}", message.replace('\n', "; ")))
         };
         toml::from_str::<Self>(&text).map_err(describe)?.resolved(file.parent().unwrap_or(file))
     }

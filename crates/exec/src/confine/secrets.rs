@@ -6,7 +6,7 @@ use super::{
 use crate::Error;
 use ringfence_input::{
     file::{read_config, resolve},
-    kubeconfig,
+    kubeconfig, look_alike,
 };
 use std::{
     env,
@@ -171,8 +171,9 @@ impl Layout {
         };
         let config: Value = toml::from_str(&text).map_err(|_| {
             Error::Usage(format!(
-                "{} is not valid TOML, so its secrets cannot be protected; correct it",
-                file.display()
+                "{} is not valid TOML, so its secrets cannot be protected; {}",
+                file.display(),
+                look_alike::explain(&text, "correct it")
             ))
         })?;
         if config.get("upstreams").or(config.get("auth")).is_none() {

@@ -3,13 +3,33 @@ use super::{
     Auth, Config, ConfigError, Exec, GUESS, Idempotency, Parameter, ParameterType, Route, Upstream,
     VersionSource, Versioning, validate,
 };
-use ringfence_input::file::{read_config, resolve};
+use ringfence_input::{
+    file::{read_config, resolve},
+    look_alike::LookAlike,
+};
 use std::path::{Path, PathBuf};
 
 /// Assumed key retention of a guarded upstream, well below the guard's default.
 const GUARD_RETENTION_MS: u64 = 3_600_000;
 const ON_ERROR_REMOVED: &str = "`on_error` was removed, because an equal call now gets a tool's first error instead of \
     running again; delete it";
+
+fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
+    if let Some(found) = LookAlike::in_toml_or_json(text) {
+        return ConfigError::Syntax { line: found.line, message: found.problem() };
+    }
+
+    let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+    ConfigError::Syntax {
+        line: before.filter(|byte| *byte == b'\n').count() + 1,
+        // The parser has no message for a stray carriage return.
+        message: match error.message() {
+            "" => "invalid character; end each line with LF or CRLF".to_owned(),
+            message if message.starts_with("unknown field `on_error`") => ON_ERROR_REMOVED.to_owned(),
+            message => message.to_owned(),
+        },
+    }
+}
 
 impl Config {
     /// Reads and validates a configuration. [`crate::check`] also checks its certificates and keys.
@@ -40,19 +60,7 @@ impl Config {
     }
 
     pub(crate) fn from_toml(text: &str, directory: &Path) -> Result<Self, ConfigError> {
-        let line = |error: &toml::de::Error| {
-            text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count()
-                + 1
-        };
-        let mut config: Self = toml::from_str(text).map_err(|error| ConfigError::Syntax {
-            line: line(&error),
-            // The parser has no message for a stray carriage return.
-            message: match error.message() {
-                "" => "invalid character; end each line with LF or CRLF".to_owned(),
-                message if message.starts_with("unknown field `on_error`") => ON_ERROR_REMOVED.to_owned(),
-                message => message.to_owned(),
-            },
-        })?;
+        let mut config: Self = toml::from_str(text).map_err(|error| syntax_error(text, &error))?;
         config.listen = config.listen.replace("localhost:", "127.0.0.1:");
         let guesses = text.lines().zip(1..).filter(|(line, _)| line.trim_start().starts_with(GUESS));
         config.guesses = guesses.map(|(_, number)| number).collect();

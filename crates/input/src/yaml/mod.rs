@@ -1,6 +1,9 @@
 //! YAML without implicit conversions.
+mod characters;
+mod nesting;
 mod rounded;
 
+use nesting::{Nesting, Place};
 use rounded::Rounded;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -15,6 +18,8 @@ use serde_saphyr::{
 /// A message with the line and column.
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let text = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')).unwrap_or(text);
+    check_characters(text)?;
+
     // Parse first: that enforces the limits on depth, size and aliases.
     let value = deserialize(text)?;
     check_scalars(text)?;
@@ -27,6 +32,14 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// A message with the line and column.
 pub fn lenient(text: &str) -> Result<Value, String> {
     deserialize(text).map(|Rounded(value)| value)
+}
+
+/// Rejects a character that only looks like syntax, such as a no-break space in an indentation.
+///
+/// # Errors
+/// A message with the character, its line and its column.
+pub fn check_characters(text: &str) -> Result<(), String> {
+    characters::find(text).map_or(Ok(()), |found| Err(found.to_string()))
 }
 
 /// [`from_str`], converted to JSON text.
@@ -45,8 +58,7 @@ fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 }
 
 fn check_scalars(text: &str) -> Result<(), String> {
-    // For each open collection: `None` for a sequence, otherwise whether the next node is a key.
-    let mut open: Vec<Option<bool>> = Vec::new();
+    let mut nesting = Nesting::default();
     let mut field = String::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| error.to_string())?;
@@ -59,22 +71,9 @@ fn check_scalars(text: &str) -> Result<(), String> {
         {
             return Err(located("tags are not supported; quote a value that starts with `!`"));
         }
-        let is_key = open.last() == Some(&Some(true));
-        if matches!(
-            event,
-            Event::Scalar { .. }
-                | Event::Alias { .. }
-                | Event::MappingStart { .. }
-                | Event::SequenceStart { .. }
-        ) && let Some(Some(expects_key)) = open.last_mut()
-        {
-            *expects_key = !is_key;
-        }
+        let is_key = nesting.advance(&event) == Some(Place::Key);
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other events do not affect values")]
         match event {
-            Event::MappingStart { .. } => open.push(Some(true)),
-            Event::SequenceStart { .. } => open.push(None),
-            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => drop(open.pop()),
             Event::Scalar { value: key, .. } if is_key => field = key.into_owned(),
             Event::Scalar { value: written, style: ScalarStyle::Plain { .. }, tag: None, .. } => {
                 check_value(&field, if span.is_empty() { "" } else { &written })

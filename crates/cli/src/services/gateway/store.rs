@@ -12,7 +12,10 @@ use crate::{
     },
 };
 use ringfence_client::Client;
-use ringfence_input::file::{read_config, resolve};
+use ringfence_input::{
+    file::{read_config, resolve},
+    look_alike::LookAlike,
+};
 use ringfence_protocol::Role;
 use sha2::{Digest, Sha256};
 use std::{
@@ -44,6 +47,12 @@ pub(super) fn read(file: &Path) -> io::Result<String> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Ok(_) if fs::read_to_string(file).is_err() => {
             Err(io::Error::other("only UTF-8 can be extended; save the file as UTF-8"))
+        }
+        Ok(text) if text.parse::<toml_edit::DocumentMut>().is_err() => {
+            match LookAlike::in_toml_or_json(&text) {
+                Some(found) => Err(io::Error::other(found.to_string())),
+                None => Ok(text),
+            }
         }
         result => result,
     }

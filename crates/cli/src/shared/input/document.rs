@@ -3,6 +3,7 @@ use super::flags::{duration_ms, keyword};
 use crate::shared::failure::Failure;
 use ringfence_input::{
     file::{self, MAX_DOCUMENT_BYTES, MAX_OPENAPI_BYTES},
+    look_alike::LookAlike,
     yaml,
 };
 use ringfence_protocol::{Problem, api::CreateOperation, json};
@@ -35,9 +36,9 @@ pub(crate) fn read_discovery(path: &Path) -> Result<Value, Failure> {
 /// Parses another service's document, whose values are neither stored nor sent.
 pub(super) fn parse_lenient(path: &Path, text: &str) -> Result<Value, Failure> {
     if is_json(path, text) {
-        json::from_slice(text.as_bytes()).map_err(|problem| rejected(path, &problem))
+        json::from_slice(text.as_bytes()).map_err(|problem| malformed(path, text, &problem))
     } else {
-        yaml::lenient(text).map_err(|error| failed(path, error))
+        yaml::check_characters(text).and_then(|()| yaml::lenient(text)).map_err(|error| failed(path, error))
     }
 }
 
@@ -71,7 +72,8 @@ pub(crate) fn parse_text<T>(
     } else {
         yaml::to_json(text).map_err(|error| failed(path, error))?
     };
-    let mut document = json::value_from_slice(json.as_bytes()).map_err(|problem| rejected(path, &problem))?;
+    let mut document =
+        json::value_from_slice(json.as_bytes()).map_err(|problem| malformed(path, &json, &problem))?;
     normalize("", &mut document).map_err(|error| failed(path, error))?;
     from_json(document.to_string().as_bytes()).map_err(|mut problem| {
         problem.detail.extend(
@@ -141,6 +143,10 @@ fn is_json(path: &Path, text: &str) -> bool {
 
 fn failed(path: &Path, error: impl Display) -> Failure {
     Failure::local(&path.display().to_string(), error)
+}
+
+fn malformed(path: &Path, json: &str, problem: &Problem) -> Failure {
+    LookAlike::in_toml_or_json(json).map_or_else(|| rejected(path, problem), |found| failed(path, found))
 }
 
 fn rejected(path: &Path, problem: &Problem) -> Failure {

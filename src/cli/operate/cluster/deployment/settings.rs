@@ -89,7 +89,9 @@ pub(super) fn review(source: &Path, dir: &Path, manifest: &Manifest) {
 fn read(file: &Path) -> Result<DocumentMut, Failure> {
     let context = format!("failed to read {} (choose another with --from)", file.display());
     let text = ringfence_input::file::read_config(file).map_err(|error| Failure::local(&context, error))?;
-    text.parse().map_err(|error: toml_edit::TomlError| Failure::local(&context, error.message()))
+    text.parse().map_err(|error: toml_edit::TomlError| {
+        Failure::local(&context, ringfence_input::look_alike::explain(&text, error.message()))
+    })
 }
 
 fn copy_file(name: &Path, source: &Path, to: &Path) -> Result<(), Failure> {
