@@ -63,7 +63,7 @@ impl Call<'_> {
         });
         command[DETAILS] = json!({"digest": self.digest(), "destination": destination, "view": self.view()?});
         let business_key = self.route.business_key.as_ref().map(|key| {
-            expand(key, |name| self.value(name))?.parse().map_err(|_| {
+            expand(key, |name| self.key_part(name))?.parse().map_err(|_| {
                 Problem::invalid_field(key, "a business key must have 1 to 256 bytes on one line")
             })
         });
@@ -86,6 +86,17 @@ impl Call<'_> {
             sources: self.further_resources().1.to_vec(),
             aliases: self.objects.as_ref().map(|objects| objects.aliases.clone()).unwrap_or_default(),
         })
+    }
+
+    /// Returns a placeholder's value for a business key. An empty one would give unrelated requests the same key.
+    fn key_part(&self, name: &str) -> Result<String, Problem> {
+        let value = self.value(name)?;
+        if value.is_empty() {
+            let detail =
+                format!("`{name}` identifies the operation; send a number, or a string that is not empty");
+            return Err(Problem::invalid_field(name, detail));
+        }
+        Ok(value)
     }
 
     /// Returns the most that the write can need at its guard, if its route declares anything.
