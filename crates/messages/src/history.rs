@@ -30,7 +30,8 @@ pub(crate) fn text(refusal: &HistoryRefusal) -> String {
         HistoryRefusal::Running(step) => format!("is still running the step `{step}`; wait for it to return"),
         HistoryRefusal::Unsettled(step, None) => format!(
             "does not know whether `{step}` took effect; send the same write again in that step, or let the next \
-             attempt ask the service's guard. If neither helps, check the target and run `ringfence job resolve`"
+             attempt ask the service's guard. If neither helps, check the target and run `ringfence job resolve`. \
+             If the step makes no request and has no effect, declare it `rerunnable` instead"
         ),
         HistoryRefusal::Unsettled(step, Some(operation)) => format!(
             "does not know whether `{step}` took effect; run that step again, or check the target and run \

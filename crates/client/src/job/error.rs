@@ -25,10 +25,11 @@ pub enum JobError {
     /// The service did not confirm the write. The message has its reason and the next step, so a model can act on it.
     #[error("{}", describe(.0))]
     Status(Box<Response<Bytes>>),
-    /// An earlier request of this step took effect, and this different one did not. The error has the first response,
-    /// if the service can still return it.
+    /// An earlier request of this step took effect, and this one did not. The error has the first response, if the
+    /// service can still return it.
     #[error(
-        "an earlier, different request of this step has taken effect; continue with the response in this error"
+        "an earlier request of this step has taken effect; handle this error inside the step, and continue with its \
+         response, which a route without a guard does not store"
     )]
     AlreadyWritten(Option<Box<Response<Bytes>>>),
     /// The function of this step returned although its write was not confirmed. The step can run again.

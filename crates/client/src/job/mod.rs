@@ -238,7 +238,8 @@ impl StrictJob {
     /// Returns the function's error, after which the step can run again under the same key. Fails without running it
     /// if this attempt has already finished a step of this name, or if the step has run with other arguments. Fails
     /// after running it if it has neither written nor read through the job, because its own request could have failed
-    /// unseen. Use [`Self::rerunnable_step`] for a function without an effect.
+    /// unseen. Its outcome is then unknown, so it runs again only after a person has resolved it, or with
+    /// [`Self::rerunnable_step`], which is for a function without an effect.
     ///
     /// # Cancel safety
     /// If the future is dropped, only a later attempt can finish the job.
@@ -287,7 +288,8 @@ impl StrictJob {
         task: Option<TaskReads>,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        let (step, is_rerunnable) = (call.begin.step.clone(), call.begin.rerunnable);
+        let begin = call.begin.clone();
+        let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
         // The function can have an effect that no guard sees.
         if self.taken.is_frozen() {
             Box::pin(self.taken.wait_while_frozen()).await.map_err(JobError::from)?;
@@ -317,10 +319,15 @@ impl StrictJob {
             Ok(()) => function(&mut write).await,
             Err(refusal) => Err(refusal.into()),
         };
+        let has_read = self.reads_sent.load(Ordering::Relaxed) > reads_before;
+        let is_empty = returned.is_ok() && !(is_rerunnable || has_read || write.is_used());
+        if is_empty {
+            write.spend_key();
+        }
         let result = returned.and_then(|value| {
-            let has_read = self.reads_sent.load(Ordering::Relaxed) > reads_before;
-            if !(is_rerunnable || has_read || write.is_used()) {
-                return Err(empty_step(&step).into());
+            if is_empty {
+                let command = self.resolve_command(step.as_str(), "--done|--again");
+                return Err(empty_step(&step, &command).into());
             }
 
             // The first attempt gets the result as later ones will, so a value that cannot be replayed fails now.
@@ -344,7 +351,21 @@ impl StrictJob {
         if matches!(ended, Err(JobError::Cluster(_) | JobError::Send(_))) {
             self.interrupt(&step).await;
         }
+        if is_empty {
+            Box::pin(self.record_unknown(begin)).await;
+        }
         value.and_then(|value| ended.map(|_| Some(value)).map_err(E::from))
+    }
+
+    /// Keeps a step that has ended from repeating an effect that the job did not see. The cluster counts an unguarded call
+    /// without a result as unknown.
+    async fn record_unknown(&self, mut begin: BeginStep) {
+        let step = begin.step.clone();
+        begin.unguarded = true;
+        if let Err(error) = self.record(HistoryEvent::Begin(begin)).await {
+            tracing::warn!(%step, %error, "failed to record the step as unknown, so a retry can run it again");
+        }
+        self.interrupt(&step).await;
     }
 
     fn check_result(&self, text: &str) -> Result<(), JobError> {
@@ -501,10 +522,11 @@ impl StrictJob {
     }
 }
 
-fn empty_step(step: &Reason) -> JobError {
+fn empty_step(step: &Reason, command: &str) -> JobError {
     invalid(format!(
-        "the step `{step}` is not finished, because it has neither read nor written through the SDK; send its request \
-         with the step's `write`, to a guard or the gateway. If it has no effect, run it with `rerunnable_step`"
+        "the outcome of the step `{step}` is unknown, because it has neither read nor written through the SDK; if it has \
+         no effect, run it with `rerunnable_step`. Otherwise send its request with the step's `write`, to a guard or the \
+         gateway, check what it has done, and run {command}"
     ))
 }
 

@@ -17,6 +17,8 @@ const MAX_SHORT_BYTES: usize = 7;
 pub(super) const SELECTS: &str = "ringfence-selects";
 /// The write's database, which has answered more than once to the same credential.
 pub(super) const DATABASE: &str = "ringfence-database";
+/// The mark of a step's write that has succeeded at a route without a guard, which would execute it again.
+pub(super) const UNGUARDED: &str = "ringfence-unguarded";
 
 const IGNORED_PREFIXES: &str = "accept- content- if- proxy- ringfence- sec- x-b3- x-datadog- x-stainless-";
 const IGNORED_HEADERS: &str = "accept b3 baggage cache-control connection date digest expect idempotency-key \
@@ -179,7 +181,7 @@ pub(super) fn has_mark(route: &WriteRoute, mark: &str) -> bool {
 
 /// Returns the digests of all parts of a route.
 pub(super) fn digests_of(job: &str, route: &WriteRoute) -> BTreeSet<(String, String)> {
-    let marks = [Lookup::GUARD_HEADER, SELECTS, DATABASE];
+    let marks = [Lookup::GUARD_HEADER, SELECTS, DATABASE, UNGUARDED];
     let secrets = route.withheld.iter().filter(|(name, _)| !marks.contains(&name.as_str()));
     stored_parts(route).into_iter().map(|part| part.digested(job)).chain(secrets.cloned()).collect()
 }

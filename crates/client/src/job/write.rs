@@ -4,7 +4,7 @@ use super::{
     advice::warn_of_origin,
     approval::{self, DENIED_HEADER, Decision},
     invalid,
-    route::Part,
+    route::{Part, UNGUARDED, has_mark},
     routing::{ResendCheck, is_missing},
     sha256_hex,
 };
@@ -187,6 +187,19 @@ impl<'a> JobWrite<'a> {
         self.has_written || self.is_unconfirmed || self.entry.outcome == HistoryOutcome::Done
     }
 
+    /// Gives up the key of an earlier call's rejected write, so that the step's next call gets a new entry.
+    pub(super) fn spend_key(&mut self) {
+        if self.entry.target.is_some() {
+            self.finding = Some(self.finding_of(FindingKind::Spent));
+        }
+    }
+
+    /// Returns a finding that keeps the status and the guard of the entry.
+    fn finding_of(&self, kind: FindingKind) -> WriteFinding {
+        let HistoryEntry { number, sends, status, ref guard, .. } = self.entry;
+        WriteFinding { number, sends, kind, status, guard: guard.clone() }
+    }
+
     /// Reports that a long step is making progress, for a worker with a stall limit.
     pub fn progress(&self) {
         self.job.taken.increment_progress();
@@ -210,8 +223,8 @@ impl<'a> JobWrite<'a> {
     ///
     /// # Errors
     /// Returns [`JobError::Status`] unless the response is a success, and [`JobError::AlreadyWritten`] if an earlier
-    /// request took effect in its place. If a rule requires approval, a step requests it, and returns
-    /// [`JobError::ApprovalPending`] or [`JobError::ApprovalDenied`] unless it is given.
+    /// request took effect in its place, or at a route without a guard. If a rule requires approval, a step requests it,
+    /// and returns [`JobError::ApprovalPending`] or [`JobError::ApprovalDenied`] unless it is given.
     pub async fn to_guard(&mut self, request: Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         let uri = request.uri();
         let origin = uri.scheme().zip(uri.authority().and_then(|it| it.as_str().rsplit('@').next()));
@@ -501,10 +514,7 @@ impl<'a> JobWrite<'a> {
         let response = sent?;
         if is_success(&response) {
             if self.announcement.target.is_some() && header(&response, "ringfence-outcome").is_none() {
-                warn_of_origin(
-                    &self.entry,
-                    "a write was not guarded, so a retry can repeat it; guard its route, or use the gateway",
-                );
+                Box::pin(self.record_unguarded()).await;
             }
             return Ok(response);
         }
@@ -518,6 +528,25 @@ impl<'a> JobWrite<'a> {
         let may_be_done = kind == Some(FindingKind::Done) || self.entry.outcome == HistoryOutcome::Done;
         let earlier = if may_be_done { self.already_written().await? } else { None };
         Err(earlier.unwrap_or_else(|| JobError::Status(Box::new(response))))
+    }
+
+    /// Records at once a success of which the service keeps no record, so that no retry sends the write again.
+    async fn record_unguarded(&mut self) {
+        warn_of_origin(
+            &self.entry,
+            "a write was not guarded, so a retry can repeat it if its response is lost; guard its route, or use the gateway",
+        );
+        // A resumed attempt repeats no write by itself.
+        if self.announcement.step.is_none() {
+            return;
+        }
+
+        // A failure here must not look like a failed write. The step's end then reports the finding.
+        let route = self.announcement.route.get_or_insert_default();
+        route.withheld.push((UNGUARDED.to_owned(), String::new()));
+        if self.job.record(self.send_event()).await.is_ok() {
+            self.job.record(HistoryEvent::Report(Vec::from_iter(self.finding.clone()))).await.ok();
+        }
     }
 
     fn send_event(&self) -> HistoryEvent {
@@ -558,6 +587,11 @@ impl<'a> JobWrite<'a> {
         let is_resend = self.entry.target == self.announcement.target && may_have_effect(&self.entry);
         if !is_resend {
             return Ok(());
+        }
+        if self.entry.route.as_deref().is_some_and(|route| has_mark(route, UNGUARDED)) {
+            // The worker may have stopped between the mark and the finding.
+            self.finding = Some(self.finding_of(FindingKind::Done));
+            return Err(self.already_written().await?.unwrap_or(JobError::AlreadyWritten(None)));
         }
         let check =
             Box::pin(self.job.check_resend(&self.entry, parts, self.announcement.route.as_deref())).await?;
