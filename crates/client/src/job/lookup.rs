@@ -5,6 +5,7 @@ use super::{
     invalid,
     moves::{declaration_for, origin_of},
     route::Part,
+    routing::is_unguarded,
     write::header,
 };
 use crate::SendError;
@@ -41,7 +42,11 @@ pub(super) struct Found {
 fn finding_kind(entry: &HistoryEntry, found: &LookupResult) -> Option<FindingKind> {
     match (entry.outcome, found.records.get(&entry.key).map(|record| record.state)) {
         (HistoryOutcome::Done, Some(OperationState::Succeeded)) => None,
-        (HistoryOutcome::Done, _) => (entry.guard.is_some() || found.fenced).then_some(FindingKind::Lost),
+        // An unguarded route keeps no records, so a missing one shows no loss, even if it has a guard by now.
+        (HistoryOutcome::Done, _) => {
+            let had_guard = entry.guard.is_some() || (found.fenced && !is_unguarded(entry));
+            had_guard.then_some(FindingKind::Lost)
+        }
         (_, Some(OperationState::Succeeded)) => Some(FindingKind::Done),
         (HistoryOutcome::Unknown, Some(OperationState::Failed)) => Some(FindingKind::Spent),
         (HistoryOutcome::Unknown, None) if found.fenced => Some(FindingKind::Absent),

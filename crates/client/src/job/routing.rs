@@ -3,7 +3,7 @@ use super::{
     JobError, StrictJob,
     lookup::Found,
     probes::{Verdict, database_of},
-    route::{DATABASE, Part, SELECTS, digests_of, has_mark, stored_parts},
+    route::{DATABASE, Part, SELECTS, UNGUARDED, digests_of, has_mark, stored_parts},
 };
 use ringfence_protocol::{
     Name,
@@ -25,6 +25,11 @@ pub(super) enum ResendCheck {
 
 pub(super) const fn is_unwritten(entry: &HistoryEntry) -> bool {
     matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost)
+}
+
+/// Whether the write has succeeded at a route without a guard.
+pub(super) fn is_unguarded(entry: &HistoryEntry) -> bool {
+    !is_unwritten(entry) && entry.route.as_deref().is_some_and(|route| has_mark(route, UNGUARDED))
 }
 
 /// Whether an entry is a resumed write that no lookup has found. A status can mean a spent key.

@@ -4,8 +4,8 @@ use super::{
     advice::warn_of_origin,
     approval::{self, DENIED_HEADER, Decision},
     invalid,
-    route::{Part, UNGUARDED, has_mark},
-    routing::{ResendCheck, is_missing},
+    route::{Part, UNGUARDED},
+    routing::{ResendCheck, is_missing, is_unguarded},
     sha256_hex,
 };
 use crate::{
@@ -588,7 +588,7 @@ impl<'a> JobWrite<'a> {
         if !is_resend {
             return Ok(());
         }
-        if self.entry.route.as_deref().is_some_and(|route| has_mark(route, UNGUARDED)) {
+        if is_unguarded(&self.entry) {
             // The worker may have stopped between the mark and the finding.
             self.finding = Some(self.finding_of(FindingKind::Done));
             return Err(self.already_written().await?.unwrap_or(JobError::AlreadyWritten(None)));
