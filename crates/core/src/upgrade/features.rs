@@ -224,6 +224,8 @@ predicates! {
         fn audits_job_names;
     }
     SAFEGUARDS {
+        /// A step that is unknown only because it has made no request runs again once it is declared rerunnable.
+        fn reruns_unknown_steps;
         /// A freeze has its principal, and a further one does not replace it.
         fn keeps_each_freeze;
         /// A command that finds its agent's run busy gets a further one, which shares the reads and the budgets.

@@ -64,7 +64,7 @@ impl History {
     /// A name that is used twice can stand for two writes, of which a later attempt would skip the second. But if a step
     /// is unfinished, the worker was retrying its own body, and the job only has to call that step again.
     fn record_repeat(&mut self, worker: &Worker, sequence: u64, step: &Reason) {
-        if worker.tolerates_retried_steps {
+        if worker.features.tolerates_retried_steps() {
             if let Some(unfinished) = self.unfinished_step(step) {
                 self.unfinished.insert(unfinished);
                 return;

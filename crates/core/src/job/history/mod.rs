@@ -17,7 +17,7 @@ use super::state::{
     ids::Phase,
     records::{CallState, History},
 };
-use crate::{capacity::SharedCapacity, limits, outcome::Refusal, state::State};
+use crate::{capacity::SharedCapacity, limits, outcome::Refusal, state::State, upgrade::features::Features};
 use ringfence_protocol::{
     LeaseId, Reason, RunId, Tenant,
     api::{HistoryOutcome, ResumeJob},
@@ -34,7 +34,7 @@ pub(crate) struct Worker {
     is_resumed: bool,
     /// Whether the tenant's histories may grow.
     has_memory: bool,
-    tolerates_retried_steps: bool,
+    features: Features,
 }
 
 impl Worker {
@@ -76,7 +76,7 @@ impl State {
             attempt: attempt.number,
             is_resumed: attempt.is_resumed,
             has_memory: self.jobs.has_history_memory(&record.tenant),
-            tolerates_retried_steps: self.features().tolerates_retried_steps(),
+            features: self.features(),
         };
         Ok(Some((worker, history)))
     }

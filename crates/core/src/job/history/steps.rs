@@ -42,6 +42,10 @@ impl Entry {
     /// Notes that the step is making its one write through the guard, the gateway or a run-once function.
     pub(super) fn begin_recorded_write(&mut self) {
         self.view.is_stale = false;
+        self.clear_unguarded();
+    }
+
+    fn clear_unguarded(&mut self) {
         if self.unguarded.take().is_some() {
             self.view.outcome = HistoryOutcome::NotDone;
         }
@@ -102,6 +106,10 @@ impl History {
                 if earlier.is_some_and(|call| call.state == CallState::Returned && call.entry == Some(number))
                 {
                     return Err(HistoryRefusal::Repeated(name.clone()));
+                }
+                // Only the program knows that a function which has made no request is safe to run again.
+                if begin.rerunnable && worker.features.reruns_unknown_steps() {
+                    self.entry_mut(number).clear_unguarded();
                 }
                 let entry = self.entry(number);
                 if entry.unguarded.is_some() {

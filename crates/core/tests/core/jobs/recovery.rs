@@ -91,6 +91,25 @@ fn a_write_needs_a_person_only_if_a_further_attempt_leaves_it_unknown() {
 }
 
 #[test]
+fn a_step_without_a_request_is_unknown_until_it_is_declared_rerunnable() {
+    for (level, is_rerun) in [(level::HANDOFF, false), (level::SAFEGUARDS, true)] {
+        let mut job = Job::at_level(level);
+        let mut call = begin("mail", 0, None);
+        call["begin"]["unguarded"] = true.into();
+        job.event(&call).unwrap();
+        job.event(&json!({"end": {"step": "mail"}})).unwrap();
+
+        job.retry();
+        let mut call = begin("mail", 0, None);
+        assert_refused!(job.event(&call), Unsettled);
+        assert_eq!(job.cause(), Some(AttentionCause::UnknownWrite));
+
+        call["begin"]["rerunnable"] = true.into();
+        assert_eq!((job.event(&call).is_ok(), job.cause().is_none()), (is_rerun, is_rerun));
+    }
+}
+
+#[test]
 fn only_a_job_that_expires_with_a_write_in_effect_needs_a_person() {
     for (is_undone, cause) in [(false, Some(AttentionCause::Expired)), (true, None)] {
         let mut job = Job::taken();
